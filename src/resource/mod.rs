@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod complaints;
 pub mod connections;
 pub mod dialling;
+pub mod download_password;
 pub mod durations;
 pub mod etcd_client;
 pub mod foreign;

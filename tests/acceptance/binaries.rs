@@ -51,7 +51,7 @@ impl FileServer {
             .arg(&name)
             .status()?;
         ensure!(packed.success(), "tar: {packed}");
-        let (serving, url) = Serving::files(lab, folder.path(), PORT, reader)?;
+        let (serving, url) = Serving::files(lab, folder.path(), PORT, reader, "")?;
         Ok(Self {
             _serving: serving,
             folder,

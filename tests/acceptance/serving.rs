@@ -8,6 +8,21 @@ use etcd_lab::Lab;
 
 use crate::outside::eventually;
 
+/// A web server for one user, or for everyone if none is given.
+const WEB: &str = r#"
+import base64, functools, http.server, sys
+address, port, folder, user = sys.argv[1:]
+class Handler(http.server.SimpleHTTPRequestHandler):
+    def do_GET(self):
+        if user and self.headers.get("Authorization") != "Basic " + base64.b64encode(user.encode()).decode():
+            self.send_response(401)
+            self.send_header("WWW-Authenticate", "Basic realm=mirror")
+            self.end_headers()
+        else:
+            super().do_GET()
+http.server.ThreadingHTTPServer((address, int(port)), functools.partial(Handler, directory=folder)).serve_forever()
+"#;
+
 /// A program that ends with the test.
 pub(crate) struct Serving(Child);
 
@@ -21,12 +36,13 @@ impl Serving {
         Ok(Self(process))
     }
 
-    /// A web server with the files of a folder. Returns its URL too, with which it answers the server `reader`.
-    pub(crate) fn files(lab: &Lab, folder: &Path, port: u16, reader: &str) -> Result<(Self, String)> {
+    /// A web server with the files of a folder. Returns its URL too, with which it answers the server `reader`. `user` is `name:password`, if a
+    /// client needs one.
+    pub(crate) fn files(lab: &Lab, folder: &Path, port: u16, reader: &str, user: &str) -> Result<(Self, String)> {
         let address = lab.controller_address().to_string();
         let mut command = lab.controller("python3");
-        command.args(["-m", "http.server", "--bind", &address, "--directory"]);
-        let serving = Self::start(command.arg(folder).arg(port.to_string()))?;
+        command.args(["-c", WEB, &address, &port.to_string()]);
+        let serving = Self::start(command.arg(folder).arg(user))?;
         let url = format!("http://{address}:{port}");
         eventually("the web server answers", || {
             Ok(lab.exec(reader, &format!("curl -sfI {url}/"))?.success())

@@ -8,6 +8,7 @@ mod install;
 mod leave;
 pub mod model;
 mod object;
+mod plan;
 mod restarting;
 mod shared_options;
 mod state;
@@ -37,6 +38,7 @@ use crate::resource::blind::{self, Unseen};
 use crate::resource::claim::{Claim, Owner};
 use crate::resource::cluster::model::ClusterModel;
 use crate::resource::connections::Connections;
+use crate::resource::download_password;
 use crate::resource::import::given;
 use crate::resource::k3s::API_PORT;
 use crate::resource::k3s::model as cluster_model;
@@ -49,6 +51,7 @@ use bring_up::BringUp;
 use leave::Leave;
 use model::K3sServerModel;
 use object::thing;
+use plan::refine;
 use state::{observed, state_of};
 
 const CREATE: Duration = Duration::from_secs(600);
@@ -91,13 +94,14 @@ impl K3sServerResource {
         };
         let keep = |diagnostics| ApplyResponse::refused(prior.clone(), claim.kept().write(), diagnostics);
         let mut diagnostics = Diagnostics::new();
-        let Some(whole) = whole(&planned, &mut diagnostics) else {
+        let Some(mut whole) = whole(&planned, &mut diagnostics) else {
             diagnostics.push(Diagnostic::error(
                 "The server can't be read",
                 "Something in it is not known.",
             ));
             return keep(diagnostics);
         };
+        download_password::add(&mut whole.server.install.url, config.get("install"));
         let given = [config.get("token_wo"), config.at(&["cluster", "token"])];
         let token = given.iter().find_map(|token| token.as_str()).map(Secret::from);
         if token.is_none() && prior.is_null() {
@@ -257,79 +261,6 @@ fn whole(block: &Value, diagnostics: &mut Diagnostics) -> Option<WholeResource> 
         configuration,
         url,
     })
-}
-
-/// Refines a plan.
-fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
-    let mut diagnostics = Diagnostics::new();
-    ServiceState::Running.set(&mut planned);
-    let known = planned.get("install").is_wholly_known() && planned.get("config").is_wholly_known();
-    let whole = if known && planned.get("server").as_str().is_some() {
-        whole(&planned, &mut diagnostics)
-    } else {
-        None
-    };
-    let (binary, sum) = { whole.as_ref() }
-        .and_then(|whole| install::wanted(&whole.server.install))
-        .unzip();
-    planned.set("binary", binary.map_or(Value::Unknown, Value::from));
-    let text = |value: &Value| value.as_str().map(install::version_text);
-    let version = planned.get("version").clone();
-    if text(&version).is_some() && text(&version) == text(prior.get("version")) {
-        planned.set("version", prior.get("version").clone());
-    }
-    let same = planned.get("binary") == prior.get("binary") && !prior.get("binary").is_null();
-    planned.set(
-        "binary_sha256",
-        match sum.flatten() {
-            // An earlier version of the provider made it, and the next refresh fills it in.
-            _ if same && prior.get("binary_sha256").is_null() => Value::Null,
-            Some(sum) => sum.into(),
-            // What replaced it is taken as it is.
-            None if same && !ServiceState::RestartPending.is_in(prior) => prior.get("binary_sha256").clone(),
-            None => Value::Unknown,
-        },
-    );
-    planned.set(
-        "running_version",
-        match version {
-            Value::Null if same => prior.get("running_version").clone(),
-            Value::Null => Value::Unknown,
-            version => text(&version).map_or(Value::Unknown, Value::from),
-        },
-    );
-    match whole {
-        Some(whole) => {
-            let (server, cluster) = (&whole.server.server, &whole.server.cluster.name);
-            // What it is known by is there when it is: whoever uses the ID waits for k3s.
-            match prior.is_null() {
-                true => planned.set("id", Value::Unknown),
-                false => planned.set("id", format!("{cluster}/{server}")),
-            }
-            let address = { whole.translation.iter().flat_map(|all| all.members()) }
-                .find(|(name, _)| name.as_str() == server)
-                .map(|(_, address)| address.to_string());
-            planned.set("member_address", address);
-            planned.set("configuration", whole.configuration);
-            planned.set("url", whole.url.as_str());
-            // The address in it.
-            if prior.get("url").as_str() != Some(&whole.url) {
-                planned.set("kubeconfig", Value::Unknown);
-            }
-        }
-        None => {
-            for name in ["configuration", "url"] {
-                planned.set(name, Value::Unknown);
-            }
-        }
-    }
-    if planned.get("join_token").is_null() {
-        planned.set("join_token", Value::Unknown);
-    }
-    if planned.get("kubeconfig").is_null() {
-        planned.set("kubeconfig", Value::Unknown);
-    }
-    (planned, diagnostics)
 }
 
 #[async_trait]

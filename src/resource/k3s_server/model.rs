@@ -13,6 +13,7 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema, Type};
 use crate::plugin::value::Value;
 use crate::resource::cluster::model::text_map;
+use crate::resource::download_password;
 use crate::resource::k3s::model::{self, K3sClusterModel};
 use crate::resource::reference::remember_cluster;
 use crate::resource::timeouts;
@@ -296,6 +297,7 @@ pub fn schema() -> Schema {
                     Attribute::string("host_path").describe("The program `k3s` where it is on the server already. No other user than root may be able to change it."),
                     Attribute::string("upload").describe("The program `k3s` beside Terraform, which is copied to the server."),
                     Attribute::string("url").describe("The program `k3s` where the server fetches it itself."),
+                    download_password::attribute(),
                     Attribute::string("sha256").describe("Its SHA-256 in hexadecimal. `url` needs it. A program with another one is refused."),
                 ],
             )
@@ -360,6 +362,7 @@ pub fn validate(config: &Value) -> Diagnostics {
         let detail = "Give one of host_path, upload, or url with sha256.";
         diagnostics.push(Diagnostic::error("Where does k3s come from?", detail).at(at.clone()));
     }
+    diagnostics.append(download_password::validate(install, &at));
     if given("url") && !given("sha256") {
         let detail = "The server compares the program with sha256 before it runs it.";
         diagnostics.push(Diagnostic::error("url needs sha256", detail).at(at.attribute("sha256")));

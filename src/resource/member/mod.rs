@@ -55,6 +55,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::resource::claim::{Claim, Owner};
 use crate::resource::cluster::model as cluster;
 use crate::resource::connections::Connections;
+use crate::resource::download_password;
 use crate::resource::etcd_client;
 use crate::resource::objects::Creating;
 use crate::resource::private_state::{Note, PrivateState};
@@ -112,6 +113,9 @@ impl MemberResource {
             Err(diagnostics) => return keep(diagnostics),
         };
         scheduled::add_secret(&mut whole.member, &request.config);
+        if let Some(binary) = &mut whole.member.binary {
+            download_password::add(&mut binary.url, request.config.get("binary"));
+        }
         let session = self.connections.session(whole.member.cluster.token());
         session.announce_coming(&whole.member.server);
         let keys = self.keys(&request.config, &whole.member);

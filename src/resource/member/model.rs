@@ -14,6 +14,7 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema, Type};
 use crate::plugin::value::Value;
 use crate::resource::cluster::model::{self as cluster, ClusterModel};
+use crate::resource::download_password;
 use crate::resource::durations::MEMBER_RENEWAL;
 use crate::resource::reference::remember_cluster;
 use crate::resource::server::model::ServerModel;
@@ -176,6 +177,7 @@ pub fn schema() -> Schema {
                     "A local file `etcd`, or a folder with `etcd`, `etcdctl` and `etcdutl`, that is copied to the server.",
                 ),
                 Attribute::string("url").describe("An archive (`.tar.gz`) that the server fetches itself."),
+                download_password::attribute(),
                 Attribute::string("sha256").describe(
                     "A SHA-256 in hexadecimal: of the archive, or of the program `etcd` with `upload` and `host_path`. `url` needs it for \
                      versions that the provider carries no checksum of.",
@@ -272,6 +274,7 @@ pub fn validate(config: &Value) -> Diagnostics {
     };
     validate_options(config, version.as_ref(), &mut diagnostics);
     validate_binary(config.get("binary"), version.as_ref(), &mut diagnostics);
+    diagnostics.append(download_password::validate(config.get("binary"), &Path::of("binary")));
     scheduled::validate(config, &mut diagnostics);
     if let Some(directory) = config.get("data_dir").as_str().filter(|path| !is_plain_absolute(path)) {
         diagnostics.push(

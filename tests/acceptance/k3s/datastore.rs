@@ -6,6 +6,8 @@ use super::*;
 use crate::serving::Serving;
 
 const HOSTS: [&str; 2] = ["a1", "b1"];
+/// Of the web server's user.
+const PASSWORD: &str = "p@ss/that is in no state";
 
 /// Serves the program to hosts that fetch it themselves.
 struct WebServer {
@@ -23,10 +25,10 @@ impl WebServer {
             .file_name()
             .context("the program has no name")?
             .to_string_lossy();
-        let (serving, url) = Serving::files(lab, folder, 8000, HOSTS[0])?;
+        let (serving, url) = Serving::files(lab, folder, 8000, HOSTS[0], &format!("ci:{PASSWORD}"))?;
         Ok(Self {
             _serving: serving,
-            url: format!("{url}/{name}"),
+            url: format!("{}/{name}", url.replace("://", "://ci@")),
             sha256,
         })
     }
@@ -52,8 +54,9 @@ fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
         .server(
             "install",
             format!(
-                "{{\n    url = {}\n    sha256 = {}\n  }}",
+                "{{\n    url = {}\n    url_password_wo = {}\n    sha256 = {}\n  }}",
                 quoted(&web.url),
+                quoted(PASSWORD),
                 quoted(&web.sha256)
             ),
         );
@@ -81,6 +84,7 @@ fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
         !state.contains("a-token-that-is-in-no-state"),
         "the token is in the state"
     );
+    ensure!(!state.contains("is in no state"), "the password is in the state");
     // k3s' keys are in the cluster of the members.
     let keys = crate::outside::ctl(&lab, "b1", "get --prefix --keys-only --limit 20 /")?;
     ensure!(keys.contains("/bootstrap/") || keys.contains("/registry/"), "{keys}");

@@ -1,0 +1,86 @@
+//! The password for a `url` from which servers fetch a program. It is write-only, since plans and states show `url`.
+
+use std::fmt::Write as _;
+
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::schema::Attribute;
+use crate::plugin::value::Value;
+
+const NAME: &str = "url_password_wo";
+
+/// The attribute, which stands beside `url`.
+pub fn attribute() -> Attribute {
+    Attribute::string(NAME)
+        .sensitive()
+        .write_only()
+        .describe("The password of the user in `url`, such as `https://user@mirror.example/file`. Never stored.")
+}
+
+/// Refuses a password in `url`, and one that no user has. `source` has both attributes.
+pub fn validate(source: &Value, at: &Path) -> Diagnostics {
+    let (Some(url), password) = (source.get("url").as_str(), source.get(NAME)) else {
+        return Diagnostics::new();
+    };
+    let text = match user(url) {
+        Some((user, _)) if user.contains(':') => {
+            format!("Plans and states show url, so it can't have a password. Write the password in {NAME}.")
+        }
+        None if !password.is_null() => {
+            format!("{NAME} is the password of a user, and url has none. Write https://<user>@…")
+        }
+        _ => return Diagnostics::new(),
+    };
+    Diagnostic::error("Invalid url", text).at(at.attribute("url")).into()
+}
+
+/// Puts the password of `source` into the address that the server fetches from.
+pub fn add(url: &mut Option<String>, source: &Value) {
+    if let (Some(address), Some(password)) = (url.as_mut(), source.get(NAME).as_str())
+        && let Some((name, rest)) = user(address)
+    {
+        let begin = address.len() - rest.len() - name.len() - 1;
+        let encoded = password.bytes().fold(String::new(), |mut text, byte| {
+            // Cannot fail: it is written to a string.
+            let _ = match byte.is_ascii_alphanumeric() {
+                true => write!(text, "{}", char::from(byte)),
+                false => write!(text, "%{byte:02X}"),
+            };
+            text
+        });
+        *address = format!("{}{name}:{encoded}@{rest}", &address[..begin]);
+    }
+}
+
+/// The user in an address, and what follows the `@`.
+fn user(url: &str) -> Option<(&str, &str)> {
+    let (_, rest) = url.split_once("://")?;
+    let authority = rest.split(['/', '?', '#']).next()?;
+    let (user, _) = authority.rsplit_once('@')?;
+    Some((user, &rest[user.len() + 1..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_password_is_in_what_is_fetched_and_in_no_plan() {
+        let source = |url: &str, password: Value| Value::object([("url", url.into()), (NAME, password)]);
+        let fetched = |url: &str| {
+            let mut address = Some(url.to_owned());
+            add(&mut address, &source(url, "p@ss/1:ü".into()));
+            address.unwrap_or_default()
+        };
+        assert_eq!(
+            fetched("https://ci@m.example/a@b"),
+            "https://ci:p%40ss%2F1%3A%C3%BC@m.example/a@b"
+        );
+        assert_eq!(fetched("https://m.example/a@b"), "https://m.example/a@b");
+        let refused = |url: &str, password: Value| validate(&source(url, password), &Path::of("binary")).has_errors();
+        assert!(refused("https://ci:secret@m.example/a", Value::Null));
+        assert!(refused("https://m.example/a", "secret".into()));
+        assert!(!refused("https://ci@m.example/a", "secret".into()));
+        assert!(!refused("https://m.example/a:b@c", Value::Null));
+    }
+}

@@ -1,0 +1,79 @@
+//! What follows for a k3s server from its configuration, before anything is touched.
+
+use super::{install, whole};
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+use crate::resource::service_state::ServiceState;
+
+/// Refines a plan.
+pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
+    let mut diagnostics = Diagnostics::new();
+    ServiceState::Running.set(&mut planned);
+    let known = planned.get("install").is_wholly_known() && planned.get("config").is_wholly_known();
+    let whole = if known && planned.get("server").as_str().is_some() {
+        whole(&planned, &mut diagnostics)
+    } else {
+        None
+    };
+    let (binary, sum) = { whole.as_ref() }
+        .and_then(|whole| install::wanted(&whole.server.install))
+        .unzip();
+    planned.set("binary", binary.map_or(Value::Unknown, Value::from));
+    let text = |value: &Value| value.as_str().map(install::version_text);
+    let version = planned.get("version").clone();
+    if text(&version).is_some() && text(&version) == text(prior.get("version")) {
+        planned.set("version", prior.get("version").clone());
+    }
+    let same = planned.get("binary") == prior.get("binary") && !prior.get("binary").is_null();
+    planned.set(
+        "binary_sha256",
+        match sum.flatten() {
+            // An earlier version of the provider made it, and the next refresh fills it in.
+            _ if same && prior.get("binary_sha256").is_null() => Value::Null,
+            Some(sum) => sum.into(),
+            // What replaced it is taken as it is.
+            None if same && !ServiceState::RestartPending.is_in(prior) => prior.get("binary_sha256").clone(),
+            None => Value::Unknown,
+        },
+    );
+    planned.set(
+        "running_version",
+        match version {
+            Value::Null if same => prior.get("running_version").clone(),
+            Value::Null => Value::Unknown,
+            version => text(&version).map_or(Value::Unknown, Value::from),
+        },
+    );
+    match whole {
+        Some(whole) => {
+            let (server, cluster) = (&whole.server.server, &whole.server.cluster.name);
+            // What it is known by is there when it is: whoever uses the ID waits for k3s.
+            match prior.is_null() {
+                true => planned.set("id", Value::Unknown),
+                false => planned.set("id", format!("{cluster}/{server}")),
+            }
+            let address = { whole.translation.iter().flat_map(|all| all.members()) }
+                .find(|(name, _)| name.as_str() == server)
+                .map(|(_, address)| address.to_string());
+            planned.set("member_address", address);
+            planned.set("configuration", whole.configuration);
+            planned.set("url", whole.url.as_str());
+            // The address in it.
+            if prior.get("url").as_str() != Some(&whole.url) {
+                planned.set("kubeconfig", Value::Unknown);
+            }
+        }
+        None => {
+            for name in ["configuration", "url"] {
+                planned.set(name, Value::Unknown);
+            }
+        }
+    }
+    if planned.get("join_token").is_null() {
+        planned.set("join_token", Value::Unknown);
+    }
+    if planned.get("kubeconfig").is_null() {
+        planned.set("kubeconfig", Value::Unknown);
+    }
+    (planned, diagnostics)
+}
