@@ -5,6 +5,13 @@ use std::error::Error;
 const PROTOCOLS: [&str; 3] = ["tfplugin6.proto", "go_plugin.proto", "health.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
+    // The machine's libssh2 may be older than the floor in Cargo.toml, and Cargo can't unset a variable for a dependency.
+    println!("cargo::rerun-if-env-changed=LIBSSH2_SYS_USE_PKG_CONFIG");
+    if std::env::var_os("LIBSSH2_SYS_USE_PKG_CONFIG").is_some() {
+        return Err(
+            "Unset LIBSSH2_SYS_USE_PKG_CONFIG. The provider needs the libssh2 that comes with its crates.".into(),
+        );
+    }
     for file in PROTOCOLS {
         println!("cargo::rerun-if-changed=proto/{file}");
     }

@@ -157,6 +157,21 @@ fn uses_are_seen_in_all_their_forms() {
     assert_eq!(names, ["etcd", "host", "plugin", "topology"]);
 }
 
+#[test]
+fn only_the_transport_knows_its_library() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&src, &mut files);
+    files.retain(|file| !file.starts_with(src.join("host/link/libssh2")));
+    files.retain(|file| {
+        std::fs::read_to_string(file)
+            .unwrap()
+            .replace("libssh2::", "")
+            .contains("ssh2::")
+    });
+    assert!(files.is_empty(), "{files:?}");
+}
+
 /// What the product does with its own sentences that it may not: read them. Without white space, as lines may break anywhere.
 const READS_SENTENCES: &[&str] = &[
     ".to_string().contains(",

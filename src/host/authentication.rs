@@ -2,22 +2,13 @@
 
 use std::time::Duration;
 
-use ssh2::{ErrorCode, KeyboardInteractivePrompt, MethodType, Prompt, Session};
-
 use super::errors::ConnectError;
-use super::identity::Identity;
 use super::known_hosts::{self, HostKey, Known, Verdict};
+use super::link::{Attempt, Fault, Methods, Session, Transport};
 use super::methods;
 use super::said::one_line;
-use super::secret::Secret;
-use super::target::{Credential, Target};
+use super::target::Target;
 use crate::platform::Socket;
-
-/// The server's refusals (`libssh2.h`): a credential is wrong, rather than the session broken.
-const AUTHENTICATION_FAILED: i32 = -18;
-const PUBLIC_KEY_UNVERIFIED: i32 = -19;
-/// libssh2's word for a handshake in which both sides found no method in common, or never came to compare them.
-const NO_AGREEMENT: i32 = -5;
 
 const PINNED: &str = "the pinned host key";
 
@@ -55,45 +46,29 @@ pub(super) fn establish(
 ) -> Result<(Session, Shown), LoginFailure> {
     let server = target.to_string();
     let known = known_keys(target, seen_before)?;
-    let broken = |step: &'static str| {
-        let server = server.clone();
-        move |error: ssh2::Error| match error.code() {
-            ErrorCode::Session(-9 | -30) => ConnectError::TimedOut {
-                server,
-                step,
-                waited: time,
-            },
-            _ => ConnectError::Broken {
-                server,
-                step,
-                detail: error.message().to_owned(),
-            },
-        }
+    let broken = |step: &'static str, fault: Fault| match (server.clone(), fault) {
+        (server, Fault::TimedOut) => ConnectError::TimedOut {
+            server,
+            step,
+            waited: time,
+        },
+        (server, Fault::NoAgreement(detail) | Fault::Broken(detail)) => ConnectError::Broken { server, step, detail },
     };
-    let mut session = Session::new().map_err(broken("preparing"))?;
-    session.set_tcp_stream(socket);
-    session.set_timeout(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
-    let host_keys = host_key_preference(&known);
-    let taken = methods::TAKEN.map(|(kind, taken)| (kind, taken.join(",")));
-    for (kind, taken) in taken.iter().chain([&(MethodType::HostKey, host_keys)]) {
-        session.method_pref(*kind, taken).map_err(broken("preparing"))?;
-    }
-    session.handshake().map_err(|error| LoginFailure {
-        disagrees: error.code() == ErrorCode::Session(NO_AGREEMENT),
-        error: broken("shaking hands")(error),
+    let session = Session::shake_hands(socket, time, &host_key_preference(&known)).map_err(|fault| LoginFailure {
+        disagrees: matches!(fault, Fault::NoAgreement(_)),
+        error: broken("shaking hands", fault),
     })?;
-    let key = session
-        .host_key()
-        .and_then(|(blob, _)| HostKey::from_blob(blob))
-        .ok_or_else(|| ConnectError::Broken {
-            server: server.clone(),
-            step: "shaking hands",
-            detail: "the host key can't be understood".to_owned(),
-        })?;
+    let Some(key) = session.host_key().and_then(HostKey::from_blob) else {
+        return Err(broken(
+            "shaking hands",
+            Fault::Broken("the host key can't be understood".to_owned()),
+        )
+        .into());
+    };
     // Before this, nothing that is secret is sent.
     let unused = judge(target, &known, &key)?;
     fits_pin(target, &key)?;
-    authenticate(&session, target, &broken)?;
+    authenticate(&session, target, |fault| broken("authenticating", fault))?;
     Ok((session, Shown { key, unused }))
 }
 
@@ -135,7 +110,7 @@ pub(super) fn fits_pin(target: &Target, key: &HostKey) -> Result<(), ConnectErro
 }
 
 /// The algorithms of the known keys first: a machine has several keys, and shows the one that is asked for.
-fn host_key_preference(known: &Known) -> String {
+fn host_key_preference(known: &Known) -> Vec<&'static str> {
     let algorithms = known.algorithms();
     let is_known = |method: &&str| {
         algorithms
@@ -143,7 +118,7 @@ fn host_key_preference(known: &Known) -> String {
             .any(|known| known == method || (*known == "ssh-rsa" && method.starts_with("rsa-")))
     };
     let (first, then): (Vec<&str>, Vec<&str>) = methods::HOST_KEYS.iter().copied().partition(is_known);
-    [first, then].concat().join(",")
+    [first, then].concat()
 }
 
 /// Whether the machine may be believed; with the lines that could have said more.
@@ -173,190 +148,45 @@ fn judge(target: &Target, known: &Known, key: &HostKey) -> Result<Vec<String>, C
 }
 
 /// Tries the credentials in order. What the server accepts is only asked for when all failed: it costs a round trip.
-fn authenticate<F>(session: &Session, target: &Target, broken: &dyn Fn(&'static str) -> F) -> Result<(), ConnectError>
-where
-    F: FnOnce(ssh2::Error) -> ConnectError,
-{
-    let (mut tried, mut asked) = (Vec::new(), false);
-    for credential in &target.credentials {
-        let attempts = match credential {
-            Credential::Agent { socket, only } => with_agent(session, &target.user, socket.as_deref(), only.as_deref()),
-            Credential::PrivateKey {
-                key,
-                passphrase,
-                certificate,
-            } => with_key_and_certificate(session, &target.user, key, passphrase.as_ref(), certificate.as_deref()),
-            Credential::Password(password) => with_password(session, &target.user, password),
-        };
-        for attempt in attempts {
-            match attempt {
-                Attempt::In => return Ok(()),
-                Attempt::Refused(why) => {
-                    asked = true;
-                    tried.push(why);
-                }
-                Attempt::Unusable(why) => tried.push(why),
-                Attempt::Broken(error) => return Err(broken("authenticating")(error)),
-            }
+fn authenticate(
+    session: &impl Transport,
+    target: &Target,
+    broken: impl FnOnce(Fault) -> ConnectError,
+) -> Result<(), ConnectError> {
+    let (mut tried, mut known, mut asked) = (Vec::new(), Vec::new(), false);
+    for attempt in target
+        .credentials
+        .iter()
+        .flat_map(|credential| session.offer(&target.user, credential))
+    {
+        asked |= !matches!(attempt, Attempt::Unusable(_));
+        match attempt {
+            Attempt::In => return Ok(()),
+            Attempt::Known(key) => known.push(key),
+            Attempt::Refused(why) | Attempt::Unusable(why) => tried.push(why),
+            Attempt::Broken(fault) => return Err(broken(fault)),
         }
     }
-    let offered = match session.auth_methods(&target.user) {
-        Ok("") => "nothing".to_owned(),
-        Ok(methods) => one_line(methods),
-        Err(_) if session.authenticated() => return Ok(()),
-        Err(_) => "(it closed the connection before saying so)".to_owned(),
+    let methods = session.next_methods(&target.user);
+    // With `AuthenticationMethods`, OpenSSH no longer names a method that has succeeded.
+    let verdict = match &methods {
+        Methods::Named(names) if !names.split(',').any(|name| name == "publickey") => {
+            "accepted, but the server asks for a second method"
+        }
+        _ => "refused by the server",
+    };
+    tried.splice(..0, known.iter().map(|key| format!("{key}: {verdict}")));
+    let offered = match methods {
+        Methods::NotNeeded => return Ok(()),
+        Methods::Named(names) if names.is_empty() => "nothing".to_owned(),
+        Methods::Named(names) => one_line(&names),
+        Methods::Closed => "(it closed the connection before saying so)".to_owned(),
     };
     let server = target.to_string();
     Err(match asked {
         true => ConnectError::Authentication { server, tried, offered },
         false => ConnectError::Unusable { server, tried, offered },
     })
-}
-
-enum Attempt {
-    In,
-    Refused(String),
-    /// The server was not asked.
-    Unusable(String),
-    Broken(ssh2::Error),
-}
-
-fn attempt(method: &str, result: Result<(), ssh2::Error>) -> Attempt {
-    match result {
-        Ok(()) => Attempt::In,
-        Err(error) => match error.code() {
-            ErrorCode::Session(AUTHENTICATION_FAILED | PUBLIC_KEY_UNVERIFIED) => {
-                Attempt::Refused(format!("{method}: refused by the server"))
-            }
-            ErrorCode::Session(-7 | -9 | -13 | -30 | -43) => Attempt::Broken(error),
-            _ => Attempt::Refused(format!("{method}: {}", error.message())),
-        },
-    }
-}
-
-/// The certificate first, as OpenSSH does it, and then the key alone.
-fn with_key_and_certificate(
-    session: &Session,
-    user: &str,
-    key: &Secret,
-    passphrase: Option<&Secret>,
-    certificate: Option<&str>,
-) -> Vec<Attempt> {
-    let mut attempts = Vec::new();
-    if let Some(certificate) = certificate {
-        attempts.push(match with_key(session, user, key, passphrase, Some(certificate)) {
-            Attempt::Refused(_) => {
-                Attempt::Refused("private key with its certificate: refused by the server".to_owned())
-            }
-            other => other,
-        });
-    }
-    if matches!(attempts.last(), None | Some(Attempt::Refused(_))) {
-        attempts.push(with_key(session, user, key, passphrase, None));
-    }
-    attempts
-}
-
-fn with_key(
-    session: &Session,
-    user: &str,
-    key: &Secret,
-    passphrase: Option<&Secret>,
-    certificate: Option<&str>,
-) -> Attempt {
-    let result = session.userauth_pubkey_memory(user, certificate, key.expose(), passphrase.map(Secret::expose));
-    match result {
-        // libssh2 says "unable to extract public key" for a wrong passphrase and for what isn't a key.
-        Err(error) if matches!(error.code(), ErrorCode::Session(-16 | -48)) => {
-            let hint = match passphrase {
-                Some(_) => "is it a private key, and is the passphrase right?",
-                None => "is it a private key, and does it need a passphrase?",
-            };
-            Attempt::Unusable(format!("private key: can't be used ({}): {hint}", error.message()))
-        }
-        other => attempt("private key", other),
-    }
-}
-
-/// The agent's keys, one after the other; of those only the ones in `only`, where that is given.
-fn with_agent(
-    session: &Session,
-    user: &str,
-    socket: Option<&std::path::Path>,
-    only: Option<&[Identity]>,
-) -> Vec<Attempt> {
-    let identities = || {
-        let mut agent = session.agent()?;
-        if let Some(path) = socket {
-            agent.set_identity_path(path)?;
-        }
-        agent.connect()?;
-        agent.list_identities()?;
-        let identities = agent.identities()?;
-        Ok::<_, ssh2::Error>((agent, identities))
-    };
-    let (agent, identities) = match identities() {
-        Ok(found) => found,
-        Err(error) => return vec![Attempt::Unusable(format!("agent: {}", error.message()))],
-    };
-    let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.is(blob)));
-    let offered: Vec<_> = identities.iter().filter(|identity| is_meant(identity.blob())).collect();
-    if offered.is_empty() {
-        let why = match only {
-            None => "agent: it has no keys".to_owned(),
-            Some(only) => {
-                let named: Vec<String> = only.iter().map(Identity::fingerprint).collect();
-                format!("agent: it does not have the named key ({})", named.join(", "))
-            }
-        };
-        return vec![Attempt::Unusable(why)];
-    }
-    let mut attempts = Vec::new();
-    for identity in offered {
-        let result = attempt(
-            &format!("agent's key \"{}\"", identity.comment()),
-            agent.userauth(user, identity),
-        );
-        let last = !matches!(result, Attempt::Refused(_) | Attempt::Unusable(_));
-        attempts.push(result);
-        if last {
-            break;
-        }
-    }
-    attempts
-}
-
-/// `password` first, and only when that was refused `keyboard-interactive`.
-fn with_password(session: &Session, user: &str, password: &Secret) -> Vec<Attempt> {
-    let first = attempt("password", session.userauth_password(user, password.expose()));
-    if matches!(first, Attempt::Refused(_)) {
-        vec![first, with_answers(session, user, password)]
-    } else {
-        vec![first]
-    }
-}
-
-/// `keyboard-interactive`, the password as the answer to every hidden question.
-fn with_answers(session: &Session, user: &str, password: &Secret) -> Attempt {
-    struct Answers<'a>(&'a Secret);
-    impl KeyboardInteractivePrompt for Answers<'_> {
-        fn prompt<'a>(&mut self, _username: &str, _instructions: &str, prompts: &[Prompt<'a>]) -> Vec<String> {
-            prompts
-                .iter()
-                .map(|prompt| {
-                    if prompt.echo {
-                        String::new()
-                    } else {
-                        self.0.expose().to_owned()
-                    }
-                })
-                .collect()
-        }
-    }
-    attempt(
-        "keyboard-interactive",
-        session.userauth_keyboard_interactive(user, &mut Answers(password)),
-    )
 }
 
 #[cfg(test)]
@@ -367,10 +197,14 @@ mod tests {
     fn known_algorithms_come_first() {
         let ed25519 = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
         let known = Known::default().pinned(HostKey::from_line(ed25519).expect("a key"), "test");
-        assert!(host_key_preference(&known).starts_with("ssh-ed25519,ecdsa"));
+        assert!(host_key_preference(&known).join(",").starts_with("ssh-ed25519,ecdsa"));
         let mut blob = b"\0\0\0\x07ssh-rsa".to_vec();
         blob.extend([0; 8]);
         let known = Known::default().pinned(HostKey::from_blob(&blob).expect("a key"), "test");
-        assert!(host_key_preference(&known).starts_with("rsa-sha2-512,rsa-sha2-256,ssh-ed25519"));
+        assert!(
+            host_key_preference(&known)
+                .join(",")
+                .starts_with("rsa-sha2-512,rsa-sha2-256,ssh-ed25519")
+        );
     }
 }

@@ -1,7 +1,5 @@
 //! The methods of the SSH handshake: those that this side takes, and those that a server offers. PURE.
 
-use ssh2::MethodType;
-
 /// Host key algorithms, the best first. SHA-1 and DSA are left out, as OpenSSH does since 8.8.
 pub(super) const HOST_KEYS: &[&str] = &[
     "ssh-ed25519",
@@ -14,7 +12,7 @@ pub(super) const HOST_KEYS: &[&str] = &[
 
 /// Key exchanges, the best first; libssh2 leaves out those that it was built without, and adds the mark of a strict exchange itself.
 /// SHA-1 and the group of 1024 bits are left out.
-const KEY_EXCHANGES: &[&str] = &[
+pub(super) const KEY_EXCHANGES: &[&str] = &[
     "mlkem768x25519-sha256",
     "mlkem768nistp256-sha256",
     "mlkem1024nistp384-sha384",
@@ -30,7 +28,7 @@ const KEY_EXCHANGES: &[&str] = &[
 ];
 
 /// Ciphers, the best first. Those in CBC mode are left out (CVE-2008-5161), and so are RC4 and the ones with blocks of 64 bits.
-const CIPHERS: &[&str] = &[
+pub(super) const CIPHERS: &[&str] = &[
     "aes256-gcm@openssh.com",
     "aes128-gcm@openssh.com",
     "chacha20-poly1305@openssh.com",
@@ -40,20 +38,11 @@ const CIPHERS: &[&str] = &[
 ];
 
 /// MACs, the best first. SHA-1, MD5 and RIPEMD are left out.
-const MACS: &[&str] = &[
+pub(super) const MACS: &[&str] = &[
     "hmac-sha2-256-etm@openssh.com",
     "hmac-sha2-512-etm@openssh.com",
     "hmac-sha2-256",
     "hmac-sha2-512",
-];
-
-/// What libssh2 is told to take, but for host keys, whose order depends on the server.
-pub(super) const TAKEN: [(MethodType, &[&str]); 5] = [
-    (MethodType::Kex, KEY_EXCHANGES),
-    (MethodType::CryptCs, CIPHERS),
-    (MethodType::CryptSc, CIPHERS),
-    (MethodType::MacCs, MACS),
-    (MethodType::MacSc, MACS),
 ];
 
 /// The longest packet that has to be understood (RFC 4253, 6.1).
@@ -246,7 +235,7 @@ mod tests {
 
     #[test]
     fn nothing_old_is_taken() {
-        let all = TAKEN.iter().flat_map(|(_, taken)| taken.iter()).chain(HOST_KEYS);
+        let all = [KEY_EXCHANGES, CIPHERS, MACS, HOST_KEYS].into_iter().flatten();
         for method in all {
             let old = [
                 "cbc", "sha1", "md5", "ripemd", "arcfour", "3des", "group1-", "ssh-rsa", "ssh-dss",

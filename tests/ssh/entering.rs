@@ -305,3 +305,24 @@ async fn an_agent_with_a_certificate() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_key_and_a_password_together() {
+    let server = Sshd::start("PasswordAuthentication yes\nAuthenticationMethods publickey,password");
+    // The server reads the keys as the user.
+    std::fs::set_permissions(
+        server.folder.path(),
+        std::os::unix::fs::PermissionsExt::from_mode(0o755),
+    )
+    .expect("opened");
+    let user = User::create("both", "");
+    let mut target = server.target();
+    target.user.clone_from(&user.name);
+    let error = connect(&target).await.expect_err("a password is missing").to_string();
+    assert!(
+        error.contains("private key: accepted") && error.contains("accepts: password"),
+        "{error}"
+    );
+    target.credentials.push(Credential::Password(Secret::new(PASSWORD)));
+    connect(&target).await.expect("both");
+}

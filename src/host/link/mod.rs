@@ -3,10 +3,10 @@
 //! Every channel is a pair of local sockets: the thread carries bytes between its end and libssh2, the caller has the other end as an
 //! ordinary tokio stream. So flow control is the system's, and nobody but the thread touches libssh2, which isn't made for several hands.
 
-mod carrier;
 mod fate;
-mod lane;
+mod libssh2;
 mod near;
+mod transport;
 mod wire;
 
 use std::io::{self, Write as _};
@@ -18,11 +18,15 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::platform::{Socket, socket_pair};
-use carrier::Carrier;
 pub(super) use fate::Fate;
 pub(super) use near::Near;
 use near::{Far, ends};
+use transport::Channels;
+pub(super) use transport::{Attempt, Fault, Methods, Transport};
 pub(super) use wire::Wire;
+
+/// The transport in use.
+pub(super) type Session = libssh2::Libssh2;
 
 /// An authenticated connection. Dropping it ends it.
 #[derive(Debug)]
@@ -65,7 +69,7 @@ impl Link {
     /// # Errors
     /// When the system has no more sockets or threads.
     pub(super) fn start(
-        session: ssh2::Session,
+        session: impl Transport,
         wire: Wire,
         keep_alive: Duration,
         fate: Arc<Fate>,
@@ -75,18 +79,17 @@ impl Link {
         waker.set_nonblocking(true)?;
         woken.set_nonblocking(true)?;
         let (commands, receiver) = std::sync::mpsc::channel();
-        let carrier = Carrier::new(
-            session,
+        let channels = Channels {
             wire,
-            receiver,
+            commands: receiver,
             woken,
             keep_alive,
-            Arc::clone(&fate),
+            fate: Arc::clone(&fate),
             spare_channel,
-        );
+        };
         std::thread::Builder::new()
             .name("ssh".to_owned())
-            .spawn(move || carrier.run())?;
+            .spawn(move || session.carry(channels))?;
         Ok(Self {
             commands: Some(commands),
             waker,

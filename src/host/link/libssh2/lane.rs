@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustix::event::{PollFd, PollFlags};
 use tokio::sync::oneshot;
 
-use super::near::Far;
+use crate::host::link::near::Far;
 
 /// Bytes are moved in pieces of this size: two of SSH's largest packets.
 const PIECE: usize = 64 * 1024;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::lane::{Fatal, Lane, is_again, is_fatal};
-use super::{Command, Destination, Fate, Wire};
+use crate::host::link::{Channels, Command, Destination, Fate, Wire};
 use crate::platform::Socket;
 
 pub(super) struct Carrier {
@@ -46,15 +46,15 @@ struct Round {
 }
 
 impl Carrier {
-    pub(super) fn new(
-        session: ssh2::Session,
-        wire: Wire,
-        commands: Receiver<Command>,
-        woken: Socket,
-        keep_alive: Duration,
-        fate: Arc<Fate>,
-        spare_channel: bool,
-    ) -> Self {
+    pub(super) fn new(session: ssh2::Session, channels: Channels) -> Self {
+        let Channels {
+            wire,
+            commands,
+            woken,
+            keep_alive,
+            fate,
+            spare_channel,
+        } = channels;
         session.set_blocking(false);
         // libssh2 counts in whole seconds, and takes none for never.
         let keep_alive = whole_seconds(keep_alive);

@@ -1,0 +1,222 @@
+//! The transport of libssh2. No code outside this folder uses the crate `ssh2`.
+
+mod carrier;
+mod lane;
+
+use std::time::Duration;
+
+use ssh2::{ErrorCode, KeyboardInteractivePrompt, MethodType, Prompt, Session};
+
+use super::transport::{Attempt, Channels, Fault, Methods, Transport};
+use crate::host::identity::Identity;
+use crate::host::methods::{CIPHERS, KEY_EXCHANGES, MACS};
+use crate::host::secret::Secret;
+use crate::host::target::Credential;
+use crate::platform::Socket;
+use carrier::Carrier;
+
+/// The server's refusals (`libssh2.h`): a credential is wrong, rather than the session broken.
+const AUTHENTICATION_FAILED: i32 = -18;
+const PUBLIC_KEY_UNVERIFIED: i32 = -19;
+/// libssh2's word for a handshake in which both sides found no method in common, or never came to compare them.
+const NO_AGREEMENT: i32 = -5;
+
+/// The order of host keys depends on the server, so they are not in here.
+const TAKEN: [(MethodType, &[&str]); 5] = [
+    (MethodType::Kex, KEY_EXCHANGES),
+    (MethodType::CryptCs, CIPHERS),
+    (MethodType::CryptSc, CIPHERS),
+    (MethodType::MacCs, MACS),
+    (MethodType::MacSc, MACS),
+];
+
+pub(crate) struct Libssh2(Session);
+
+impl Transport for Libssh2 {
+    fn shake_hands(socket: Socket, time: Duration, host_key_algorithms: &[&str]) -> Result<Self, Fault> {
+        let mut session = Session::new()?;
+        session.set_tcp_stream(socket);
+        session.set_timeout(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
+        for (kind, taken) in TAKEN {
+            session.method_pref(kind, &taken.join(","))?;
+        }
+        session.method_pref(MethodType::HostKey, &host_key_algorithms.join(","))?;
+        session.handshake()?;
+        Ok(Self(session))
+    }
+
+    fn host_key(&self) -> Option<&[u8]> {
+        self.0.host_key().map(|(blob, _)| blob)
+    }
+
+    fn offer(&self, user: &str, credential: &Credential) -> Vec<Attempt> {
+        match credential {
+            Credential::Agent { socket, only } => with_agent(&self.0, user, socket.as_deref(), only.as_deref()),
+            Credential::PrivateKey {
+                key,
+                passphrase,
+                certificate,
+            } => with_key_and_certificate(&self.0, user, key, passphrase.as_ref(), certificate.as_deref()),
+            Credential::Password(password) => with_password(&self.0, user, password),
+        }
+    }
+
+    fn next_methods(&self, user: &str) -> Methods {
+        match self.0.auth_methods(user) {
+            _ if self.0.authenticated() => Methods::NotNeeded,
+            Ok(methods) => Methods::Named(methods.to_owned()),
+            Err(_) => Methods::Closed,
+        }
+    }
+
+    fn carry(self, channels: Channels) {
+        Carrier::new(self.0, channels).run();
+    }
+}
+
+impl From<ssh2::Error> for Fault {
+    fn from(error: ssh2::Error) -> Self {
+        match error.code() {
+            ErrorCode::Session(-9 | -30) => Self::TimedOut,
+            ErrorCode::Session(NO_AGREEMENT) => Self::NoAgreement(error.message().to_owned()),
+            _ => Self::Broken(error.message().to_owned()),
+        }
+    }
+}
+
+fn attempt(method: &str, result: Result<(), ssh2::Error>) -> Attempt {
+    match result {
+        Ok(()) => Attempt::In,
+        Err(error) => match error.code() {
+            ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => Attempt::Known(method.to_owned()),
+            ErrorCode::Session(AUTHENTICATION_FAILED) => Attempt::Refused(format!("{method}: refused by the server")),
+            ErrorCode::Session(-7 | -9 | -13 | -30 | -43) => Attempt::Broken(error.into()),
+            _ => Attempt::Refused(format!("{method}: {}", error.message())),
+        },
+    }
+}
+
+/// The certificate first, as OpenSSH does it, and then the key alone.
+fn with_key_and_certificate(
+    session: &Session,
+    user: &str,
+    key: &Secret,
+    passphrase: Option<&Secret>,
+    certificate: Option<&str>,
+) -> Vec<Attempt> {
+    let mut attempts = Vec::new();
+    if let Some(certificate) = certificate {
+        attempts.push(match with_key(session, user, key, passphrase, Some(certificate)) {
+            Attempt::Refused(_) => {
+                Attempt::Refused("private key with its certificate: refused by the server".to_owned())
+            }
+            other => other,
+        });
+    }
+    if matches!(attempts.last(), None | Some(Attempt::Refused(_) | Attempt::Known(_))) {
+        attempts.push(with_key(session, user, key, passphrase, None));
+    }
+    attempts
+}
+
+fn with_key(
+    session: &Session,
+    user: &str,
+    key: &Secret,
+    passphrase: Option<&Secret>,
+    certificate: Option<&str>,
+) -> Attempt {
+    let result = session.userauth_pubkey_memory(user, certificate, key.expose(), passphrase.map(Secret::expose));
+    match result {
+        // libssh2 says "unable to extract public key" for a wrong passphrase and for what isn't a key.
+        Err(error) if matches!(error.code(), ErrorCode::Session(-16 | -48)) => {
+            let hint = match passphrase {
+                Some(_) => "is it a private key, and is the passphrase right?",
+                None => "is it a private key, and does it need a passphrase?",
+            };
+            Attempt::Unusable(format!("private key: can't be used ({}): {hint}", error.message()))
+        }
+        other => attempt("private key", other),
+    }
+}
+
+/// The agent's keys, one after the other; of those only the ones in `only`, where that is given.
+fn with_agent(
+    session: &Session,
+    user: &str,
+    socket: Option<&std::path::Path>,
+    only: Option<&[Identity]>,
+) -> Vec<Attempt> {
+    let identities = || {
+        let mut agent = session.agent()?;
+        if let Some(path) = socket {
+            agent.set_identity_path(path)?;
+        }
+        agent.connect()?;
+        agent.list_identities()?;
+        let identities = agent.identities()?;
+        Ok::<_, ssh2::Error>((agent, identities))
+    };
+    let (agent, identities) = match identities() {
+        Ok(found) => found,
+        Err(error) => return vec![Attempt::Unusable(format!("agent: {}", error.message()))],
+    };
+    let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.is(blob)));
+    let offered: Vec<_> = identities.iter().filter(|identity| is_meant(identity.blob())).collect();
+    if offered.is_empty() {
+        let why = match only {
+            None => "agent: it has no keys".to_owned(),
+            Some(only) => {
+                let named: Vec<String> = only.iter().map(Identity::fingerprint).collect();
+                format!("agent: it does not have the named key ({})", named.join(", "))
+            }
+        };
+        return vec![Attempt::Unusable(why)];
+    }
+    let mut attempts = Vec::new();
+    for identity in offered {
+        let result = attempt(
+            &format!("agent's key \"{}\"", identity.comment()),
+            agent.userauth(user, identity),
+        );
+        let last = matches!(result, Attempt::In | Attempt::Broken(_));
+        attempts.push(result);
+        if last {
+            break;
+        }
+    }
+    attempts
+}
+
+/// `password` first, and only when that was refused `keyboard-interactive`.
+fn with_password(session: &Session, user: &str, password: &Secret) -> Vec<Attempt> {
+    let first = attempt("password", session.userauth_password(user, password.expose()));
+    if matches!(first, Attempt::Refused(_)) {
+        vec![first, with_answers(session, user, password)]
+    } else {
+        vec![first]
+    }
+}
+
+/// `keyboard-interactive`, the password as the answer to every hidden question.
+fn with_answers(session: &Session, user: &str, password: &Secret) -> Attempt {
+    struct Answers<'a>(&'a Secret);
+    impl KeyboardInteractivePrompt for Answers<'_> {
+        fn prompt<'a>(&mut self, _username: &str, _instructions: &str, prompts: &[Prompt<'a>]) -> Vec<String> {
+            prompts
+                .iter()
+                .map(|prompt| {
+                    if prompt.echo {
+                        String::new()
+                    } else {
+                        self.0.expose().to_owned()
+                    }
+                })
+                .collect()
+        }
+    }
+    attempt(
+        "keyboard-interactive",
+        session.userauth_keyboard_interactive(user, &mut Answers(password)),
+    )
+}
