@@ -4,13 +4,13 @@ use std::process::ExitCode;
 
 use terraform_provider_etcd::plugin::serve::{About, serve};
 use terraform_provider_etcd::provider;
-use terraform_provider_etcd::resource::refounding;
+use terraform_provider_etcd::resource::other_aliases;
 
 fn main() -> ExitCode {
     let about = About {
         source: "crossnet/etcd",
         version: env!("CARGO_PKG_VERSION"),
     };
-    refounding::share_plans();
+    other_aliases::share_plans();
     serve(about, provider::provider())
 }

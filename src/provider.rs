@@ -29,7 +29,7 @@ use crate::resource::connections::{AuthorityKeys, Connections};
 use crate::resource::k3s_cluster::K3sClusterResource;
 use crate::resource::k3s_server::K3sServerResource;
 use crate::resource::member::MemberResource;
-use crate::resource::refounding;
+use crate::resource::other_aliases;
 use crate::resource::role::RoleResource;
 use crate::resource::server::ServerResource;
 use crate::resource::snapshot::SnapshotResource;
@@ -161,7 +161,7 @@ impl Provider for Etcd {
     }
 
     fn refreshes(&self) {
-        refounding::refreshes();
+        other_aliases::refreshes();
     }
 
     fn resources(&self) -> &[Box<dyn Resource>] {

@@ -31,3 +31,9 @@ pub fn is_written(path: &Path) -> io::Error {
     let text = format!("another run is writing {}", path.display());
     io::Error::new(io::ErrorKind::ResourceBusy, text)
 }
+
+/// The physical memory that this process has, in bytes.
+#[must_use]
+pub fn memory() -> Option<u64> {
+    u64::try_from(memory_stats::memory_stats()?.physical_mem).ok()
+}

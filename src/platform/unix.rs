@@ -144,15 +144,6 @@ pub fn parent() -> Option<String> {
     Some(format!("{number}-{begun}"))
 }
 
-/// The memory that this process has, in bytes. Only Linux tells.
-#[must_use]
-pub fn memory() -> Option<u64> {
-    // In pages, the second number (proc_pid_statm(5)).
-    let sizes = fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = sizes.split_whitespace().nth(1)?.parse().ok()?;
-    Some(pages * u64::try_from(rustix::param::page_size()).ok()?)
-}
-
 /// Makes a file that only this user can read. It is locked as long as it is open: what a killed run left can be told from what another run writes.
 ///
 /// # Errors

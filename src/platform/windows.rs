@@ -96,16 +96,24 @@ pub fn private_temporary_folder(name: &str) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// The process that has started this one, which Windows does not tell for sure.
+/// The process that has started this one: its number, and when it began. Windows uses numbers again.
 #[must_use]
 pub fn parent() -> Option<String> {
-    None
-}
-
-/// The memory that this process has, which is not asked for here.
-#[must_use]
-pub fn memory() -> Option<u64> {
-    None
+    use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
+    let mut system = System::new();
+    let mut about = |process| {
+        system.refresh_processes_specifics(
+            ProcessesToUpdate::Some(&[process]),
+            false,
+            ProcessRefreshKind::nothing(),
+        );
+        system
+            .process(process)
+            .map(|found| (found.parent(), found.start_time()))
+    };
+    let number = about(sysinfo::get_current_pid().ok()?)?.0?;
+    let (_, begun) = about(number)?;
+    Some(format!("{number}-{begun}"))
 }
 
 /// Makes a file that nothing else can write to as long as it is open.

@@ -203,16 +203,17 @@ impl Session {
 
     /// The plan for the cluster, for that of a member that is to go. Terraform may plan the cluster later. With a low `-parallelism` it does so only after
     /// this call. `terraform destroy` plans in a process that refreshes nothing, and there is nothing to wait for.
-    pub async fn cluster_plan(&self) -> ClusterPlan {
+    /// If the whole run `skips_refresh`, it may be an apply as well.
+    pub async fn cluster_plan(&self, skips_refresh: bool) -> ClusterPlan {
         let mut stays = self.stays.subscribe();
-        let refreshes = self.facts().refreshes;
-        if refreshes {
+        let may_stay = self.facts().refreshes || skips_refresh;
+        if may_stay {
             let _ = tokio::time::timeout(PLANS, stays.wait_for(Option::is_some)).await;
         }
         let stays = *stays.borrow_and_update();
         match stays {
             Some(true) => ClusterPlan::Stays,
-            None if refreshes => ClusterPlan::Unknown,
+            None if may_stay => ClusterPlan::Unknown,
             Some(false) | None => ClusterPlan::Goes,
         }
     }
@@ -412,9 +413,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_member_that_goes_learns_whether_its_cluster_stays() {
         let session = Session::default();
-        assert_eq!(session.cluster_plan().now_or_never(), Some(ClusterPlan::Goes));
+        assert_eq!(session.cluster_plan(false).now_or_never(), Some(ClusterPlan::Goes));
+        assert_eq!(session.cluster_plan(true).await, ClusterPlan::Unknown);
         session.refreshes();
-        let (stays, ()) = tokio::join!(session.cluster_plan(), async {
+        let (stays, ()) = tokio::join!(session.cluster_plan(false), async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             session.keep_cluster();
         });
@@ -423,9 +425,9 @@ mod tests {
         assert!(session.cluster_stays(), "it is replaced");
         let other = Session::default();
         other.refreshes();
-        assert_eq!(other.cluster_plan().await, ClusterPlan::Unknown);
+        assert_eq!(other.cluster_plan(false).await, ClusterPlan::Unknown);
         other.end_cluster();
-        assert_eq!(other.cluster_plan().now_or_never(), Some(ClusterPlan::Goes));
+        assert_eq!(other.cluster_plan(false).now_or_never(), Some(ClusterPlan::Goes));
     }
 
     #[test]

@@ -27,6 +27,7 @@ pub mod member;
 pub mod mocked;
 pub mod mounted;
 pub mod objects;
+pub mod other_aliases;
 pub mod ports;
 pub mod private_state;
 pub mod random;

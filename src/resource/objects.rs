@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use super::connections::Connections;
-use super::private_state::PrivateState;
+use super::other_aliases;
+use super::private_state::{Note, PrivateState};
 use super::random::random_text;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -88,9 +89,9 @@ impl Members {
         let Some((cluster, server)) = cluster.zip(server) else {
             return Diagnostics::new();
         };
-        let (thing, object) = ((self.thing)(cluster, server), PrivateState::read(private).object);
+        let (thing, private) = ((self.thing)(cluster, server), PrivateState::read(private));
         let name = format!("member {server}");
-        refuse_twice(connections, (self.block, &name), (&thing, object.as_ref()), goes)
+        refuse_twice(connections, (self.block, &name), (&thing, &private), goes)
     }
 }
 
@@ -98,11 +99,15 @@ impl Members {
 pub fn refuse_twice(
     connections: &Connections,
     (block, name): (&str, &str),
-    (thing, object): (&str, Option<&Incarnation>),
+    (thing, private): (&str, &PrivateState),
     goes: bool,
 ) -> Diagnostics {
+    let object = private.object.as_ref();
+    // Only imported objects count as kept: in `terraform test`, the other process may be that of an earlier run.
+    let elsewhere =
+        (goes || private.has(Note::FromImport)) && other_aliases::has_opposite(&format!("{thing} of {object:?}"), goes);
     let newest = connections.newest();
-    let Some(newest) = newest.filter(|newest| newest.is_planned_twice(thing, object, goes)) else {
+    let Some(newest) = newest.filter(|newest| newest.is_planned_twice(thing, object, goes) || elsewhere) else {
         return Diagnostics::new();
     };
     if newest.later_run.load(Ordering::Relaxed) {

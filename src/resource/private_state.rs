@@ -33,10 +33,12 @@ pub enum Note {
     OtherObject,
     /// The object was just imported: whatever object the thing belonged to, it is this one's now.
     Imported,
+    /// An import made the object, and no apply has changed it since. The state may have the same thing at another address.
+    FromImport,
 }
 
 impl Note {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Unverified,
         Self::Created,
         Self::ClusterStays,
@@ -45,6 +47,7 @@ impl Note {
         Self::Unreached,
         Self::OtherObject,
         Self::Imported,
+        Self::FromImport,
     ];
 
     /// Its code, in both forms. Never changed: it is in the states of users.
@@ -58,6 +61,7 @@ impl Note {
             Self::Unreached => "unreached",
             Self::OtherObject => "other-object",
             Self::Imported => "imported",
+            Self::FromImport => "from-import",
         }
     }
 

@@ -1,12 +1,5 @@
 //! What a plan says if a cluster is to be made in the place of a founded one. What decides is [`crate::membership::refounding`].
 
-mod notes;
-
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{LazyLock, OnceLock};
-
-use notes::{Event, Notes};
-
 use crate::membership::refounding::Planned;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -14,58 +7,15 @@ use crate::plugin::value::Value;
 use crate::resource::connections::Connections;
 use crate::resource::founded::FOUNDED;
 use crate::resource::objects::refuse_twice;
+use crate::resource::other_aliases::{Event, opposite};
+use crate::resource::private_state::PrivateState;
 
 /// A plan can't refuse that: Terraform does not ask the provider about the delete of a tainted object.
 pub const TAINTED: &str =
     " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
 
-/// The first plan of a cluster looks for them: Terraform starts the provider several times in each run, often only for its schema.
-static NOTES: OnceLock<LazyLock<Option<Notes>>> = OnceLock::new();
-
-/// Has this process and those of other aliases in the same run of Terraform learn of each other's plans.
-pub fn share_plans() {
-    // It is called once.
-    let _ = NOTES.set(LazyLock::new(Notes::of_this_run));
-}
-
 fn elsewhere(kind: Kind, event: Event, cluster: &Planned) -> Option<Planned> {
     opposite(kind.cluster, event, cluster)
-}
-
-fn opposite(kind: &str, event: Event, planned: &Planned) -> Option<Planned> {
-    let notes = LazyLock::force(NOTES.get()?).as_ref()?;
-    notes
-        .refreshed
-        .store(REFRESHED.load(Ordering::Relaxed), Ordering::Relaxed);
-    notes.add(kind, event, planned).into_iter().next()
-}
-
-static REFRESHED: AtomicBool = AtomicBool::new(false);
-
-/// This process refreshes resources, so its plan is not that of `terraform destroy` alone.
-pub fn refreshes() {
-    REFRESHED.store(true, Ordering::Relaxed);
-}
-
-/// A role, a user or access control, in the notes.
-const ACCESS: &str = "access";
-
-fn thing(name: &str) -> Planned {
-    Planned {
-        name: name.to_owned(),
-        places: [name.to_owned()].into(),
-    }
-}
-
-/// Notes that this plan creates or deletes a role, a user or access control. Returns whether another alias plans the opposite.
-pub fn has_opposite(name: &str, goes: bool) -> bool {
-    let event = if goes { Event::Goes } else { Event::Comes };
-    opposite(ACCESS, event, &thing(name)).is_some()
-}
-
-/// A role, a user or access control is created or deleted now.
-pub fn thing_done(name: &str) {
-    opposite(ACCESS, Event::Done, &thing(name));
 }
 
 /// A cluster was made or taken away.
@@ -164,7 +114,12 @@ pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, plan
 fn refuse_twice_cluster(connections: &Connections, kind: Kind, prior: &Value, goes: bool) -> Diagnostics {
     let name = format!("cluster {}", planned(prior).name);
     let thing = format!("{} {}", kind.cluster, token(kind, prior));
-    refuse_twice(connections, (kind.cluster, &name), (&thing, None), goes)
+    refuse_twice(
+        connections,
+        (kind.cluster, &name),
+        (&thing, &PrivateState::default()),
+        goes,
+    )
 }
 
 fn token(kind: Kind, block: &Value) -> &str {

@@ -234,6 +234,16 @@ fn members_whose_block_gets_another_name_without_moved() -> Result<()> {
             "from {from} to {to}: {members:?}"
         );
     }
+    // Without a refresh, the first calls are the same as those of `terraform destroy`.
+    scene.terraform.write(
+        "main.tf",
+        &text.replace("\"etcd_member\" \"this\"", "\"etcd_member\" \"third\""),
+    )?;
+    scene
+        .terraform
+        .run(&[&APPLY[..], &["-refresh=false", "-parallelism=1"]].concat())?
+        .ok()?;
+    scene.is_whole()?;
     let written = writer.stop()?;
     eprintln!("{written}");
     written.nothing_lost()?;

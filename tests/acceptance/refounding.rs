@@ -14,7 +14,7 @@ use crate::writer::Writer;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// What a plan with these arguments is refused with.
-fn refused(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<String> {
+pub(crate) fn refused(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<String> {
     let plan = [&["plan", "-input=false", "-no-color"], arguments].concat();
     let said = terraform.run(&plan)?;
     ensure!(!said.success(), "the plan succeeded:\n{}", said.stdout);

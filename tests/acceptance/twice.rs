@@ -8,6 +8,7 @@ use crate::adoption::servers;
 use crate::complaints::has;
 use crate::configuration::Configuration;
 use crate::prefix;
+use crate::refounding::{by_another_alias, refused};
 use crate::scaling::{Scene, VERSION};
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
@@ -51,16 +52,16 @@ fn a_thing_that_is_imported_at_another_address_is_not_deleted_at_the_first() -> 
         };
         let import = format!("import {{\n{each}  to = {to}{key}\n  id = jsonencode({id})\n}}\n");
         let imported = text.clone() + &import;
-        terraform.write("main.tf", &imported)?;
-        let plan = terraform.run(&["plan", "-no-color", "-input=false"])?;
-        anyhow::ensure!(plan.code == 1, "{from}: {}", plan.stdout);
-        let words = plan
-            .stderr
-            .replace('│', " ")
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" ");
-        has(&words, &[&format!("The plan would delete {said}"), "removed { from"]).context(from.clone())?;
+        let mut configurations = vec![imported.clone()];
+        // The delete of a cluster whose members run is refused in the apply.
+        if kind != "etcd_cluster" {
+            configurations.push(by_another_alias(&imported, &[&format!("\"{kind}\" \"other\" {{")])?);
+        }
+        for configuration in configurations {
+            terraform.write("main.tf", &configuration)?;
+            let words = refused(terraform, &[]).context(configuration)?;
+            has(&words, &[&format!("The plan would delete {said}"), "removed { from"]).context(from.clone())?;
+        }
 
         // The block that the error shows.
         let removed = format!("removed {{\n  from = {from}\n  lifecycle {{\n    destroy = false\n  }}\n}}\n");
@@ -71,5 +72,6 @@ fn a_thing_that_is_imported_at_another_address_is_not_deleted_at_the_first() -> 
         scene.is_whole()?;
         is_on(&lab, terraform, "a1", VERSION)?;
     }
-    Ok(())
+    // Its first plan keeps the imported objects, and its second one deletes them.
+    terraform.destroy().map(drop)
 }

@@ -12,8 +12,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::resource::connections::Connections;
 use crate::resource::objects::{self, Creating};
+use crate::resource::other_aliases;
 use crate::resource::private_state::{Note, PrivateState};
-use crate::resource::refounding;
 
 use super::QUESTION;
 
@@ -87,21 +87,21 @@ impl Thing {
         // Both take a note of the plan.
         let (here, elsewhere) = (
             connections.session(token).plans_both(&self.known_as, goes),
-            refounding::has_opposite(&self.known_as, goes),
+            other_aliases::has_opposite(&self.known_as, goes),
         );
         known.is_none() && (here || elsewhere)
     }
 
     /// It is created or deleted now, so the notes of this run's plan no longer count.
     pub fn done(&self) {
-        refounding::thing_done(&self.known_as);
+        other_aliases::thing_done(&self.known_as);
     }
 
     /// Refuses a plan that keeps this object, and deletes it at another address.
     pub fn refuse_twice(&self, connections: &Connections, private: &[u8], goes: bool) -> Diagnostics {
-        let object = PrivateState::read(private).object;
+        let private = PrivateState::read(private);
         let (block, name) = (format!("etcd_{}", self.kind), self.to_string());
-        objects::refuse_twice(connections, (&block, &name), (&self.known_as, object.as_ref()), goes)
+        objects::refuse_twice(connections, (&block, &name), (&self.known_as, &private), goes)
     }
 
     async fn belongs_to(&self, api: &Api) -> Result<Option<Incarnation>, ApiError> {
@@ -116,13 +116,15 @@ impl Thing {
     pub async fn seen(&self, api: &Api, private: &[u8]) -> Result<Vec<u8>, ApiError> {
         let now = self.belongs_to(api).await?;
         let before = PrivateState::read(private);
+        let from_import = before.has(Note::Imported) || before.has(Note::FromImport);
         let own = if before.has(Note::Imported) {
             now.clone()
         } else {
             before.object
         };
         let other = is_superseded(own.as_ref(), now.as_ref());
-        Ok(PrivateState::of(own).with_if(other, Note::OtherObject).write())
+        let private = PrivateState::of(own).with_if(other, Note::OtherObject);
+        Ok(private.with_if(from_import, Note::FromImport).write())
     }
 
     /// Notes that the object with this private state is to stay. Says whether the thing belongs to another one, so that an apply has to change

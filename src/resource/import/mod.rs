@@ -20,7 +20,7 @@ use crate::resource::cluster::servers::on_each;
 use crate::resource::connections::Connections;
 use crate::resource::leaving::imported;
 use crate::resource::member::scheduled;
-use crate::resource::private_state::PrivateState;
+use crate::resource::private_state::{Note, PrivateState};
 use crate::resource::server::model::ServerModel;
 use crate::resource::ssh_settings::ShownKeys;
 use crate::topology::timing;
@@ -131,7 +131,7 @@ pub(super) fn response(found: Result<(Value, Option<Incarnation>), Diagnostics>)
     let object = found
         .as_ref()
         .ok()
-        .map(|(_, object)| PrivateState::of(object.clone()).write());
+        .map(|(_, object)| PrivateState::of(object.clone()).with(Note::FromImport).write());
     ImportResponse {
         private: object.unwrap_or_default(),
         ..found.map(|(state, _)| (state, Diagnostics::new())).into()

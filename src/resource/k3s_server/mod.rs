@@ -43,6 +43,7 @@ use crate::resource::import::given;
 use crate::resource::k3s::API_PORT;
 use crate::resource::k3s::model as cluster_model;
 use crate::resource::objects::Creating;
+use crate::resource::other_aliases::skips_refresh;
 use crate::resource::private_state::{Note, PrivateState};
 use crate::resource::service_state::ServiceState;
 use crate::resource::timeouts;
@@ -346,7 +347,7 @@ impl Resource for K3sServerResource {
         let twice = self.refuse_twice(prior, &private, true);
         let id = prior.at(&["cluster", "id"]).as_str();
         let plan = match id {
-            Some(id) => self.connections.session(id).cluster_plan().await,
+            Some(id) => self.connections.session(id).cluster_plan(skips_refresh()).await,
             None => ClusterPlan::Goes,
         };
         (PrivateState::read(&private).with_cluster(plan).write(), twice)

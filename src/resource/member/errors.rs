@@ -129,7 +129,9 @@ pub(crate) enum BringUpError {
     /// The members disagree on their list.
     #[error(
         "the member of server {server} was not changed. The cluster has a quorum, and most of its members did not give the same member list in time. \
-         A member may be slow, or another run may change the list. Apply again"
+         A member may be slow, or another run may change the list. If Terraform does not reach a server, mend that first. Then apply again. \
+         If the error stays, compare `etcdctl member list` on the servers. Replace a member that has a list of its own, with \
+         `terraform apply -replace=…`"
     )]
     InDoubt {
         /// Its server.

@@ -58,6 +58,7 @@ use crate::resource::connections::Connections;
 use crate::resource::download_password;
 use crate::resource::etcd_client;
 use crate::resource::objects::Creating;
+use crate::resource::other_aliases::skips_refresh;
 use crate::resource::private_state::{Note, PrivateState};
 use crate::resource::service_state::ServiceState;
 use crate::resource::timeouts;
@@ -335,7 +336,7 @@ impl Resource for MemberResource {
         let twice = self.refuse_twice(prior, &private, true);
         let token = prior.at(&["cluster", "token"]).as_str();
         let plan = match token {
-            Some(token) => self.connections.session(token).cluster_plan().await,
+            Some(token) => self.connections.session(token).cluster_plan(skips_refresh()).await,
             None => ClusterPlan::Goes,
         };
         let server = prior.get("server").as_str();

@@ -17,7 +17,7 @@ const LONGEST_PLAN: Duration = Duration::from_secs(60 * 60);
 
 /// What happens to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Event {
+pub(in crate::resource) enum Event {
     /// A plan takes it away, and it was founded.
     Goes,
     /// A plan makes it.
@@ -75,6 +75,11 @@ impl Notes {
         }
     }
 
+    /// Whether no process of this run has noted a refresh.
+    pub(super) fn none_refreshed(&self) -> bool {
+        !read(&fs::read_to_string(&self.file).unwrap_or_default()).any(|note| note.refreshed)
+    }
+
     fn write(&self, kind: &str, event: Event, cluster: &Planned) -> io::Result<()> {
         let note = Note {
             process: self.process,
@@ -96,8 +101,7 @@ impl Notes {
             Event::Done => return Vec::new(),
         };
         let mut open: Vec<Note> = Vec::new();
-        let notes = text.lines().filter_map(|line| serde_json::from_str::<Note>(line).ok());
-        for note in notes.filter(|note| note.kind == kind && note.cluster.shares_servers(cluster)) {
+        for note in read(text).filter(|note| note.kind == kind && note.cluster.shares_servers(cluster)) {
             match note.event {
                 Event::Done => open.retain(|one| one.cluster.name != note.cluster.name),
                 _ => open.push(note),
@@ -110,6 +114,10 @@ impl Notes {
             .filter(|note| note.process != self.process && note.event == opposite && !is_before(note));
         others.map(|note| note.cluster).collect()
     }
+}
+
+fn read(text: &str) -> impl Iterator<Item = Note> {
+    text.lines().filter_map(|line| serde_json::from_str(line).ok())
 }
 
 fn delete_old(folder: &Path) {
@@ -159,7 +167,9 @@ mod tests {
 
         // `terraform destroy` makes a normal plan of a tainted cluster first.
         let tainted = cluster("tainted", "3");
+        assert!(notes(7).none_refreshed());
         with(6, true).add("etcd_cluster", Event::Comes, &tainted);
+        assert!(!notes(7).none_refreshed());
         assert!(notes(7).add("etcd_cluster", Event::Goes, &tainted).is_empty());
         assert_eq!(with(8, true).add("etcd_cluster", Event::Goes, &tainted).len(), 1);
 
