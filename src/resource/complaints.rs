@@ -1,9 +1,10 @@
 //! What every plan says of a cluster beside the attributes of its blocks: no quorum, alarms, a process that ends again and again. The same for
 //! etcd as a service of its own and for the etcd in k3s.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -13,7 +14,7 @@ use super::etcd_client::EtcdClient;
 use super::k3s::DATA;
 use super::member::down::{Standing, lines, who_is_down};
 use super::member::log;
-use crate::etcd::api::{Api, Status};
+use crate::etcd::api::{Api, Member, Status};
 use crate::host::Host;
 use crate::membership::damage::{Damage, Remedy};
 use crate::membership::quorum;
@@ -150,6 +151,41 @@ impl ClusterComplaints<'_> {
             return Diagnostics::new();
         }
         self.alarms(api).await.into_iter().collect()
+    }
+
+    /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Once for a cluster and run.
+    /// Only the servers that `members` lacks are asked, so a healthy cluster costs nothing.
+    pub async fn of_split(&self, api: &Api, members: &[Member]) -> Option<Diagnostic> {
+        if members.is_empty() {
+            return None;
+        }
+        let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
+        let unlisted = self.cluster.servers.keys().filter(|name| !listed.contains(*name));
+        let asked = unlisted.map(|name| async move {
+            let other = self.etcd_client.to(name, QUESTION).await.ok()?;
+            let status = other.status(QUESTION).await.ok().filter(Status::has_leader)?;
+            other.confirm_quorum(QUESTION).await.ok()?;
+            // Asked again: the other one may have joined a moment ago.
+            api.confirm_quorum(QUESTION).await.ok()?;
+            let members = api.members(QUESTION).await.ok()?;
+            members
+                .iter()
+                .all(|one| one.id != status.leader)
+                .then_some(name.as_str())
+        });
+        let apart: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
+        if apart.is_empty() || !self.says_first("split") {
+            return None;
+        }
+        let detail = format!(
+            "One part has {}, and the other part has {}. Each has a leader and accepts writes, so their data differs. That happens after \
+             `--force-new-cluster` or a restore on one server. No apply joins them: you have to choose whose data stays. Follow \"A cluster that is \
+             split\" in the guide on troubleshooting.",
+            Vec::from_iter(listed).join(", "),
+            apart.join(", "),
+        );
+        let summary = format!("The {} {} is split", self.kind.cluster(), self.name);
+        Some(Diagnostic::warning(summary, detail).at(Path::of("cluster")))
     }
 
     /// A warning for the alarms that are raised. Once for a cluster and run.

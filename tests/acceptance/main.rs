@@ -68,6 +68,7 @@ mod secrets;
 mod server;
 mod serving;
 mod snapshots;
+mod split;
 mod stability;
 mod status;
 mod stolen;

@@ -73,6 +73,7 @@ impl K3sServerResource {
                     ServiceState::Learner.set(state);
                 }
                 diagnostics.append(of_cluster.of_status(&api, &status).await);
+                diagnostics.append(of_cluster.of_split(&api, &members).await.into_iter().collect());
             }
             None => {
                 if !seen.runs() && seen.data_id.is_some() {

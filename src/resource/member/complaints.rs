@@ -111,7 +111,7 @@ impl Complaints<'_> {
         }
     }
 
-    fn of_cluster(&self) -> ClusterComplaints<'_> {
+    pub(super) fn of_cluster(&self) -> ClusterComplaints<'_> {
         let cluster = &self.whole.member.cluster;
         ClusterComplaints {
             connections: self.connections,

@@ -130,8 +130,7 @@ pub(crate) enum BringUpError {
     #[error(
         "the member of server {server} was not changed. The cluster has a quorum, and most of its members did not give the same member list in time. \
          A member may be slow, or another run may change the list. If Terraform does not reach a server, mend that first. Then apply again. \
-         If the error stays, compare `etcdctl member list` on the servers. Replace a member that has a list of its own, with \
-         `terraform apply -replace=…`"
+         If a plan says that the cluster is split, follow its advice"
     )]
     InDoubt {
         /// Its server.

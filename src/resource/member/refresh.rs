@@ -230,6 +230,7 @@ impl MemberResource {
             diagnostics.push(looked.of_damage(&damage).await);
             return diagnostics;
         }
+        diagnostics.append(looked.of_cluster().of_split(api, &members).await.into_iter().collect());
         state.set("member_id", format!("{:x}", status.member_id));
         let wanted =
             { whole.topology.find(&whole.member.server).ok() }.and_then(|(name, _)| whole.topology.peer_url(name).ok());
