@@ -9,6 +9,8 @@
 //! * [`plugin`]: Terraform's protocol. Knows nothing of etcd.
 //! * [`host`]: the only way to a machine (SSH).
 //! * [`etcd`]: etcd: its API, configuration, certificates, releases.
+//! * [`reconcile`]: the loops that observe, decide and perform.
+//! * [`shared`]: the code that more than one block uses.
 //! * [`resource`], [`data_source`], [`action`], [`ephemeral`], [`list`], [`function`]: one file per block.
 //! * [`provider`]: the provider's schema and the registry of blocks.
 
@@ -26,4 +28,5 @@ pub mod plugin;
 pub mod provider;
 pub mod reconcile;
 pub mod resource;
+pub mod shared;
 pub mod topology;

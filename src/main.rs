@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use terraform_provider_etcd::plugin::serve::{About, serve};
 use terraform_provider_etcd::provider;
-use terraform_provider_etcd::resource::other_aliases;
+use terraform_provider_etcd::shared::ownership::other_aliases;
 
 fn main() -> ExitCode {
     let about = About {

@@ -25,16 +25,16 @@ use crate::plugin::value::{Value, from_value};
 use crate::resource::auth::AuthResource;
 use crate::resource::client_certificate::ClientCertificateResource;
 use crate::resource::cluster::ClusterResource;
-use crate::resource::connections::{AuthorityKeys, Connections};
 use crate::resource::k3s_cluster::K3sClusterResource;
 use crate::resource::k3s_server::K3sServerResource;
 use crate::resource::member::MemberResource;
-use crate::resource::other_aliases;
 use crate::resource::role::RoleResource;
 use crate::resource::server::ServerResource;
 use crate::resource::snapshot::SnapshotResource;
-use crate::resource::ssh_settings::{self, ConfigError, SshConfig};
 use crate::resource::user::UserResource;
+use crate::shared::ownership::other_aliases;
+use crate::shared::servers::connections::{AuthorityKeys, Connections};
+use crate::shared::servers::ssh_settings::{self, ConfigError, SshConfig};
 
 /// The provider.
 #[must_use]
@@ -75,7 +75,10 @@ pub fn provider() -> impl Provider {
             Box::new(Tunnel::new(Arc::clone(&connections))),
             Box::new(K3sKubeconfig::new(Arc::clone(&connections))),
         ],
-        lists: vec![Box::new(Clusters::new(Arc::clone(&connections)))],
+        lists: vec![Box::new(Clusters::new(
+            Arc::clone(&connections),
+            Box::new(ClusterResource::new(Arc::clone(&connections))),
+        ))],
         connections,
     }
 }

@@ -13,23 +13,12 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("plugin", &[]),
     ("host", &["topology", "platform"]),
     ("etcd", &["topology", "access", "host"]),
-    (
-        "resource",
-        &[
-            "topology",
-            "membership",
-            "reconcile",
-            "access",
-            "platform",
-            "host",
-            "etcd",
-            "plugin",
-        ],
-    ),
-    ("function", &["topology", "plugin", "resource"]),
+    ("shared", BELOW_BLOCKS),
+    ("resource", BELOW_BLOCKS),
+    ("function", &["topology", "plugin", "shared"]),
     (
         "data_source",
-        &["topology", "membership", "host", "etcd", "plugin", "resource"],
+        &["topology", "membership", "host", "etcd", "plugin", "shared"],
     ),
     (
         "action",
@@ -40,23 +29,19 @@ const ROOMS: &[(&str, &[&str])] = &[
             "host",
             "etcd",
             "plugin",
-            "resource",
+            "shared",
         ],
     ),
     (
         "ephemeral",
-        &["topology", "platform", "host", "etcd", "plugin", "resource"],
+        &["topology", "platform", "host", "etcd", "plugin", "shared"],
     ),
-    ("list", &["topology", "host", "etcd", "plugin", "resource"]),
+    ("list", &["topology", "host", "etcd", "plugin", "shared"]),
     (
         "provider",
         &[
-            "topology",
-            "membership",
-            "reconcile",
-            "host",
-            "etcd",
             "plugin",
+            "shared",
             "resource",
             "data_source",
             "action",
@@ -65,6 +50,18 @@ const ROOMS: &[(&str, &[&str])] = &[
             "function",
         ],
     ),
+];
+
+const BELOW_BLOCKS: &[&str] = &[
+    "topology",
+    "membership",
+    "reconcile",
+    "access",
+    "platform",
+    "host",
+    "etcd",
+    "plugin",
+    "shared",
 ];
 
 fn sources(path: &Path, found: &mut Vec<PathBuf>) {
@@ -133,6 +130,36 @@ fn rooms_use_only_what_they_may() {
                     wrong.push(format!("{}: {room} must not use {name}", file.display()));
                 }
             }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// The rooms keep all other kinds of blocks from the resources' code.
+#[test]
+fn no_block_uses_the_code_or_the_scripts_of_a_resource() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&src, &mut files);
+    files.retain(|file| !file.ends_with("src/provider.rs") && !file.ends_with("resource/tests.rs"));
+    let folders = std::fs::read_dir(src.join("resource"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let mut wrong = Vec::new();
+    for folder in folders.filter(|path| path.is_dir()) {
+        let name = folder.file_name().unwrap().to_string_lossy();
+        for file in files.iter().filter(|file| !file.starts_with(&folder)) {
+            let text = std::fs::read_to_string(file).unwrap();
+            let mut marks = vec![format!("../resource/{name}/"), format!("crate::resource::{name}")];
+            if file.starts_with(src.join("resource")) {
+                marks.extend([
+                    format!("../{name}/"),
+                    format!("super::{name}::"),
+                    "resource::{".to_owned(),
+                ]);
+            }
+            marks.retain(|mark| text.contains(mark));
+            wrong.extend(marks.iter().map(|mark| format!("{}: {mark}", file.display())));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -196,7 +196,7 @@ fn every_environment_variable_is_on_the_providers_page() {
         found.dedup();
         found
     };
-    let read_by_the_code = variables(&read("src/resource/ssh_settings.rs"));
+    let read_by_the_code = variables(&read("src/shared/servers/ssh_settings.rs"));
     assert!(read_by_the_code.len() > 5, "{read_by_the_code:?}");
     assert_eq!(variables(&read("docs/index.md")), read_by_the_code);
 }

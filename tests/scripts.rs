@@ -131,10 +131,10 @@ fn nothing_is_deleted_through_mounts() {
         "etcd/release/fetch.sh",
         "etcd/program.sh",
         "topology/hosts_block/edit.sh",
-        "resource/binaries.sh",
+        "shared/scripts/binaries.sh",
         "etcd/restoring/restore_data.sh",
         "etcd/put_away.rs",
-        "resource/k3s/unit.rs",
+        "shared/k3s/unit.rs",
     ];
     only_in("rm -r", &others, |line| {
         line.contains("rm -r") || line.contains("rm -fr") || (line.contains("find ") && line.contains(" -delete"))

@@ -11,8 +11,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
-use crate::resource::connections::Connections;
-use crate::resource::member::survey::QUESTION;
+use crate::shared::members::survey::QUESTION;
+use crate::shared::servers::connections::Connections;
 
 /// The block.
 pub struct Compact {

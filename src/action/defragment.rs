@@ -14,9 +14,9 @@ use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::resource::connections::Connections;
-use crate::resource::etcd_client::EtcdClient;
-use crate::resource::member::survey::{QUESTION, Survey};
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::survey::{QUESTION, Survey};
+use crate::shared::servers::connections::Connections;
 
 /// The block.
 pub struct Defragment {

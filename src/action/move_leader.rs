@@ -13,9 +13,9 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
-use crate::resource::connections::Connections;
-use crate::resource::etcd_client::EtcdClient;
-use crate::resource::member::survey::{QUESTION, Survey};
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::survey::{QUESTION, Survey};
+use crate::shared::servers::connections::Connections;
 
 /// How long the new leader may take to show.
 const SHOWS: Duration = Duration::from_secs(30);

@@ -18,11 +18,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::reconcile::limits::Waited;
-use crate::resource::connections::Connections;
-use crate::resource::etcd_client::EtcdClient;
-use crate::resource::member::hand_over::hand_over;
-use crate::resource::member::survey::{QUESTION, Survey};
-use crate::resource::stale_connections;
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::hand_over::hand_over;
+use crate::shared::members::stale_connections;
+use crate::shared::members::survey::{QUESTION, Survey};
+use crate::shared::servers::connections::Connections;
 
 /// How long a refusal that may pass is waited for.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -159,7 +159,7 @@ async fn anew(
         .set("token", site.model.token())
         .line(include_str!("restart.sh"))
         .line(HAS_LOG)
-        .line(include_str!("../resource/member/start.sh"));
+        .line(include_str!("../shared/scripts/start.sh"));
     host.run_checked(&script)
         .await
         .map_err(|error| failed(error.to_string()))?;

@@ -12,14 +12,14 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::{Value, from_value};
-use crate::resource::borrowing::borrow;
-use crate::resource::cluster::model::{self, ClusterModel};
-use crate::resource::connections::Connections;
-use crate::resource::durations::WAIT;
-use crate::resource::etcd_client::EtcdClient;
-use crate::resource::member::survey::{QUESTION, Survey, survey_as};
-use crate::resource::member::turn::{Turn, take_lock};
-use crate::resource::mocked::without_mocked_ports;
+use crate::shared::members::borrowing::borrow;
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::survey::{QUESTION, Survey, survey_as};
+use crate::shared::members::turn::{Turn, take_lock};
+use crate::shared::model::cluster::{self as model, ClusterModel};
+use crate::shared::model::durations::WAIT;
+use crate::shared::model::mocked::without_mocked_ports;
+use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 
 /// How long an action may take.

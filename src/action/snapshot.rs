@@ -11,10 +11,10 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
-use crate::resource::connections::Connections;
-use crate::resource::snapshot::model::{self, SnapshotModel};
-use crate::resource::snapshot::take::{Progress as Step, Taking};
-use crate::resource::snapshot::{explain, maybe_old};
+use crate::shared::servers::connections::Connections;
+use crate::shared::snapshot::diagnostics::{explain, maybe_old};
+use crate::shared::snapshot::model::{self, SnapshotModel};
+use crate::shared::snapshot::take::{Progress as Step, Taking};
 
 /// How many bytes are between two lines of progress.
 const LINE_EVERY: u64 = 256 * 1024 * 1024;

@@ -8,8 +8,8 @@ use crate::plugin::block::{Context, Ephemeral, Opened};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::resource::client_certificate::{issue, model};
-use crate::resource::connections::Connections;
+use crate::shared::client_certificate::{issue, model};
+use crate::shared::servers::connections::Connections;
 
 /// The block.
 pub struct ClientCertificate {

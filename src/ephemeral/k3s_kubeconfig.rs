@@ -11,10 +11,10 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
-use crate::resource::connections::Connections;
-use crate::resource::k3s::API_PORT;
-use crate::resource::k3s::model::K3sClusterModel;
-use crate::resource::server::model as server;
+use crate::shared::k3s::API_PORT;
+use crate::shared::k3s::model::K3sClusterModel;
+use crate::shared::model::server;
+use crate::shared::servers::connections::Connections;
 
 const WITHIN: Duration = Duration::from_secs(30);
 

@@ -8,8 +8,8 @@ use super::{servers_parameter, topology, wrong};
 use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
-use crate::resource::k3s::API_PORT;
-use crate::resource::server::model::{CLIENT_PORT, PEER_PORT};
+use crate::shared::k3s::API_PORT;
+use crate::shared::model::server::{CLIENT_PORT, PEER_PORT};
 use crate::topology::translation::ETCD_PORTS;
 use crate::topology::{Address, LINK_PORT};
 

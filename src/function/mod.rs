@@ -9,8 +9,8 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
-use crate::resource::mocked;
-use crate::resource::server::model;
+use crate::shared::model::mocked;
+use crate::shared::model::server as model;
 use crate::topology::diagram::Diagram;
 use crate::topology::{ClusterName, Domain, Scheme, ServerName, Topology, View};
 

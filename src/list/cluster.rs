@@ -8,14 +8,13 @@ use async_trait::async_trait;
 use futures::future::join_all;
 
 use crate::host::Script;
-use crate::plugin::block::{Context, Findings, Found, ImportRequest, List, ListRequest, Resource as _};
+use crate::plugin::block::{Context, Findings, Found, ImportRequest, List, ListRequest, Resource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Number, Value, from_value};
-use crate::resource::cluster::ClusterResource;
-use crate::resource::connections::Connections;
-use crate::resource::server::model::{self as server, ServerModel};
+use crate::shared::model::server::{self, ServerModel};
+use crate::shared::servers::connections::Connections;
 use crate::topology::ClusterName;
 
 /// How long a server may take to answer.
@@ -24,12 +23,13 @@ const QUESTION: Duration = Duration::from_secs(15);
 /// The block.
 pub struct Clusters {
     connections: Arc<Connections>,
+    resource: Box<dyn Resource>,
 }
 
 impl Clusters {
-    /// The block, with the provider's connections to the servers.
-    pub fn new(connections: Arc<Connections>) -> Self {
-        Self { connections }
+    /// The block, with the provider's connections to the servers. `resource` imports the clusters that it finds.
+    pub fn new(connections: Arc<Connections>, resource: Box<dyn Resource>) -> Self {
+        Self { connections, resource }
     }
 
     /// The names of the clusters that have something on this server.
@@ -127,9 +127,7 @@ impl List for Clusters {
             };
             if request.with_resource {
                 let import = ImportRequest { id: None, identity };
-                let imported = ClusterResource::new(Arc::clone(&self.connections))
-                    .import(context, import)
-                    .await;
+                let imported = self.resource.import(context, import).await;
                 // What can't be read back now may be in another run: it is listed all the same.
                 found.resource = Some(imported.state).filter(|state| !state.is_null());
                 found.diagnostics = imported.diagnostics.into_iter().map(as_warning).collect();

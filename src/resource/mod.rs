@@ -1,49 +1,15 @@
-//! The managed resources, one file or folder each, and what they share.
+//! The managed resources, one folder each.
 
-pub mod access;
-pub mod another_server;
-pub mod answering;
 pub mod auth;
-pub mod blind;
-pub mod borrowing;
-pub mod claim;
 pub mod client_certificate;
 pub mod cluster;
-pub mod complaints;
-pub mod connections;
-pub mod dialling;
-pub mod download_password;
-pub mod durations;
-pub mod etcd_client;
-pub mod foreign;
-pub mod former;
-pub mod founded;
-mod import;
-pub mod k3s;
 pub mod k3s_cluster;
 pub mod k3s_server;
-pub mod leaving;
 pub mod member;
-pub mod mocked;
-pub mod mounted;
-pub mod objects;
-pub mod other_aliases;
-pub mod ports;
-pub mod private_state;
-pub mod random;
-pub mod reference;
-pub mod refounding;
 pub mod role;
-pub mod round_trips;
 pub mod server;
-pub mod service_state;
-pub mod shared_connection;
-pub mod shared_options;
 pub mod snapshot;
-pub mod ssh_settings;
-pub mod stale_connections;
-pub mod timeouts;
-pub mod unfinished;
-pub mod unreached;
 pub mod user;
-pub mod whereabouts;
+
+#[cfg(test)]
+mod tests;

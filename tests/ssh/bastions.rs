@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use terraform_provider_etcd::host::{ConnectError, Host};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
-use terraform_provider_etcd::resource::connections::{ConnectionError, Connections};
-use terraform_provider_etcd::resource::server::model::ServerModel;
-use terraform_provider_etcd::resource::ssh_settings::{ShownKeys, SshConfig};
+use terraform_provider_etcd::shared::model::server::ServerModel;
+use terraform_provider_etcd::shared::servers::connections::{ConnectionError, Connections};
+use terraform_provider_etcd::shared::servers::ssh_settings::{ShownKeys, SshConfig};
 use tokio_util::sync::CancellationToken;
 
 use crate::sshd::{PASSWORD, Sshd, User};

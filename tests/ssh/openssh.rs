@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Host, HostKeyPolicy, Target};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
-use terraform_provider_etcd::resource::ssh_settings::{Pins, SshConfig, SshOverrides};
+use terraform_provider_etcd::shared::servers::ssh_settings::{Pins, SshConfig, SshOverrides};
 
 use crate::sshd::{Sshd, certify, make_key};
 use crate::{hosts, says};

@@ -14,12 +14,12 @@ use crate::etcd::scheduled;
 use crate::host::{ClockOffset, Output, Script};
 use crate::membership::health::Fsyncs;
 use crate::membership::sockets::Socket;
-use crate::resource::cluster::model::ClusterModel;
-use crate::resource::connections::Connections;
-use crate::resource::dialling::{self, Target};
-use crate::resource::etcd_client::{EtcdClient, EtcdClientError, Lent};
-use crate::resource::ports;
-use crate::resource::round_trips;
+use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError, Lent};
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::dialling::{self, Target};
+use crate::shared::servers::ports;
+use crate::shared::servers::round_trips;
 use crate::topology::{Dialled, ServerName, Topology, hosts_block};
 
 /// How far back rejected connections are counted.
@@ -241,7 +241,7 @@ fn script(topology: &Topology) -> Script {
         .set("timer", scheduled::timer_name(cluster))
         .set("taker", scheduled::service_name(cluster))
         .set("seconds", REJECTED_WITHIN.as_secs().to_string())
-        .line(include_str!("../../resource/lend.sh"))
+        .line(include_str!("../../shared/scripts/lend.sh"))
         .line(ports::SCRIPT);
     round_trips::append(script)
 }

@@ -16,7 +16,7 @@ use crate::membership::health::{self, Elsewhere, Pair, Standing, judge};
 use crate::membership::sockets;
 use crate::membership::upkeep::NOBODY_KNOWS_WHOSE;
 use crate::plugin::value::Value;
-use crate::resource::etcd_client::names_of;
+use crate::shared::members::etcd_client::names_of;
 use crate::topology::diagram::{Condition, Diagram, SeenPair};
 use crate::topology::{Dialled, Server, ServerName, Topology, address};
 
@@ -228,7 +228,7 @@ impl<'a> Seen<'a> {
     fn pair(&self, (from, viewer): (&ServerName, &Server), (to, peer): (&ServerName, &Server)) -> Pair {
         let here = self.looks.get(from);
         let expected = address(viewer, peer).ok();
-        // etcd may count a peer as lost that it hears all the time (see `crate::resource::stale_connections`).
+        // etcd may count a peer as lost that it hears all the time (see `crate::shared::members::stale_connections`).
         let heard = || {
             let place = self.dialled(from, to, peer.peer_port)?;
             Some(here?.server.heard.contains(&place))

@@ -2,7 +2,7 @@
 
 use super::snapshots;
 use crate::plugin::schema::{Attribute, Schema, Type};
-use crate::resource::cluster::model as cluster;
+use crate::shared::model::cluster;
 
 /// The schema.
 pub(super) fn schema() -> Schema {

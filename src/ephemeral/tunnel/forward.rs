@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::listener::{Listener, Stream};
 use crate::host::Tunnel;
-use crate::resource::borrowing::borrow;
-use crate::resource::cluster::model::ClusterModel;
-use crate::resource::connections::Connections;
-use crate::resource::etcd_client::EtcdClient;
+use crate::shared::members::borrowing::borrow;
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 
 /// How long a member may take to answer.

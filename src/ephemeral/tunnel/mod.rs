@@ -17,10 +17,10 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
-use crate::resource::cluster::model::{self, ClusterModel};
-use crate::resource::connections::Connections;
-use crate::resource::durations::WAIT;
-use crate::resource::mocked::without_mocked_ports;
+use crate::shared::model::cluster::{self as model, ClusterModel};
+use crate::shared::model::durations::WAIT;
+use crate::shared::model::mocked::without_mocked_ports;
+use crate::shared::servers::connections::Connections;
 use forward::Forward;
 use listener::Listener;
 

@@ -45,7 +45,7 @@ pub(super) struct World {
     pub violation: Option<Violation>,
 }
 
-/// What the members say when all of them are asked (`resource/member/survey.rs`).
+/// What the members say when all of them are asked (`shared/members/survey.rs`).
 #[derive(Clone, Debug)]
 pub(super) struct Survey {
     pub history: usize,

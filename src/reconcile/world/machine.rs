@@ -171,13 +171,13 @@ impl Machine {
         files.map(|files| files.minor)
     }
 
-    /// `resource/claim.rs`: its member belongs to this object.
+    /// `shared/ownership/claim.rs`: its member belongs to this object.
     pub(super) fn give_to(&mut self, object: Option<Incarnation>) {
         self.object = object;
         self.left_running = false;
     }
 
-    /// `rest_member` of `resource/remove_member.sh`.
+    /// `rest_member` of `shared/scripts/remove_member.sh`.
     pub(super) fn rest(&mut self) {
         self.end(Process::Stopped);
         self.enabled = false;
@@ -197,7 +197,7 @@ impl Machine {
         self.end(Process::Stopped);
     }
 
-    /// `resource/remove_member.sh`: its member is stopped and taken away, its data renamed.
+    /// `shared/scripts/remove_member.sh`: its member is stopped and taken away, its data renamed.
     pub(super) fn remove_member(&mut self) {
         self.end(Process::Stopped);
         self.log = None;

@@ -1,9 +1,6 @@
 //! `etcd_client_certificate`: a certificate for a client, with its key in the state. Where ephemeral resources are to be had, those
 //! keep it out of there.
 
-pub mod issue;
-pub mod model;
-
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -17,7 +14,9 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::resource::connections::Connections;
+use crate::shared::client_certificate::issue;
+use crate::shared::client_certificate::model;
+use crate::shared::servers::connections::Connections;
 
 /// What is computed when one is issued.
 const ISSUED: [&str; 4] = ["certificate_pem", "private_key_pem", "ca_pem", "expires_at"];

@@ -7,12 +7,13 @@ use async_trait::async_trait;
 
 use super::ClusterResource;
 use super::linking::Linking;
-use super::model::{ClusterModel, topology};
-use super::servers::{clear, on_each};
+use super::servers::clear;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 use crate::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::shared::model::cluster::{ClusterModel, topology};
+use crate::shared::servers::each::on_each;
 use crate::topology::Topology;
 
 /// A cluster as its state has it.

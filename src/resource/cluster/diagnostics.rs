@@ -16,11 +16,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::reconcile::clear::{Cause, Cleared, Failure, Left, Untouched};
 use crate::reconcile::establish::{Established, Obstacle};
-use crate::resource::complaints::Kind;
-use crate::resource::former::{how_to_keep, set_aside};
-use crate::resource::refounding::TAINTED;
-use crate::resource::server::model::ServerModel;
-use crate::resource::{mounted, whereabouts};
+use crate::shared::members::complaints::Kind;
+use crate::shared::model::server::ServerModel;
+use crate::shared::ownership::former::{how_to_keep, set_aside};
+use crate::shared::ownership::refounding::TAINTED;
+use crate::shared::servers::{mounted, whereabouts};
 use crate::topology::{ClusterName, Topology};
 
 /// What was found and done, but for the servers that leave: see [`left`].

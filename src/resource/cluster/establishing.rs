@@ -8,23 +8,24 @@ use async_trait::async_trait;
 
 use super::clearing::{Before, Former};
 use super::linking::{Down, Linking, linked, note};
-use super::model::ClusterModel;
 use super::preflight::Preflight;
 use super::restoring::Restoring;
-use super::servers::{Each, Observation, observe_and_borrow, on_each, prepare};
+use super::servers::{Observation, observe_and_borrow, prepare};
 use crate::etcd::lock::Lock;
 use crate::membership::preflight::{Findings, Verdict, judge};
 use crate::membership::whereabouts::Misplaced;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
 use crate::reconcile::establish::{self, Backend, Change, Fleet, Permit};
-use crate::resource::answering::Answering;
-use crate::resource::connections::Connections;
-use crate::resource::etcd_client::{EtcdClient, Lent};
-use crate::resource::member::survey::{Survey, survey_as};
-use crate::resource::member::turn::take_lock;
-use crate::resource::server::model::ServerModel;
-use crate::resource::whereabouts;
+use crate::shared::members::etcd_client::{EtcdClient, Lent};
+use crate::shared::members::survey::{Survey, survey_as};
+use crate::shared::members::turn::take_lock;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::model::server::ServerModel;
+use crate::shared::servers::answering::Answering;
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::each::{Each, on_each};
+use crate::shared::servers::whereabouts;
 use crate::topology::Topology;
 
 /// A cluster that is made or changed.

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::model::{self, ClusterModel};
-use super::servers::{Each, Observation, observe, on_each, seen};
+use super::servers::{Observation, observe, seen};
 use super::{ClusterResource, READ, to_model};
 use crate::membership::founding::known;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
-use crate::resource::founded;
+use crate::shared::model::cluster::{self as model, ClusterModel};
+use crate::shared::ownership::founded;
+use crate::shared::servers::each::{Each, on_each};
 use crate::topology::Topology;
 
 impl ClusterResource {

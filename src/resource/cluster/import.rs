@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{ClusterResource, model, plan};
+use super::{ClusterResource, plan};
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
-use crate::resource::import::{FoundMember, find, given, refused};
+use crate::shared::import::{FoundMember, find, given, refused};
+use crate::shared::model::cluster as model;
+use crate::shared::model::founding::FOUNDED;
 
 /// What identifies a cluster.
 pub(super) fn identity() -> Vec<Attribute> {
@@ -47,7 +49,7 @@ impl ClusterResource {
         state.set("members", plan::members(&topology));
         let foreign = given.adopted_from.is_some();
         // What runs was founded, wherever its data is. For the rest, the read that follows looks at the servers.
-        state.set("founding", if foreign { plan::FOUNDED.into() } else { Value::Null });
+        state.set("founding", if foreign { FOUNDED.into() } else { Value::Null });
         let keys = self.connections.authority_keys(&given.cluster);
         let secured = !state.get("certificate_authorities").is_null();
         if secured && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {

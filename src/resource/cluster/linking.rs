@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::model::ClusterModel;
-use super::servers::{Each, StepError, on_each};
 use crate::host::{FileSpec, Host, MOUNTS, PRIVILEGE, RunError, Script, said};
 use crate::membership::preflight::{Findings, Outcome};
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
-use crate::resource::connections::Connections;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::each::{Each, StepError, on_each};
 use crate::topology::links::{Links, links};
 use crate::topology::{Endpoint, ServerName, Topology};
 use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units};

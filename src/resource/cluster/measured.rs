@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::preflight::{PreflightModel, fresh};
 use crate::membership::preflight::{Findings, Outcome, percent};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::{Number, Value};
-use crate::resource::connections::Connections;
+use crate::shared::model::preflight::{PreflightModel, fresh};
+use crate::shared::servers::connections::Connections;
 use crate::topology::{Timing, Topology, timing};
 
 /// The attributes `measured` and `source_addresses`.

@@ -2,7 +2,8 @@
 //! it is new, leaves a founding permit on each.
 
 mod authorities;
-pub mod authority_checks;
+#[cfg(test)]
+mod authority_tests;
 mod clearing;
 mod diagnostics;
 mod establishing;
@@ -11,7 +12,6 @@ mod founded;
 mod import;
 mod linking;
 mod measured;
-pub mod model;
 pub mod plan;
 pub mod preflight;
 mod recovering;
@@ -38,20 +38,26 @@ use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
 use crate::reconcile::clear::{clear_all, kept};
 use crate::reconcile::establish::establish;
-use crate::resource::blind::{self, Unseen};
-use crate::resource::connections::{AuthorityKeys, Connections};
-use crate::resource::founded::as_known;
-use crate::resource::mocked::without_mocked_ports;
-use crate::resource::private_state::ClusterPrivateState;
-use crate::resource::random::random_text;
-use crate::resource::refounding;
-use crate::resource::{timeouts, unfinished};
+use crate::shared::model::authority_checks;
+use crate::shared::model::cluster as model;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::model::founding::FOUNDED;
+use crate::shared::model::founding::PREPARED;
+use crate::shared::model::founding::STRANDED;
+use crate::shared::model::mocked::without_mocked_ports;
+use crate::shared::model::private_state::ClusterPrivateState;
+use crate::shared::model::{timeouts, unfinished};
+use crate::shared::ownership::founded::as_known;
+use crate::shared::ownership::random::random_text;
+use crate::shared::ownership::refounding;
+use crate::shared::servers::blind::{self, Unseen};
+use crate::shared::servers::connections::{AuthorityKeys, Connections};
+use crate::shared::servers::each::StepError;
 use crate::topology::{ClusterName, Topology};
 use async_trait::async_trait;
 use clearing::{Before, Former};
 use establishing::Establishing;
-use model::ClusterModel;
-use servers::{StepError, seen};
+use servers::seen;
 
 const CREATE: Duration = Duration::from_secs(60);
 const READ: Duration = Duration::from_secs(20);
@@ -195,7 +201,7 @@ impl ClusterResource {
         }
         if state.get("founding").is_unknown() {
             let founded = established.founded;
-            state.set("founding", if founded { plan::FOUNDED } else { plan::PREPARED });
+            state.set("founding", if founded { FOUNDED } else { PREPARED });
         }
         diagnostics.append(diagnostics::left(&cluster.name, &established.left));
         if !prior.is_null() {
@@ -283,18 +289,18 @@ impl ClusterResource {
             self.connections.session(cluster.token()).saw_founded(founded);
         }
         let before = state.get("founding").as_str();
-        let founding = if before == Some(plan::FOUNDED) {
+        let founding = if before == Some(FOUNDED) {
             // Data that was there once: never founded again, whatever has become of it.
-            plan::FOUNDED
+            FOUNDED
         } else if founded == Some(true) {
             match before {
-                Some(plan::PREPARED) => plan::PREPARED,
-                _ => plan::FOUNDED,
+                Some(PREPARED) => PREPARED,
+                _ => FOUNDED,
             }
         } else if let Founding::Permit(_) = found_again(cluster.token(), &founders, &servers, &BTreeMap::new(), false) {
-            plan::STRANDED
+            STRANDED
         } else {
-            plan::PREPARED
+            PREPARED
         };
         state.set("founding", founding);
         rotation::refresh(&self.connections, cluster, &mut state).await;

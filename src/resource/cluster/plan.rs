@@ -5,19 +5,14 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
-use super::{authorities, failure_domains, linking, measured, model, recovering, renaming};
+use super::{authorities, failure_domains, linking, measured, recovering};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
+use crate::shared::model::cluster as model;
+use crate::shared::model::founding::{FOUNDED, PREPARED, STRANDED};
+use crate::shared::model::renamed::renames;
 use crate::topology::{ClusterName, Domain, ServerName, Topology, timing};
-
-/// The founding of a cluster that needs its permits issued anew.
-pub const STRANDED: &str = "stranded";
-/// The founding of a cluster that has got its permits. Whether its members have used them, only its servers know: a refresh leaves it as it is,
-/// so that the first one after a create finds nothing changed.
-pub const PREPARED: &str = "prepared";
-/// The founding of a cluster whose members hold their data.
-pub use crate::resource::founded::FOUNDED;
 
 /// The computed `members` for a topology: what each server will see.
 pub fn members(topology: &Topology) -> Value {
@@ -135,7 +130,7 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
         if let (Some(before), Some(after)) = (&before, &after)
             && !before.iter().any(|name| after.contains(name))
         {
-            diagnostics.push(nobody_stays(before, renaming::renames(prior, planned)));
+            diagnostics.push(nobody_stays(before, renames(prior, planned)));
         }
     }
     if founded != Some(true) && before != after {

@@ -1,7 +1,6 @@
 //! The preflight: servers listen where their members will, dial each other, and measure their disks, before anything is changed. What listens
 //! ends with the step that follows, or by itself.
 
-mod checks;
 mod reading;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,19 +8,20 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub use checks::{PreflightModel, at_another_port, attribute, fresh};
+pub use crate::shared::model::preflight::{PreflightModel, at_another_port, attribute, fresh};
 pub use reading::disk;
 use reading::{only_dialled, probed};
 
-use super::model::ClusterModel;
-use super::servers::{Each, Observation, StepError, on_each};
+use super::servers::Observation;
 use crate::host::{Output, PRIVILEGE, RunError, Script};
 use crate::membership::preflight::{Findings, Outcome, Pair, PreflightRefusal, Server, Verdict, table};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
-use crate::resource::connections::Connections;
-use crate::resource::dialling::{self, Target};
-use crate::resource::random::random_text;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::ownership::random::random_text;
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::dialling::{self, Target};
+use crate::shared::servers::each::{Each, StepError, on_each};
 use crate::topology::{ClusterName, Topology};
 
 /// How long opening a connection may take, in seconds: time for a first packet that was lost to be sent again twice.

@@ -9,9 +9,7 @@ use futures::future::join_all;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-use super::model::ClusterModel;
-use super::plan::FOUNDED;
-use super::servers::{StepError, observe, on_each, root_file, stamp};
+use super::servers::observe;
 use super::survivor;
 use crate::etcd::layout::{Layout, unit_name};
 use crate::etcd::put_away::{self, Further};
@@ -21,8 +19,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::{Value, from_value};
-use crate::resource::borrowing::borrow;
-use crate::resource::connections::Connections;
+use crate::shared::members::borrowing::borrow;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::model::founding::FOUNDED;
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::each::{StepError, on_each, root_file, stamp};
 use crate::topology::{ClusterName, Topology};
 
 /// How long a member may take to answer: without a quorum it may not answer at all.

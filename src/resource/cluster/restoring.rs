@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::model::{ClusterModel, RestoreModel};
-use super::plan::FOUNDED;
 use crate::etcd::restoring::{Order, snapshot_folder};
 use crate::etcd::snapshot::{self, Facts};
 use crate::host::{Host, Script, Upload};
@@ -15,7 +13,9 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
-use crate::resource::connections::Connections;
+use crate::shared::model::cluster::{ClusterModel, RestoreModel};
+use crate::shared::model::founding::FOUNDED;
+use crate::shared::servers::connections::Connections;
 use crate::topology::{ClusterName, Topology};
 
 /// The attribute `restore`.

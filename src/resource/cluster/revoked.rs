@@ -1,13 +1,13 @@
 //! Certificates that no member accepts any more.
 
-use super::model::ClusterModel;
 use super::rotation;
-use super::servers::on_each;
 use crate::etcd::certificates::{Serial, parse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
-use crate::resource::connections::Connections;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::each::on_each;
 
 /// Checks what the configuration alone tells.
 pub(super) fn validate(config: &Value) -> Diagnostics {

@@ -1,12 +1,12 @@
 //! How far the servers have come in replacing their authorities.
 
 use super::authorities::{ISSUED, ISSUING, TRUSTED, TRUSTING};
-use super::model::{Authorities, ClusterModel};
-use super::servers::on_each;
 use crate::etcd::certificates::parse;
 use crate::host::{Host, Output, RunError, Script};
 use crate::plugin::value::{Value, from_value};
-use crate::resource::connections::Connections;
+use crate::shared::model::cluster::{Authorities, ClusterModel};
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::each::on_each;
 
 /// Moves `rotation` on, if every server has done the step that the state stands for.
 pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, state: &mut Value) {

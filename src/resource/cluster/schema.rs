@@ -1,8 +1,9 @@
 //! The schema of `etcd_cluster`.
 
-use super::{failure_domains, linking, measured, model, preflight, recovering, restoring};
+use super::{failure_domains, linking, measured, preflight, recovering, restoring};
 use crate::plugin::schema::{Attribute, Schema, Type};
-use crate::resource::timeouts;
+use crate::shared::model::cluster as model;
+use crate::shared::model::timeouts;
 
 /// The schema.
 pub(super) fn schema() -> Schema {

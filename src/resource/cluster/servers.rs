@@ -2,10 +2,7 @@
 //! servers at once, one script each.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
-use std::time::{Duration, SystemTime};
-
-use futures::future::join_all;
+use std::time::SystemTime;
 
 use super::linking;
 use super::preflight::Preflight;
@@ -16,63 +13,12 @@ use crate::host::{ClockOffset, FileSpec, Host, MOUNTS, Output, PRIVILEGE, RunErr
 use crate::membership::founding::{Holding, Seen};
 use crate::membership::preflight::Disk;
 use crate::membership::whereabouts::Machine;
-use crate::reconcile::clear::{Cause, Cleared, Failure, Members};
+use crate::reconcile::clear::{Cleared, Members};
 use crate::reconcile::establish::{Observed, Permit};
-use crate::resource::connections::{ConnectionError, Connections};
-use crate::resource::etcd_client::Lent;
-use crate::resource::server::model::ServerModel;
-use crate::resource::{mounted, ports, whereabouts};
+use crate::shared::members::etcd_client::Lent;
+use crate::shared::servers::each::{Each, root_file, stamp};
+use crate::shared::servers::{mounted, ports, whereabouts};
 use crate::topology::{ServerName, Topology, hosts_block};
-
-/// Why a step on one server failed.
-#[derive(Debug, thiserror::Error)]
-pub enum StepError {
-    /// It was not reached.
-    #[error(transparent)]
-    Connections(#[from] ConnectionError),
-    /// The script failed.
-    #[error(transparent)]
-    Run(#[from] RunError),
-}
-
-impl From<StepError> for Failure {
-    fn from(error: StepError) -> Self {
-        let cause = match &error {
-            StepError::Connections(ConnectionError::Connect(_)) => Cause::Unreached,
-            StepError::Run(run) if run.is_of_the_connection() => Cause::CutOff,
-            _ => Cause::Failed,
-        };
-        Self {
-            cause,
-            why: error.to_string(),
-        }
-    }
-}
-
-/// What every server gave, or why it gave nothing.
-pub type Each<T> = BTreeMap<String, Result<T, StepError>>;
-
-/// Does something on all servers at once.
-pub async fn on_each<'a, T, F>(
-    connections: &'a Connections,
-    servers: &'a BTreeMap<String, ServerModel>,
-    within: Duration,
-    patient: bool,
-    work: impl Fn(&'a str, Host) -> F,
-) -> Each<T>
-where
-    F: Future<Output = Result<T, RunError>>,
-{
-    let work = &work;
-    let all = servers.iter().map(|(name, server)| async move {
-        let outcome = async {
-            let host = connections.connect(server, within, patient).await?;
-            Ok(work(name, host).await?)
-        };
-        (name.clone(), outcome.await)
-    });
-    join_all(all).await.into_iter().collect()
-}
 
 /// What one server holds, with the view that is in its hosts file.
 #[derive(Clone, Debug, Default)]
@@ -153,7 +99,7 @@ pub async fn observe_and_borrow(
         .set("end_mark", hosts_block::end_mark(cluster))
         .line(ports::SCRIPT)
         .line(HAS_LOG)
-        .line(include_str!("../await_start.sh"))
+        .line(include_str!("../../shared/scripts/await_start.sh"))
         .line(include_str!("observe.sh"))
         .line(whereabouts::SCRIPT);
     let units = finding(topology, server);
@@ -161,7 +107,9 @@ pub async fn observe_and_borrow(
         script = script.set("units", units.join(" ")).line(include_str!("stopped.sh"));
     }
     if borrow {
-        script = script.line(include_str!("../lend.sh")).line("lend \"$etc/pki\"");
+        script = script
+            .line(include_str!("../../shared/scripts/lend.sh"))
+            .line("lend \"$etc/pki\"");
     }
     if let Some(preflight) = preflight {
         script = preflight.begin(script, server);
@@ -323,11 +271,6 @@ pub async fn prepare(
     host.run_checked(&script).await.map(drop)
 }
 
-/// A file of root's own with one line.
-pub fn root_file(path: String, contents: &str) -> FileSpec {
-    FileSpec::of_root(path, 0o600, format!("{contents}\n"))
-}
-
 /// What the script that clears a server calls it.
 fn word(members: Members) -> &'static str {
     match members {
@@ -360,11 +303,11 @@ pub async fn clear(
         .set("stamp", stamp())
         .set("members", word(members))
         .line(MOUNTS)
-        .line(include_str!("../binaries.sh"))
-        .line(include_str!("../tcp_retries.sh"))
-        .line(include_str!("../scheduled_snapshots.sh"))
-        .line(include_str!("../put_data_aside.sh"))
-        .line(include_str!("../remove_member.sh"))
+        .line(include_str!("../../shared/scripts/binaries.sh"))
+        .line(include_str!("../../shared/scripts/tcp_retries.sh"))
+        .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
+        .line(include_str!("../../shared/scripts/put_data_aside.sh"))
+        .line(include_str!("../../shared/scripts/remove_member.sh"))
         .line(look_up::FORGET)
         .line(include_str!("clear.sh"));
     let output = host.run_checked(&script).await?;
@@ -376,10 +319,4 @@ pub async fn clear(
         kept: output.value("kept").map(str::to_owned),
         mounted: mounted::read(&output),
     })
-}
-
-/// The time as part of a file name.
-pub fn stamp() -> String {
-    let format = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
-    time::OffsetDateTime::now_utc().format(&format).unwrap_or_default()
 }

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::model::ClusterModel;
 use super::recovering::{QUESTION, Recovering, at};
-use super::servers::{root_file, stamp};
 use crate::etcd::api::{ApiTarget, Pages};
 use crate::etcd::metrics::Metrics;
 use crate::etcd::{program, restoring};
 use crate::host::{Host, Output, PRIVILEGE, Script};
 use crate::membership::recovery::{Log, Wanted};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::resource::borrowing::borrow;
-use crate::resource::etcd_client::EtcdClientError;
-use crate::resource::ports;
+use crate::shared::members::borrowing::borrow;
+use crate::shared::members::etcd_client::EtcdClientError;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::each::{root_file, stamp};
+use crate::shared::servers::ports;
 
 /// How long the survivor may take to read its log, and how long until its data is made anew: it is read and written once.
 const REMAKE: Duration = Duration::from_secs(1800);

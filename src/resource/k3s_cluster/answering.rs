@@ -6,10 +6,10 @@ use super::{K3sClusterResource, WholeResource};
 use crate::etcd::yaml;
 use crate::membership::whereabouts::{Misplaced, Server};
 use crate::plugin::value::Value;
-use crate::resource::answering::Answering;
-use crate::resource::cluster::preflight::fresh;
-use crate::resource::cluster::servers::Each;
-use crate::resource::k3s::observe::Observation;
+use crate::shared::k3s::observe::Observation;
+use crate::shared::model::preflight::fresh;
+use crate::shared::servers::answering::Answering;
+use crate::shared::servers::each::Each;
 
 impl K3sClusterResource {
     /// The servers at whose new public address another server's member answers. `places` are those of the map, with the machines that answered.

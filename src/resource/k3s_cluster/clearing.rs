@@ -15,20 +15,20 @@ use crate::membership::whereabouts::{Machine, Misplaced, Server, stays_as};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
-use crate::resource::cluster::model::ClusterModel;
-use crate::resource::cluster::renaming;
-use crate::resource::cluster::servers::{Each, StepError, on_each, stamp};
-use crate::resource::connections::Connections;
-use crate::resource::etcd_client::EtcdClient;
-use crate::resource::k3s::model::K3sClusterModel;
-use crate::resource::k3s::observe::{Observation, observe};
-use crate::resource::k3s::{DATA, etcd_client, unit};
-use crate::resource::member::survey::{Survey, survey_as};
-use crate::resource::member::turn::{Turn, take_lock};
-use crate::resource::mounted;
-use crate::resource::refounding::TAINTED;
-use crate::resource::server::model::ServerModel;
-use crate::resource::whereabouts;
+use crate::shared::k3s::model::K3sClusterModel;
+use crate::shared::k3s::observe::{Observation, observe};
+use crate::shared::k3s::{DATA, etcd_client, unit};
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::survey::{Survey, survey_as};
+use crate::shared::members::turn::{Turn, take_lock};
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::model::renamed;
+use crate::shared::model::server::ServerModel;
+use crate::shared::ownership::refounding::TAINTED;
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::each::{Each, StepError, on_each, stamp};
+use crate::shared::servers::mounted;
+use crate::shared::servers::whereabouts;
 use crate::topology::{ClusterName, translation};
 
 /// How long a plan waits for a machine that may hold another name's k3s.
@@ -178,7 +178,7 @@ pub(super) fn places(
 
 /// Refuses a plan that gives a name to the machine that holds another name's k3s: that one would be deleted before the update could refuse.
 pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let shifted = renaming::shifted(prior, planned);
+    let shifted = renamed::shifted(prior, planned);
     if shifted.is_empty() {
         return None;
     }
@@ -198,7 +198,7 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
     let wrong: BTreeMap<_, _> = wrong
         .map(|(name, other)| (name, vec![Misplaced::OtherMember(other)]))
         .collect();
-    (!wrong.is_empty()).then(|| whereabouts::refusal(&cluster.name, &wrong, &renaming::models(planned)))
+    (!wrong.is_empty()).then(|| whereabouts::refusal(&cluster.name, &wrong, &renamed::models(planned)))
 }
 
 /// One error for all servers that may not leave the map.
@@ -325,7 +325,7 @@ impl K3sClusterResource {
                     .set("data", data)
                     .line(MOUNTS)
                     .line(HAS_LOG)
-                    .line(include_str!("../k3s/remove.sh"))
+                    .line(include_str!("../../shared/k3s/remove.sh"))
                     .line(include_str!("clear.sh"));
                 host.run_checked(&script).await
             },

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use crate::membership::k3s::K3sRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
-use crate::resource::cluster::servers::Each;
-use crate::resource::complaints::Kind;
-use crate::resource::former;
-use crate::resource::k3s::model::K3sClusterModel;
-use crate::resource::k3s::observe;
+use crate::shared::k3s::model::K3sClusterModel;
+use crate::shared::k3s::observe;
+use crate::shared::members::complaints::Kind;
+use crate::shared::ownership::former;
+use crate::shared::servers::each::Each;
 
 /// Says where data of a former k3s lies, before an empty cluster is founded.
 pub(super) fn set_aside(cluster: &str, observed: &Each<observe::Observation>) -> Option<Diagnostic> {

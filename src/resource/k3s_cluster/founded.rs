@@ -3,9 +3,9 @@
 use super::{K3sClusterResource, READ, to_model};
 use crate::membership::k3s::known;
 use crate::plugin::value::Value;
-use crate::resource::cluster::servers::on_each;
-use crate::resource::founded;
-use crate::resource::k3s::observe;
+use crate::shared::k3s::observe;
+use crate::shared::ownership::founded;
+use crate::shared::servers::each::on_each;
 
 impl K3sClusterResource {
     /// Whether the cluster of a state was founded, as far as this run has seen its servers.

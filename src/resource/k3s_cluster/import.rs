@@ -5,8 +5,8 @@ use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
-use crate::resource::import::given;
-use crate::resource::k3s::import::find;
+use crate::shared::import::given;
+use crate::shared::k3s::import::find;
 
 /// What identifies a cluster.
 pub(super) fn identity() -> Vec<Attribute> {

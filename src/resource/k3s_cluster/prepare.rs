@@ -2,8 +2,8 @@
 
 use super::WholeResource;
 use crate::host::{Host, PRIVILEGE, RunError, Script};
-use crate::resource::cluster::servers::root_file;
-use crate::resource::k3s::{directory, unit};
+use crate::shared::k3s::{directory, unit};
+use crate::shared::servers::each::root_file;
 use crate::topology::{ClusterName, ServerName};
 
 /// Writes a server's translation and puts it into place; with the permit, where it is to found.

@@ -1,9 +1,9 @@
 //! The schema of `etcd_k3s_cluster`.
 
 use crate::plugin::schema::{Attribute, Schema};
-use crate::resource::cluster::model::text_map;
-use crate::resource::k3s::model;
-use crate::resource::timeouts;
+use crate::shared::k3s::model;
+use crate::shared::model::cluster::text_map;
+use crate::shared::model::timeouts;
 
 /// The schema.
 pub(super) fn schema() -> Schema {

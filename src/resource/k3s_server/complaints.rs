@@ -12,14 +12,14 @@ use crate::membership::k3s::versions::no_way_back;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
-use crate::resource::cluster::model::ClusterModel;
-use crate::resource::complaints::{ClusterComplaints, Kind};
-use crate::resource::connections::Connections;
-use crate::resource::etcd_client::EtcdClient;
-use crate::resource::k3s::etcd_client::{self, certificate};
-use crate::resource::member::log;
-use crate::resource::member::survey::survey_as;
-use crate::resource::service_state::ServiceState;
+use crate::shared::k3s::etcd_client::{self, certificate};
+use crate::shared::members::complaints::{ClusterComplaints, Kind};
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::log;
+use crate::shared::members::survey::survey_as;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::model::service_state::ServiceState;
+use crate::shared::servers::connections::Connections;
 
 impl K3sServerResource {
     /// Asks the server's etcd how it is, and the others if it does not say. Sets `service` where that tells more.

@@ -6,10 +6,10 @@ use crate::membership::k3s::shared::Difference;
 use crate::membership::k3s::versions::Misstep;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::path::Path;
-use crate::resource::connections::ConnectionError;
-use crate::resource::etcd_client::EtcdClientError;
-use crate::resource::member::down::{Down, not_well};
-use crate::resource::member::turn::TurnError;
+use crate::shared::members::down::{Down, not_well};
+use crate::shared::members::etcd_client::EtcdClientError;
+use crate::shared::members::turn::TurnError;
+use crate::shared::servers::connections::ConnectionError;
 
 /// Why a server is not up.
 #[derive(Debug, thiserror::Error)]

@@ -5,8 +5,8 @@ use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
-use crate::resource::import::{given, refused, response};
-use crate::resource::k3s::import::find;
+use crate::shared::import::{given, refused, response};
+use crate::shared::k3s::import::find;
 
 impl K3sServerResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {

@@ -13,7 +13,7 @@ use crate::etcd::{program, wal};
 use crate::host::shell::quote;
 use crate::host::{DOWNLOAD, FileSpec, Host, Output, PRIVILEGE, RunError, Script, Secret, Upload};
 use crate::membership::incarnation::Incarnation;
-use crate::resource::k3s::{directory, unit};
+use crate::shared::k3s::{directory, unit};
 
 /// The program that a server is to run.
 pub(super) struct Program {

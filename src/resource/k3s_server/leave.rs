@@ -21,19 +21,19 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle, WithoutMember};
 use crate::reconcile::limits::Limits;
-use crate::resource::claim::InCluster;
-use crate::resource::cluster::model::ClusterModel;
-use crate::resource::cluster::servers::stamp;
-use crate::resource::connections::{ConnectionError, Connections};
-use crate::resource::etcd_client::EtcdClient;
-use crate::resource::k3s::{DATA, etcd_client, observe, unit};
-use crate::resource::leaving::{
+use crate::shared::k3s::{DATA, etcd_client, observe, unit};
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::leaving::{
     StepError, explain, left_to_successor, not_healthy, reach, still_runs, try_to_hand_over,
 };
-use crate::resource::member::membership_changes::until_listed;
-use crate::resource::member::survey::{Survey, survey_as};
-use crate::resource::member::turn::take_lock;
-use crate::resource::mounted;
+use crate::shared::members::list_changes::until_listed;
+use crate::shared::members::survey::{Survey, survey_as};
+use crate::shared::members::turn::take_lock;
+use crate::shared::model::cluster::ClusterModel;
+use crate::shared::ownership::claim::InCluster;
+use crate::shared::servers::connections::{ConnectionError, Connections};
+use crate::shared::servers::each::stamp;
+use crate::shared::servers::mounted;
 use crate::topology::{Topology, Translation};
 
 const QUESTION: Duration = Duration::from_secs(5);
@@ -257,7 +257,7 @@ impl<'a> Leave<'a> {
             .set("stamp", stamp())
             .set("mode", mode)
             .line(MOUNTS)
-            .line(include_str!("../k3s/remove.sh"));
+            .line(include_str!("../../shared/k3s/remove.sh"));
         let script = match how {
             Leaving::Rest => script.line("rest_k3s \"$cluster\" \"$mode\""),
             Leaving::LeaveRunning => script.line("leave_running \"$cluster\" \"$mode\""),

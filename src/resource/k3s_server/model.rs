@@ -12,11 +12,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema, Type};
 use crate::plugin::value::Value;
-use crate::resource::cluster::model::text_map;
-use crate::resource::download_password;
-use crate::resource::k3s::model::{self, K3sClusterModel};
-use crate::resource::reference::remember_cluster;
-use crate::resource::timeouts;
+use crate::shared::k3s::model::{self, K3sClusterModel};
+use crate::shared::model::cluster::text_map;
+use crate::shared::model::download_password;
+use crate::shared::model::reference::remember_cluster;
+use crate::shared::model::timeouts;
 use crate::topology::{Server, ServerName, Topology, Translation};
 
 /// A server as plan and state have it; everything known that is needed.

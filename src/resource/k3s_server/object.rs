@@ -7,11 +7,11 @@ use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::ApplyResponse;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
-use crate::resource::claim::{Claim, OnServer, Owner};
-use crate::resource::cluster::model::not_written;
-use crate::resource::k3s::directory;
-use crate::resource::objects::Members;
-use crate::resource::private_state::PrivateState;
+use crate::shared::k3s::directory;
+use crate::shared::model::cluster::not_written;
+use crate::shared::model::private_state::PrivateState;
+use crate::shared::ownership::claim::{Claim, OnServer, Owner};
+use crate::shared::ownership::objects::Members;
 
 /// The name of a k3s server in this process. It is the same for each of its objects.
 pub(super) fn thing(id: &str, server: &str) -> String {

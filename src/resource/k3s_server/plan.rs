@@ -3,7 +3,7 @@
 use super::{install, whole};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
-use crate::resource::service_state::ServiceState;
+use crate::shared::model::service_state::ServiceState;
 
 /// Refines a plan.
 pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {

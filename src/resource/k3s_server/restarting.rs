@@ -9,10 +9,10 @@ use super::install::{self, Installed, Permit};
 use crate::host::{Host, Script};
 use crate::membership::k3s::{Other, Restart, makes_quorum, restart};
 use crate::reconcile::session::Restarting;
-use crate::resource::cluster::servers::on_each;
-use crate::resource::k3s::{directory, etcd_client};
-use crate::resource::member::hand_over::hand_over;
-use crate::resource::member::turn::Turn;
+use crate::shared::k3s::{directory, etcd_client};
+use crate::shared::members::hand_over::hand_over;
+use crate::shared::members::turn::Turn;
+use crate::shared::servers::each::on_each;
 
 const QUESTION: Duration = Duration::from_secs(15);
 

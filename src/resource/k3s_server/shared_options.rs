@@ -7,8 +7,8 @@ use super::model::shared;
 use crate::membership::k3s::shared::{Difference, Shared};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
-use crate::resource::connections::Connections;
-use crate::resource::k3s::model::K3sClusterModel;
+use crate::shared::k3s::model::K3sClusterModel;
+use crate::shared::servers::connections::Connections;
 
 /// Where the configuration has an option, or would have it.
 pub(super) fn place(config: Option<&BTreeMap<String, String>>, option: &str) -> Path {

@@ -4,9 +4,9 @@ use super::WholeResource;
 use super::bring_up::Up;
 use super::install::Installed;
 use crate::plugin::value::Value;
-use crate::resource::k3s::API_PORT;
-use crate::resource::reference;
-use crate::resource::service_state::ServiceState;
+use crate::shared::k3s::API_PORT;
+use crate::shared::model::reference;
+use crate::shared::model::service_state::ServiceState;
 
 /// What the look says, on attributes.
 pub(super) fn observed(state: &mut Value, whole: &WholeResource, seen: &Installed) {

@@ -9,16 +9,16 @@ use super::errors::BringUpError;
 use super::install::Plan;
 use super::membership_changes::{HOSTS_AGE, RESOLVER, hosts_age, own_entry};
 use super::observe::{self, Look, Seen};
-use super::survey::{QUESTION, Survey};
 use super::wanted;
 use crate::etcd::api::Member;
 use crate::etcd::foreign::Endpoint;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{Host, PRIVILEGE, Script};
 use crate::membership::member::{Adoption, MemberRefusal, Service};
-use crate::resource::cluster::servers::{StepError, on_each, root_file};
-use crate::resource::dialling::{self, Target};
-use crate::resource::foreign;
+use crate::shared::members::foreign;
+use crate::shared::members::survey::{QUESTION, Survey};
+use crate::shared::servers::dialling::{self, Target};
+use crate::shared::servers::each::{StepError, on_each, root_file};
 use crate::topology::{Address, Dialled};
 
 /// What is being done where its name becomes its peer URL.
@@ -76,7 +76,7 @@ impl BringUp<'_> {
             .set("pending", self.layout.restart_pending().as_str())
             .set("verb", "start")
             .line(HAS_LOG)
-            .line(include_str!("start.sh"));
+            .line(include_str!("../../shared/scripts/start.sh"));
         let look = Look {
             files: &wanted::compared_files(self.layout),
             ..Look::default()

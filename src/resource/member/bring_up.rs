@@ -12,17 +12,13 @@ use super::binary::{self, Known};
 use super::close_stale_connections::close_stale_connections;
 use super::copied;
 use super::errors::BringUpError;
-use super::etcd_client::{EtcdClient, EtcdClientError};
-use super::hand_over::hand_over;
 use super::install::Plan;
 use super::model::MemberModel;
 use super::observe::{self, Look, Seen};
 use super::redial::Moved;
 use super::state::Up;
-use super::survey::{Survey, survey};
-use super::turn::{TurnError, take_lock};
 use super::verify::{Lacks, Missing, Verified};
-use super::wanted::Keys;
+use super::wanted::WantedError;
 use crate::etcd::api::Status;
 use crate::etcd::layout::Layout;
 use crate::etcd::lock::Lock;
@@ -37,8 +33,13 @@ use crate::membership::member_list::MemberList;
 use crate::reconcile::bring_up::{self, Backend, DesiredState, Links, Obstacle};
 use crate::reconcile::limits::Limits;
 use crate::reconcile::session::Session;
-use crate::resource::claim::Claim;
-use crate::resource::connections::Connections;
+use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::shared::members::hand_over::hand_over;
+use crate::shared::members::survey::Survey;
+use crate::shared::members::turn::{TurnError, take_lock};
+use crate::shared::model::keys::Keys;
+use crate::shared::ownership::claim::Claim;
+use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 
 /// What a member is brought up with.
@@ -188,7 +189,10 @@ impl BringUp<'_> {
             return Ok(etcd_client);
         }
         let authorities = self.member.cluster.certificate_authorities.as_ref();
-        let tls = authorities.map(|all| self.keys.for_this_run(all)).transpose()?;
+        let tls = authorities
+            .map(|all| self.keys.for_this_run(all))
+            .transpose()
+            .map_err(WantedError::from)?;
         let etcd_client = EtcdClient::new(self.connections, &self.member.cluster, self.topology, tls);
         Ok(self.etcd_client.get_or_init(|| etcd_client))
     }
@@ -288,7 +292,7 @@ impl Backend for Reached<'_, '_> {
 
     async fn survey(&self) -> Result<Option<Survey>, BringUpError> {
         let etcd_client = self.member.etcd_client()?;
-        let survey = survey(etcd_client, self.member.member, self.member.topology).await;
+        let survey = self.member.member.survey(etcd_client, self.member.topology).await;
         match survey.is_none() && etcd_client.is_in_doubt() {
             true => Err(BringUpError::InDoubt {
                 server: self.member.member.server.clone(),

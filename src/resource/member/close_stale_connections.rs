@@ -7,10 +7,10 @@
 use futures::future::join_all;
 
 use super::model::MemberModel;
-use super::survey::{QUESTION, Survey};
 use crate::etcd::layout::Layout;
-use crate::resource::connections::Connections;
-use crate::resource::stale_connections;
+use crate::shared::members::stale_connections;
+use crate::shared::members::survey::{QUESTION, Survey};
+use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 
 /// Closes connections that are dead on the servers of all members that answer, if the one that is to be removed does not.

@@ -7,17 +7,17 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use super::WholeResource;
-use super::etcd_client::EtcdClient;
-use super::log;
 use super::observe::{Process, Seen};
 use crate::etcd::api::{Api, Status};
 use crate::host::{Host, Script};
 use crate::membership::damage::Damage;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
-use crate::resource::complaints::{ClusterComplaints, Kind};
-use crate::resource::connections::Connections;
-use crate::resource::service_state::ServiceState;
+use crate::shared::members::complaints::{ClusterComplaints, Kind};
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::log;
+use crate::shared::model::service_state::ServiceState;
+use crate::shared::servers::connections::Connections;
 
 const QUESTION: Duration = Duration::from_secs(5);
 /// How long a process that was started a moment ago may take to answer, or to end.

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use super::bring_up::BringUp;
 use super::model::MemberModel;
 use super::observe::Seen;
-use super::survey::{Survey, survey};
 use crate::etcd::api::Status;
 use crate::membership::damage::{Damage, copied};
 use crate::membership::identity::founding_member_id;
 use crate::membership::member::Service;
+use crate::shared::members::survey::Survey;
 use crate::topology::Topology;
 
 impl BringUp<'_> {
@@ -19,7 +19,7 @@ impl BringUp<'_> {
         if known.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
             return None;
         }
-        let survey = survey(self.etcd_client().ok()?, self.member, self.topology).await?;
+        let survey = self.member.survey(self.etcd_client().ok()?, self.topology).await?;
         copied(&self.member.server, status.member_id, &survey.names)
     }
 }

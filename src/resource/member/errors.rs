@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::binary::BinaryError;
-use super::down::{Down, not_well};
-use super::etcd_client::EtcdClientError;
-use super::turn::TurnError;
 use super::wanted::WantedError;
 use crate::etcd::layout::PathError;
 use crate::host::RunError;
 use crate::membership::member::MemberRefusal;
-use crate::resource::connections::ConnectionError;
+use crate::shared::members::down::{Down, not_well};
+use crate::shared::members::etcd_client::EtcdClientError;
+use crate::shared::members::turn::TurnError;
+use crate::shared::servers::connections::ConnectionError;
 use crate::topology::ViewError;
 
 /// Why a member is not up.

@@ -12,7 +12,7 @@ use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
-use crate::resource::import::{FoundMember, find, given, refused, response};
+use crate::shared::import::{FoundMember, find, given, refused, response};
 
 /// What identifies a member.
 pub(super) fn identity() -> Vec<Attribute> {

@@ -10,7 +10,6 @@ use super::model::MemberModel;
 use super::observe::{self, Look, Seen};
 use super::revoked;
 use super::scheduled;
-use super::survey::{QUESTION, Survey};
 use super::wanted::{self, Certificates, WantedFile, certificates, configurations};
 use crate::etcd::config::{check, restarting};
 use crate::etcd::layout::Layout;
@@ -22,7 +21,8 @@ use crate::etcd::wal::HAS_LOG;
 use crate::host::said;
 use crate::host::{Host, MOUNTS, Output, PRIVILEGE, RunError, Script};
 use crate::membership::member::Start;
-use crate::resource::cluster::servers::root_file;
+use crate::shared::members::survey::{QUESTION, Survey};
+use crate::shared::servers::each::root_file;
 use crate::topology::{ServerName, Topology, hosts_block, timing};
 
 /// What the start of a process may take longer on one server than on another.
@@ -323,7 +323,7 @@ impl BringUp<'_> {
         }
         if start == Start::Restart {
             script = script
-                .line(include_str!("../binaries.sh"))
+                .line(include_str!("../../shared/scripts/binaries.sh"))
                 .line("before=$(binaries_of \"$unit\")");
         }
         if marks {
@@ -337,7 +337,7 @@ impl BringUp<'_> {
         if self.member.tcp_retries2 != seen.tcp_retries2 {
             script = script
                 .set("cluster", &self.member.cluster.name)
-                .line(include_str!("../tcp_retries.sh"))
+                .line(include_str!("../../shared/scripts/tcp_retries.sh"))
                 .line(match self.member.tcp_retries2 {
                     Some(number) => format!("set_retries \"$cluster\" {number}"),
                     None => "forget_retries \"$cluster\"".to_owned(),
@@ -375,7 +375,7 @@ impl BringUp<'_> {
                 .set("pending", self.layout.restart_pending().as_str())
                 .set("verb", if start == Start::Restart { "restart" } else { "start" })
                 .line(HAS_LOG)
-                .line(include_str!("start.sh"));
+                .line(include_str!("../../shared/scripts/start.sh"));
         }
         if start == Start::Restart {
             script = script.line("remove_unused \"$before\"");

@@ -9,14 +9,10 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::close_stale_connections::close_stale_connections;
-use super::etcd_client::{EtcdClient, Lent};
-use super::membership_changes::until_listed;
 use super::model::MemberModel;
 use super::object::thing;
 use super::observe::{self, Look, Seen};
 use super::revoked;
-use super::survey::{Survey, survey};
-use super::turn::take_lock;
 use crate::etcd::api::Member;
 use crate::etcd::layout::Layout;
 use crate::etcd::lock::Lock;
@@ -31,14 +27,18 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle, WithoutMember};
 use crate::reconcile::limits::Limits;
-use crate::resource::claim::InCluster;
-use crate::resource::cluster::servers::{root_file, stamp};
-use crate::resource::connections::{ConnectionError, Connections};
-use crate::resource::leaving::{
+use crate::shared::members::etcd_client::{EtcdClient, Lent};
+use crate::shared::members::leaving::{
     StepError, explain, left_to_successor, not_healthy, reach, still_runs, try_to_hand_over,
 };
-use crate::resource::mounted;
-use crate::resource::stale_connections;
+use crate::shared::members::list_changes::until_listed;
+use crate::shared::members::stale_connections;
+use crate::shared::members::survey::Survey;
+use crate::shared::members::turn::take_lock;
+use crate::shared::ownership::claim::InCluster;
+use crate::shared::servers::connections::{ConnectionError, Connections};
+use crate::shared::servers::each::{root_file, stamp};
+use crate::shared::servers::mounted;
 use crate::topology::Topology;
 
 const QUESTION: Duration = Duration::from_secs(5);
@@ -82,7 +82,9 @@ impl Backend for Leave<'_> {
     }
 
     async fn survey(&self) -> Option<Survey> {
-        survey(self.etcd_client().await?.as_ref(), self.member, self.topology).await
+        self.member
+            .survey(self.etcd_client().await?.as_ref(), self.topology)
+            .await
     }
 
     fn list(&self, survey: &Survey) -> MemberList {
@@ -321,11 +323,11 @@ impl<'a> Leave<'a> {
             .set("server", &self.member.server)
             .line(PRIVILEGE)
             .line(MOUNTS)
-            .line(include_str!("../binaries.sh"))
-            .line(include_str!("../tcp_retries.sh"))
-            .line(include_str!("../scheduled_snapshots.sh"))
-            .line(include_str!("../put_data_aside.sh"))
-            .line(include_str!("../remove_member.sh"))
+            .line(include_str!("../../shared/scripts/binaries.sh"))
+            .line(include_str!("../../shared/scripts/tcp_retries.sh"))
+            .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
+            .line(include_str!("../../shared/scripts/put_data_aside.sh"))
+            .line(include_str!("../../shared/scripts/remove_member.sh"))
     }
 
     /// What becomes of the member on its server.

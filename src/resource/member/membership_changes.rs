@@ -4,19 +4,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::etcd_client::EtcdClientError;
-use super::survey::Survey;
 use crate::etcd::api::{Api, ApiError, Member};
 use crate::host::{Host, MOUNTS, Output, PRIVILEGE, RunError, Script};
 use crate::membership::member::PeerUrl;
-use crate::reconcile::limits::{Stopped, Waited};
-use crate::resource::cluster::servers::{on_each, stamp};
-use crate::resource::connections::{ConnectionError, Connections};
+use crate::shared::members::etcd_client::EtcdClientError;
+use crate::shared::members::list_changes::{Unlisted, until_listed};
+use crate::shared::members::survey::Survey;
+use crate::shared::servers::connections::ConnectionError;
+use crate::shared::servers::each::{on_each, stamp};
 
 const QUESTION: Duration = Duration::from_secs(5);
 /// How long the members may take to see a changed hosts file: Go keeps what it read of it for 5 s
@@ -98,7 +97,7 @@ impl BringUp<'_> {
             .line("systemctl stop \"$unit\" 2>/dev/null || true")
             .line(PRIVILEGE)
             .line(MOUNTS)
-            .line(include_str!("../put_data_aside.sh"))
+            .line(include_str!("../../shared/scripts/put_data_aside.sh"))
             .line("put_data_aside \"$cluster\" \"$data\" \"$user\" \"$stamp\"");
         host.run_checked(&script).await.map(drop)
     }
@@ -190,84 +189,4 @@ impl BringUp<'_> {
 /// What the member list has of the member itself.
 pub(super) fn own_entry(survey: &Survey) -> Option<&Member> {
     survey.members.iter().find(|one| Some(one.id) == survey.list.own)
-}
-
-/// Why the member list does not show a change.
-#[derive(Debug)]
-pub enum Unlisted {
-    /// Terraform asked to stop.
-    Stopped,
-    /// Its time was up; what the last try gave, if not only a list that is as before.
-    Late(Option<ApiError>),
-}
-
-impl Unlisted {
-    /// Why a member that was to leave is in the list still, and what to do.
-    pub fn of_removal(&self) -> String {
-        let seen = match self {
-            Self::Stopped => return Stopped.to_string(),
-            Self::Late(Some(error)) => format!("The cluster did not remove it: {error}."),
-            Self::Late(None) => "It is still in the member list.".to_owned(),
-        };
-        format!(
-            "{seen} Only a quorum of the voting members can change the list. Check that all members run and reach each other, and apply again."
-        )
-    }
-}
-
-/// Whether most of these voters have such a member list. One that was taken over could claim it alone.
-async fn is_listed(voters: &[Api], done: &impl Fn(&[Member]) -> bool) -> Result<bool, ApiError> {
-    let answers = voters.iter().map(|api| async {
-        api.confirm_quorum(QUESTION).await?;
-        api.members(QUESTION).await
-    });
-    let mut answers: FuturesUnordered<_> = answers.collect();
-    let (mut with, mut without, mut last) = (0, 0, None);
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(members) if done(&members) => with += 1,
-            Ok(_) => without += 1,
-            Err(error) => last = Some(error),
-        }
-        if with * 2 > voters.len() {
-            return Ok(true);
-        }
-    }
-    match last {
-        Some(error) if without == 0 => Err(error),
-        _ => Ok(false),
-    }
-}
-
-/// Asks for a change until the member list shows it: a change may time out and still be made, and etcd refuses some
-/// for a while (peers must have been connected for 5 s, a learner must have caught up). Where that takes long, `mend` what may be in the way.
-pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Future<Output = ()>>(
-    connections: &Connections,
-    deadline: Instant,
-    voters: &[Api],
-    done: impl Fn(&[Member]) -> bool,
-    ask: impl Fn() -> F,
-    mend: impl Fn() -> M,
-) -> Result<(), Unlisted> {
-    let mut waited = Waited::from_now();
-    loop {
-        let asked = ask().await;
-        // No other member is known that could confirm it.
-        if voters.is_empty() && asked.is_ok() {
-            return Ok(());
-        }
-        let last = match (is_listed(voters, &done).await, asked) {
-            (Ok(true), _) => return Ok(()),
-            (_, Err(error)) | (Err(error), Ok(())) => Some(error),
-            (Ok(false), Ok(())) => None,
-        };
-        if Instant::now() >= deadline {
-            return Err(Unlisted::Late(last));
-        }
-        tracing::info!(?last, "waiting for the member list to change");
-        waited.mend(mend()).await;
-        if connections.pause(Duration::from_millis(500)).await.is_err() {
-            return Err(Unlisted::Stopped);
-        }
-    }
 }

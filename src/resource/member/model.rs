@@ -13,12 +13,15 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema, Type};
 use crate::plugin::value::Value;
-use crate::resource::cluster::model::{self as cluster, ClusterModel};
-use crate::resource::download_password;
-use crate::resource::durations::MEMBER_RENEWAL;
-use crate::resource::reference::remember_cluster;
-use crate::resource::server::model::ServerModel;
-use crate::resource::timeouts;
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::survey::{Survey, survey_as};
+use crate::shared::model::cluster::{self, ClusterModel};
+use crate::shared::model::download_password;
+use crate::shared::model::durations::MEMBER_RENEWAL;
+use crate::shared::model::reference::remember_cluster;
+use crate::shared::model::server::ServerModel;
+use crate::shared::model::timeouts;
+use crate::topology::Topology;
 
 /// A member as plan and state have it; everything known that is needed.
 #[derive(Clone, Debug, Deserialize)]
@@ -76,6 +79,11 @@ pub struct BinaryModel {
 }
 
 impl MemberModel {
+    /// Asks all members of its cluster. `None` if none of them answers as one that has a leader.
+    pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>, topology: &Topology) -> Option<Survey> {
+        survey_as(etcd_client, &self.server, self.id(), topology).await
+    }
+
     /// Its server.
     pub fn server(&self) -> Option<&ServerModel> {
         self.cluster.servers.get(&self.server)

@@ -2,16 +2,16 @@
 
 use super::bring_up::BringUp;
 use super::model::MemberModel;
-use super::survey::QUESTION;
 use super::{MemberResource, READ, WholeResource};
 use crate::etcd::api::Status;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
-use crate::resource::claim::{InCluster, OnServer, Owner};
-use crate::resource::objects::Members;
-use crate::resource::private_state::PrivateState;
+use crate::shared::members::survey::QUESTION;
+use crate::shared::model::private_state::PrivateState;
+use crate::shared::ownership::claim::{InCluster, OnServer, Owner};
+use crate::shared::ownership::objects::Members;
 
 /// What this process calls a member, whichever object of Terraform's it belongs to.
 pub(super) fn thing(token: &str, server: &str) -> String {

@@ -13,9 +13,9 @@ use crate::etcd::wal::{self, HAS_LOG};
 use crate::host::{Host, Output, PRIVILEGE, RunError, Script};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::member::{Data, Service};
-use crate::resource::etcd_client::Lent;
-use crate::resource::leaving::was_left_running;
-use crate::resource::ports;
+use crate::shared::members::etcd_client::Lent;
+use crate::shared::members::leaving::was_left_running;
+use crate::shared::servers::ports;
 
 /// A process that systemd has started so often again, and that is so many seconds old, may end once more.
 const SEVERAL: f64 = 3.0;
@@ -218,10 +218,10 @@ pub(super) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .set("with_key", if look.key { "yes" } else { "no" })
         .line(ports::SCRIPT)
         .line(HAS_LOG)
-        .line(include_str!("../await_start.sh"))
+        .line(include_str!("../../shared/scripts/await_start.sh"))
         .line(PRIVILEGE)
         .line(program::SCRIPT)
-        .line(include_str!("../lend.sh"))
+        .line(include_str!("../../shared/scripts/lend.sh"))
         .line(include_str!("observe.sh"))
 }
 

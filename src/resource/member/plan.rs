@@ -16,11 +16,11 @@ use crate::etcd::version::{Minor, Version, VersionChange};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
-use crate::resource::another_server;
-use crate::resource::cluster::{authority_checks, model as cluster};
-use crate::resource::reference;
-use crate::resource::server::model as server;
-use crate::resource::service_state::ServiceState;
+use crate::shared::model::another_server;
+use crate::shared::model::reference;
+use crate::shared::model::server;
+use crate::shared::model::service_state::ServiceState;
+use crate::shared::model::{authority_checks, cluster};
 use crate::topology::{ClusterName, ServerName, Topology};
 
 /// Refines the plan of a member.

@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use super::complaints::{Complaints, Settled};
 use super::observe::{self, Look, Seen};
 use super::state::rfc3339;
-use super::{ANSWER, MemberResource, READ, WholeResource, binary, copied, drift, revoked, survey, wanted, whole};
+use super::{ANSWER, MemberResource, READ, WholeResource, binary, copied, drift, revoked, wanted, whole};
 use crate::etcd::api::{Api, Status};
 use crate::etcd::certificates::{self, parse};
 use crate::host::Host;
@@ -17,10 +17,10 @@ use crate::membership::member::{Data, Service};
 use crate::membership::member_list::MemberList;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-use crate::resource::blind::{self, Unseen};
-use crate::resource::etcd_client::EtcdClient;
-use crate::resource::private_state::{Note, PrivateState};
-use crate::resource::service_state::ServiceState;
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::model::private_state::{Note, PrivateState};
+use crate::shared::model::service_state::ServiceState;
+use crate::shared::servers::blind::{self, Unseen};
 
 /// The certificates of a member that have ended: what they are for, and when that was.
 fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
@@ -156,7 +156,7 @@ impl MemberResource {
         diagnostics.append(looked.of_ended(&ended).into_iter().collect());
         if seen.service != Service::Running {
             if seen.data == Data::Member && !awaits_adoption {
-                let survey = survey::survey(&etcd_client, &whole.member, &whole.topology).await;
+                let survey = whole.member.survey(&etcd_client, &whole.topology).await;
                 // A member that was taken out of the cluster ends by itself, and can't come back with its data.
                 let removed = |list: &MemberList| list.own.is_none() || seen.data_id.is_some_and(|id| !list.has(id));
                 if survey.as_ref().is_some_and(|survey| removed(&survey.list)) {

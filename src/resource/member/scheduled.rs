@@ -143,22 +143,6 @@ pub(crate) fn refine(config: &Value, planned: &mut Value) {
     }
 }
 
-/// What an import makes of what the server has.
-pub(crate) fn of_import(schedule: Option<&str>, keep: Option<&str>, directory: Option<&str>) -> Value {
-    let (Some(schedule), Some(keep), Some(directory)) =
-        (schedule, keep.and_then(|keep| keep.parse::<i64>().ok()), directory)
-    else {
-        return Value::Null;
-    };
-    Value::object([
-        ("schedule", schedule.into()),
-        ("keep", keep.into()),
-        ("directory", directory.into()),
-        // Its key is on no server in a form that a state could have.
-        ("s3", Value::Null),
-    ])
-}
-
 /// The files by path, wanted or not.
 pub(crate) fn paths(layout: &Layout) -> [String; 5] {
     let cluster = layout.cluster();
@@ -332,7 +316,7 @@ pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
     let script = script.set("snapshots_of", cluster.as_str());
     let Some(wanted) = wanted else {
         return script
-            .line(include_str!("../scheduled_snapshots.sh"))
+            .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
             .line("remove_snapshots \"$snapshots_of\" keep_data");
     };
     let files = wanted.files.iter();
@@ -345,7 +329,7 @@ pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
         .line("only_roots \"$snapshot_directory\"")
         .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
-        .line(include_str!("../scheduled_snapshots.sh"))
+        .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
         // Enabling has systemd read its units anew, and only a timer that is started again goes by another schedule at once.
         .line("systemctl --quiet enable \"$timer\" 2>/dev/null")
@@ -436,7 +420,8 @@ mod tests {
         let on = |server: &str, call: &str| {
             let etc = folder.path().join(server);
             std::fs::create_dir_all(etc.join("main")).unwrap();
-            let functions = include_str!("../scheduled_snapshots.sh").replace("/etc/etcd", &etc.display().to_string());
+            let functions = include_str!("../../shared/scripts/scheduled_snapshots.sh")
+                .replace("/etc/etcd", &etc.display().to_string());
             let text = format!(
                 "set -eu; systemctl() {{ :; }}\n{}\n{functions}{call}",
                 include_str!("../../host/files.sh")

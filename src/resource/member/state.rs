@@ -11,7 +11,7 @@ use super::verify::Verified;
 use crate::etcd::release::Arch;
 use crate::membership::identity::{ClusterId, MemberId, founding_cluster_id, founding_member_id};
 use crate::plugin::value::Value;
-use crate::resource::service_state::ServiceState;
+use crate::shared::model::service_state::ServiceState;
 
 /// A member that is up.
 pub(super) struct Up {

@@ -8,8 +8,6 @@ use tokio::time::timeout;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::etcd_client::{EtcdClient, EtcdClientError};
-use super::log;
 use super::observe::{self, Look};
 use crate::etcd::api::{ApiError, Status};
 use crate::etcd::metrics::active_peers;
@@ -20,9 +18,11 @@ use crate::membership::health::{Fsyncs, Remark, remarks};
 use crate::membership::links;
 use crate::membership::member::Service;
 use crate::reconcile::bring_up::Links;
-use crate::resource::cluster::servers::{on_each, root_file};
-use crate::resource::complaints::Kind;
-use crate::resource::round_trips;
+use crate::shared::members::complaints::Kind;
+use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::shared::members::log;
+use crate::shared::servers::each::{on_each, root_file};
+use crate::shared::servers::round_trips;
 use crate::topology::timing;
 
 /// How long one look at the member's health may take: it does not answer before it has a quorum.
@@ -75,7 +75,7 @@ impl BringUp<'_> {
                 .set("cluster", &self.member.cluster.name)
                 .set("unit", self.layout.unit_name())
                 .line(HAS_LOG)
-                .line(include_str!("../await_start.sh"))
+                .line(include_str!("../../shared/scripts/await_start.sh"))
                 .line(include_str!("started.sh"));
             match timeout(STARTS, host.run_checked(&script)).await {
                 Ok(output) => Ok(output?.value("started").is_some()),

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::bring_up::BringUp;
-use super::down::{Standing, lines, who_is_down};
 use super::errors::BringUpError;
 use crate::membership::damage::Damage;
 use crate::membership::member::MemberRefusal;
-use crate::resource::stale_connections;
+use crate::shared::members::down::{Standing, lines, who_is_down};
+use crate::shared::members::stale_connections;
 
 impl BringUp<'_> {
     pub(super) async fn who_is_down(&self) -> Standing {

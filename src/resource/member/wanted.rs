@@ -14,17 +14,16 @@ use super::drift::{Difference, Drift, Kind};
 use super::model::MemberModel;
 use super::observe::Seen;
 use super::revoked;
-use super::survey::Survey;
-use crate::etcd::api::TlsMaterial;
 use crate::etcd::certificates::{
-    Ca, CertificateError, Leaf, LeafRequest, OPERATOR_LIFETIME, PrivateKeyPem, ROOT, have_ended, needs_renewal, parse,
+    CertificateError, LeafRequest, OPERATOR_LIFETIME, ROOT, have_ended, needs_renewal, parse,
 };
 use crate::etcd::config::{ConfigError, InitialClusterState, MemberConfig, render};
 use crate::etcd::layout::Layout;
 use crate::etcd::names;
 use crate::etcd::version::Version;
-use crate::host::Secret;
-use crate::resource::cluster::model::{Authorities, Authority};
+use crate::shared::members::survey::Survey;
+use crate::shared::model::cluster::{Authorities, Authority};
+use crate::shared::model::keys::{KeyError, Keys};
 use crate::topology::{Domain, Server, ServerName, Topology, ViewError, timing};
 
 /// Why it can't be said what is to be on the server.
@@ -39,12 +38,9 @@ pub enum WantedError {
     /// No certificates.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// A private key is needed and not there.
-    #[error(
-        "the private key of the authority for {0} is needed to issue a certificate, and is missing. Give it to the provider \
-         (certificate_authorities) or to the member ({1})"
-    )]
-    NoKey(&'static str, &'static str),
+    /// An authority can't be used.
+    #[error(transparent)]
+    Key(#[from] KeyError),
 }
 
 /// The two configuration files: the one that stands, and the one that founds.
@@ -157,75 +153,6 @@ fn client_listeners(server: &Server, tls: bool) -> Vec<IpAddr> {
     } else {
         vec![server.loopback(), server.private_address]
     }
-}
-
-/// The private keys of the authorities, as far as they are known.
-#[derive(Clone, Default)]
-pub struct Keys {
-    /// Of the authority for peers.
-    pub peer: Option<PrivateKeyPem>,
-    /// Of the authority for clients.
-    pub client: Option<PrivateKeyPem>,
-}
-
-impl Keys {
-    fn client_ca(&self, certificate: &str) -> Result<Ca, WantedError> {
-        let keys = self.client.as_ref();
-        authority(
-            certificate,
-            keys.ok_or(WantedError::NoKey("clients", "client_ca_private_key_wo"))?,
-        )
-    }
-
-    /// A certificate issued for this run, to talk to the members with.
-    ///
-    /// # Errors
-    /// If the key is missing or not the certificate's.
-    pub fn for_this_run(&self, authorities: &Authorities) -> Result<TlsMaterial, WantedError> {
-        let request = LeafRequest::operator(ROOT).with_lifetime(Duration::hours(24));
-        let leaf = self.issue(&authorities.client.certificate, &request)?;
-        Ok(TlsMaterial {
-            ca_pem: authorities.client.trusted().to_owned(),
-            cert_pem: leaf.cert_pem,
-            key_pem: Secret::new(leaf.key_pem.expose()),
-        })
-    }
-
-    /// A certificate of the authority for clients.
-    ///
-    /// # Errors
-    /// If the key is missing or not the certificate's.
-    pub fn issue(&self, certificate: &str, request: &LeafRequest) -> Result<Leaf, WantedError> {
-        Ok(self.client_ca(certificate)?.issue(request, OffsetDateTime::now_utc())?)
-    }
-
-    fn peer_ca(&self, certificate: &str) -> Result<Ca, WantedError> {
-        let keys = self.peer.as_ref();
-        authority(
-            certificate,
-            keys.ok_or(WantedError::NoKey("peers", "peer_ca_private_key_wo"))?,
-        )
-    }
-}
-
-/// The authority of this certificate. Of several keys, as they are given while one authority takes the place of another, it is
-/// the one that fits.
-fn authority(certificate: &str, keys: &PrivateKeyPem) -> Result<Ca, WantedError> {
-    let each = keys.each();
-    if each.len() < 2 {
-        return Ok(Ca::from_pem(certificate, keys)?);
-    }
-    let mut last = None;
-    for key in each {
-        match Ca::from_pem(certificate, &key) {
-            Ok(ca) => return Ok(ca),
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.map_or(
-        WantedError::NoKey("this certificate", "*_ca_private_key_wo"),
-        WantedError::from,
-    ))
 }
 
 /// The certificate files of a member: those that are good stay, the others are issued.

@@ -5,7 +5,7 @@ use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
-use crate::resource::import::{given, refused};
+use crate::shared::import::{given, refused};
 
 /// What identifies a server.
 pub(super) fn identity() -> Vec<Attribute> {

@@ -1,7 +1,6 @@
 //! `etcd_server`: one machine that is reached over SSH. Touches nothing on it.
 
 mod import;
-pub mod model;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,11 +17,12 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema, Type};
 use crate::plugin::value::{Value, from_value};
-use crate::resource::blind::Unseen;
-use crate::resource::connections::{ConnectionError, Connections};
-use crate::resource::ssh_settings::ShownKeys;
-use crate::resource::timeouts;
-use model::ServerModel;
+use crate::shared::model::server as model;
+use crate::shared::model::server::ServerModel;
+use crate::shared::model::timeouts;
+use crate::shared::servers::blind::Unseen;
+use crate::shared::servers::connections::{ConnectionError, Connections};
+use crate::shared::servers::ssh_settings::ShownKeys;
 
 /// How long a machine may take to appear, by default.
 const CREATE: Duration = Duration::from_secs(300);

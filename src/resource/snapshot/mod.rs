@@ -1,9 +1,5 @@
 //! `etcd_snapshot`: a snapshot of a cluster in a file on the machine that runs Terraform.
 
-pub mod file;
-pub mod model;
-pub mod take;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +15,15 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
-use crate::resource::cluster::model as cluster;
-use crate::resource::connections::Connections;
-use crate::resource::private_state::PrivateState;
-use crate::resource::timeouts;
-use model::{Place, SnapshotModel, TAKEN};
-use take::{TakeError, Taken, Taking};
+use crate::shared::model::cluster;
+use crate::shared::model::private_state::PrivateState;
+use crate::shared::model::timeouts;
+use crate::shared::servers::connections::Connections;
+use crate::shared::snapshot::diagnostics::{explain, maybe_old};
+use crate::shared::snapshot::file;
+use crate::shared::snapshot::model;
+use crate::shared::snapshot::model::{Place, SnapshotModel, TAKEN};
+use crate::shared::snapshot::take::{Taken, Taking};
 
 /// How long a snapshot may take.
 const TAKE: Duration = Duration::from_secs(3600);
@@ -146,41 +145,8 @@ fn has_checksum(file: &std::path::Path, sha256: &Value) -> bool {
     read.is_ok() && sha256.as_str() == Some(format!("{:x}", hash.finalize()).as_str())
 }
 
-/// What became of it, as an error of a block that has the place in `path` or `directory`.
-pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
-    let at = match (error, place) {
-        (TakeError::File { .. }, Place::File(_)) => Path::of("path"),
-        (TakeError::File { .. }, Place::Folder(_)) => Path::of("directory"),
-        _ => Path::of("cluster"),
-    };
-    let detail = format!("{error}. Nothing was changed: earlier snapshots are as they were.");
-    Diagnostic::error(
-        format!("There is no snapshot of the cluster {cluster}"),
-        capital(&detail),
-    )
-    .at(at)
-}
-
-fn capital(text: &str) -> String {
-    let mut letters = text.chars();
-    letters.next().map_or_else(String::new, |first| {
-        first.to_uppercase().collect::<String>() + letters.as_str()
-    })
-}
-
 fn unreadable(what: &str) -> Diagnostic {
     Diagnostic::error("The snapshot can't be read", what)
-}
-
-/// A warning about one that was taken from a member without a leader.
-pub fn maybe_old(taken: &Taken) -> Option<Diagnostic> {
-    let text = format!(
-        "The member on {} knew no leader when it was asked. The snapshot holds what that member has, up to revision {}; others may have more.",
-        taken.member, taken.facts.revision
-    );
-    taken
-        .without_leader
-        .then(|| Diagnostic::warning("The snapshot may be old", text).at(Path::of("member")))
 }
 
 fn state_of(mut state: Value, taken: &Taken) -> Value {

@@ -17,13 +17,13 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Kind, Schema, Type};
 use crate::plugin::value::Value;
-use crate::resource::access::objects::{Claim, Thing};
-use crate::resource::access::{
+use crate::shared::access::objects::{Claim, Thing};
+use crate::shared::access::{
     AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, cluster_attribute, deleted, import, is_enabled,
     known, looked, perform, plan, plan_destroy,
 };
-use crate::resource::connections::Connections;
-use crate::resource::reference::remember_cluster;
+use crate::shared::model::reference::remember_cluster;
+use crate::shared::servers::connections::Connections;
 
 const KIND: &str = "user";
 

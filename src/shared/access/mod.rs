@@ -1,0 +1,477 @@
+//! What `etcd_role`, `etcd_user` and `etcd_auth` share: their cluster, the way to it as its root, and how calls are performed.
+
+pub mod import;
+pub mod objects;
+
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, timeout_at};
+
+use crate::access::{AccessRefusal, Call};
+use crate::etcd::api::{Api, ApiError};
+use crate::etcd::certificates::{ROOT, parse};
+use crate::host::Secret;
+use crate::membership::incarnation::Incarnation;
+use crate::plugin::block::{ApplyResponse, PlanRequest, PlanResponse, ReadRequest, ReadResponse};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::schema::Attribute;
+use crate::plugin::value::{Value, from_value};
+use crate::shared::members::borrowing::{borrow, lent};
+use crate::shared::model::cluster::{self as model, ClusterModel};
+use crate::shared::model::private_state::{Note, PrivateState};
+use crate::shared::servers::blind;
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::shared_connection::ClusterKey;
+use crate::topology::Topology;
+use objects::Thing;
+
+/// How long a refresh waits for an answer.
+pub const READ: Duration = Duration::from_secs(20);
+/// How long a cluster that is only just being founded is waited for.
+pub const CHANGE: Duration = Duration::from_secs(60);
+const QUESTION: Duration = Duration::from_secs(5);
+const AGAIN: Duration = Duration::from_millis(500);
+
+/// Why there is no way in, or a call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessError {
+    /// The configuration of the cluster can't be used.
+    #[error("{0}")]
+    Cluster(String),
+    /// Nobody answers.
+    #[error(
+        "no member of a quorum answered ({0}). The cluster itself stores users and roles, so its members have to run first: depends_on = \
+         [etcd_member.<name>]"
+    )]
+    Nobody(String),
+    /// What is wanted must not be.
+    #[error(transparent)]
+    Refused(#[from] AccessRefusal),
+    /// etcd refused.
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    /// Terraform asked to stop.
+    #[error("stopped on request; apply again")]
+    Stopped,
+}
+
+/// The attribute `cluster`.
+pub fn cluster_attribute() -> Attribute {
+    let mut attributes = model::shared_attributes();
+    attributes.extend(model::attributes_without_keys());
+    attributes.push(Attribute::string("adopted_from").describe("The service that ran its members before."));
+    Attribute::object("cluster", attributes)
+        .required()
+        .describe("The cluster: `etcd_cluster.<name>`. Private keys are left out, and are in no state here.")
+}
+
+/// A cluster whose users and roles are looked at or changed.
+pub struct Cluster<'a> {
+    connections: &'a Connections,
+    model: ClusterModel,
+    topology: Topology,
+}
+
+impl<'a> Cluster<'a> {
+    /// That of a block.
+    ///
+    /// # Errors
+    /// If it is none.
+    pub fn of(connections: &'a Connections, block: &Value) -> Result<Self, AccessError> {
+        let mut diagnostics = Diagnostics::new();
+        let cluster = block.get("cluster");
+        let topology = model::topology(cluster, &Path::of("cluster"), &mut diagnostics);
+        let unusable = |text: String| AccessError::Cluster(format!("the cluster can't be read: {text}"));
+        let model: ClusterModel = from_value(cluster).map_err(|error| unusable(error.to_string()))?;
+        let said = || {
+            diagnostics
+                .iter()
+                .map(|one| one.detail.clone())
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        let topology = topology.ok_or_else(|| unusable(said()))?;
+        Ok(Self {
+            connections,
+            model,
+            topology,
+        })
+    }
+
+    /// The first member that answers as one of a quorum; it is waited for until the deadline.
+    ///
+    /// # Errors
+    /// [`AccessError::Nobody`].
+    pub async fn enter(&self, deadline: Instant) -> Result<Api, AccessError> {
+        loop {
+            let why = match timeout_at(deadline, self.try_to_enter()).await {
+                Ok(Ok(api)) => return Ok(api),
+                Ok(Err(why)) => why,
+                Err(_) => "no answer in time".to_owned(),
+            };
+            if self.connections.stopped() {
+                return Err(AccessError::Stopped);
+            }
+            if Instant::now() + AGAIN >= deadline {
+                return Err(AccessError::Nobody(why));
+            }
+            self.connections.pause(AGAIN).await.map_err(|_| AccessError::Stopped)?;
+        }
+    }
+
+    /// Over the connection that another block has made, if its member still answers.
+    async fn try_to_enter(&self) -> Result<Api, String> {
+        let shared = self
+            .connections
+            .shared_connections()
+            .map_err(|error| error.to_string())?;
+        let authorities = self.model.certificate_authorities.as_ref();
+        let shared = shared.of(ClusterKey {
+            token: self.model.token().to_owned(),
+            trusted: authorities.map(|authorities| authorities.client.trusted().to_owned()),
+        });
+        let asked = Instant::now();
+        let mut shared = shared.lock().await;
+        if let Some(api) = &shared.api
+            && api.confirm_quorum(QUESTION).await.is_ok()
+        {
+            return Ok(api.clone());
+        }
+        if let Some((_, why)) = shared.failed.as_ref().filter(|(at, _)| *at >= asked) {
+            return Err(why.clone());
+        }
+        let connected = self.connect().await;
+        shared.api = connected.as_ref().ok().cloned();
+        shared.failed = connected.as_ref().err().map(|why| (Instant::now(), why.clone()));
+        connected
+    }
+
+    async fn connect(&self) -> Result<Api, String> {
+        let mut why = "there is no server".to_owned();
+        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUESTION * 3).await?;
+        let etcd_client = &etcd_client;
+        let asked = self.model.servers.keys().map(|name| async move {
+            let api = etcd_client
+                .to(name, QUESTION)
+                .await
+                .map_err(|error| error.to_string())?;
+            // A learner refuses this.
+            let quorum = api.confirm_quorum(QUESTION).await;
+            quorum.map(|()| api).map_err(|error| error.to_string())
+        });
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        while let Some(outcome) = asked.next().await {
+            match outcome {
+                Ok(api) => return Ok(api),
+                Err(error) => why = error,
+            }
+        }
+        Err(why)
+    }
+
+    /// The servers that have a certificate to lend, and not root's: nobody could look at their members with it.
+    pub async fn without_root(&self) -> Vec<String> {
+        let asked = self.model.servers.keys().map(|name| async move {
+            let lent = lent(self.connections, &self.model, name, QUESTION * 3).await.ok()?;
+            let root = parse(&lent.certificate).is_ok_and(|certificate| certificate.common_name == ROOT);
+            (!root).then(|| name.clone())
+        });
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
+    }
+}
+
+/// Performs what was decided, call by call.
+///
+/// # Errors
+/// [`AccessError`].
+pub async fn perform(api: &Api, calls: Vec<Call>, password: Option<&Secret>) -> Result<(), AccessError> {
+    for call in calls {
+        api.perform(&call, password, QUESTION).await?;
+    }
+    Ok(())
+}
+
+/// Whether access control is on.
+///
+/// # Errors
+/// [`AccessError`].
+pub async fn is_enabled(api: &Api) -> Result<bool, AccessError> {
+    Ok(api.auth_enabled(QUESTION).await?)
+}
+
+/// The state of one that is created or changed, everything known.
+pub fn known(planned: &Value) -> Value {
+    let mut state = planned.unknown_as_null();
+    let id = id_of(&state);
+    state.set("id", id);
+    state
+}
+
+fn id_of(block: &Value) -> Value {
+    let cluster = block.at(&["cluster", "name"]).as_str();
+    match (cluster, block.get("name")) {
+        (None, _) | (_, Value::Unknown) => Value::Unknown,
+        (Some(cluster), name) => name
+            .as_str()
+            .map_or_else(|| cluster.to_owned(), |name| format!("{cluster}/{name}"))
+            .into(),
+    }
+}
+
+/// What the plan of each of the blocks says: its ID, and that another cluster needs another one. One of the same name that was recovered or
+/// founded from a snapshot has its users and roles from before: they are looked at there, and not taken away from where nobody answers.
+pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
+    let mut planned = request.planned;
+    let (before, now) = (Thing::of(kind, &request.prior), Thing::of(kind, &planned));
+    let goes = !request.prior.is_null() && !planned.get("name").is_unknown() && before.key() != now.key();
+    let belongs_to_another = !request.prior.is_null() && !goes && before.stays(connections, &request.private);
+    let id = if belongs_to_another {
+        Value::Unknown
+    } else {
+        id_of(&planned)
+    };
+    planned.set("id", id);
+    let mut diagnostics = Diagnostics::new();
+    if !request.prior.is_null() && !goes {
+        diagnostics.append(before.refuse_twice(connections, &request.private, false));
+    }
+    // A replacement, whose delete gets this, is no deposed object.
+    if goes {
+        let own = PrivateState::read(&request.private).object;
+        diagnostics.append(refuse_moved(connections, (kind, &before), true, own.as_ref()));
+    }
+    let private = match request.prior.is_null() {
+        true => {
+            let thing = now;
+            if planned.get("id").is_unknown() {
+                PrivateState::of_create(&request.private).write()
+            } else {
+                let private = thing.of_create(&request.private);
+                diagnostics.append(refuse_moved(
+                    connections,
+                    (kind, &thing),
+                    false,
+                    private.object.as_ref(),
+                ));
+                private.write()
+            }
+        }
+        false => request.private,
+    };
+    let cluster = |block: &Value| block.at(&["cluster", "name"]).clone();
+    let other = !request.prior.is_null() && cluster(&request.prior) != cluster(&planned);
+    PlanResponse {
+        planned,
+        requires_replace: other.then(|| Path::of("cluster")).into_iter().collect(),
+        private,
+        diagnostics,
+    }
+}
+
+/// Refuses a plan that deletes one and creates the same again, since its block has another address. A delete in the middle would shut clients out,
+/// or let everyone in.
+fn refuse_moved(
+    connections: &Connections,
+    (kind, thing): (&str, &Thing),
+    goes: bool,
+    own: Option<&Incarnation>,
+) -> Diagnostics {
+    if !thing.moves(connections, goes, own) {
+        return Diagnostics::new();
+    }
+    let detail = format!(
+        "The plan deletes {thing} and creates the same again. Between these steps its clients would have other rights. If only the address of the \
+         block has changed, write this, with both addresses:\n\n  moved {{\n    from = etcd_{kind}.<old>\n    to   = etcd_{kind}.<new>\n  }}\n\n\
+         If both addresses are the same, an earlier apply was cut off. Then run `terraform state rm` with the address, and apply again.\n\n\
+         With `count`, the numbers change if one is added or removed before others. Use `for_each` with the names as keys. Then write such a block for \
+         each number."
+    );
+    Diagnostic::error(format!("A block etcd_{kind} has another address"), detail).into()
+}
+
+/// What the plan of a delete keeps for it.
+pub fn plan_destroy(connections: &Connections, kind: &str, prior: &Value, private: &[u8]) -> (Vec<u8>, Diagnostics) {
+    let token = prior.at(&["cluster", "token"]).as_str();
+    let stays = token.is_some_and(|token| connections.session(token).cluster_stays());
+    let kept = PrivateState::of(PrivateState::read(private).object).with_if(stays, Note::ClusterStays);
+    let thing = Thing::of(kind, prior);
+    let mut refused = refuse_moved(connections, (kind, &thing), true, kept.object.as_ref());
+    refused.append(thing.refuse_twice(connections, private, true));
+    (kept.write(), refused)
+}
+
+/// What a delete of the object with this private state begins with.
+///
+/// # Errors
+/// [`AccessError`].
+pub async fn belongs_to_another(
+    connections: &Connections,
+    thing: &Thing,
+    api: &Api,
+    private: &[u8],
+) -> Result<bool, AccessError> {
+    thing.done();
+    let other =
+        !PrivateState::read(private).has(Note::Created) && thing.is_superseded(connections, api, private).await?;
+    if other {
+        tracing::info!(
+            "{} belongs to a newer object of Terraform's: it stays as it is",
+            thing.key()
+        );
+    }
+    Ok(other)
+}
+
+/// The answer to a refresh. It is an error if no server of the cluster is reached.
+pub async fn looked(
+    connections: &Connections,
+    what: &str,
+    request: ReadRequest,
+    found: Result<Option<(Value, Vec<u8>)>, AccessError>,
+) -> ReadResponse {
+    let (before, mut private) = (request.state, request.private);
+    let (state, diagnostics) = match found {
+        Ok(found) => {
+            let (state, kept) = found.unwrap_or_default();
+            private = kept;
+            (state, Diagnostics::new())
+        }
+        Err(error) => {
+            let blind = match &error {
+                AccessError::Nobody(_) => refuse_blind(connections, &before).await,
+                _ => None,
+            };
+            let said = blind.unwrap_or_else(|| {
+                let detail = format!("Keeping the last known state. {}", sentence(&error));
+                Diagnostic::warning(format!("{what} could not be looked at"), detail)
+            });
+            (before, said.at(Path::of("cluster")).into())
+        }
+    };
+    ReadResponse {
+        state,
+        private,
+        diagnostics,
+    }
+}
+
+/// An error, if no server of this block's cluster is reached.
+async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagnostic> {
+    let cluster: ClusterModel = from_value(block.get("cluster")).ok()?;
+    blind::refuse_alone(connections, &cluster.name, &cluster.servers, QUESTION * 3).await
+}
+
+/// What a change came to. `state`: what there is now.
+pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (Path, AccessError)>) -> ApplyResponse {
+    let diagnostics = match outcome {
+        Ok(()) => Diagnostics::new(),
+        Err((path, error)) => {
+            let of_cluster = matches!(error, AccessError::Nobody(_) | AccessError::Cluster(_));
+            let path = if of_cluster { Path::of("cluster") } else { path };
+            let summary = format!("{what} could not be created or changed");
+            Diagnostic::error(summary, sentence(&error)).at(path).into()
+        }
+    };
+    ApplyResponse {
+        state,
+        private,
+        diagnostics,
+    }
+}
+
+/// What a delete came to. Where the cluster goes too, it takes its users and roles with it, whether it answers or not.
+pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), AccessError>) -> ApplyResponse {
+    let private = PrivateState::read(private);
+    let (state, diagnostics) = match outcome {
+        Ok(()) => (Value::Null, Diagnostics::new()),
+        Err(error @ AccessError::Nobody(_)) if !private.has(Note::ClusterStays) => {
+            let detail = format!("It is deleted with the cluster. {}", sentence(&error));
+            let warning = Diagnostic::warning(format!("{what} was left in the cluster's data"), detail);
+            (Value::Null, warning.at(Path::of("cluster")).into())
+        }
+        Err(error) => {
+            let error = Diagnostic::error(format!("{what} could not be removed"), sentence(&error));
+            (prior, error.at(Path::of("cluster")).into())
+        }
+    };
+    ApplyResponse {
+        state,
+        private: PrivateState::of(private.object).write(),
+        diagnostics,
+    }
+}
+
+fn sentence(error: &AccessError) -> String {
+    let text = error.to_string();
+    if matches!(error, AccessError::Api(_)) {
+        // It begins with the member's name.
+        return format!("{text}.");
+    }
+    let mut letters = text.chars();
+    let first = letters.next().map(|letter| letter.to_uppercase().to_string());
+    format!("{}{}.", first.unwrap_or_default(), letters.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refresh_that_reaches_no_server_is_refused() {
+        let server = Value::object([
+            ("name", "a1".into()),
+            ("network", "a".into()),
+            ("private_address", "127.0.0.1".into()),
+            ("peer_port", 2380.into()),
+            ("client_port", 2379.into()),
+            // Nothing listens there.
+            ("ssh", Value::object([("port", 1.into())])),
+        ]);
+        let cluster = Value::object([("name", "main".into()), ("servers", Value::object([("a1", server)]))]);
+        let state = Value::object([("cluster", cluster), ("name", "writer".into())]);
+        for allowed in [false, true] {
+            let connections = Connections::default();
+            let ssh = from_value(&Value::object([])).unwrap();
+            connections.configure(ssh, BTreeMap::new(), allowed, CancellationToken::new());
+            let request = ReadRequest {
+                state: state.clone(),
+                private: Vec::new(),
+            };
+            let found = Err(AccessError::Nobody("no answer".to_owned()));
+            let response = looked(&connections, "The role writer", request, found).await;
+            assert_eq!(response.diagnostics.has_errors(), !allowed);
+            assert_eq!(response.state, state, "it is kept");
+        }
+    }
+
+    #[test]
+    fn users_and_roles_stay_with_a_cluster_that_comes_back() {
+        let block = |name: &str, token: Value| {
+            let cluster = Value::object([("name", name.into()), ("token", token)]);
+            Value::object([("cluster", cluster), ("name", "writer".into())])
+        };
+        let replaced = |prior: Value, planned: Value| {
+            let request = PlanRequest {
+                prior,
+                config: planned.clone(),
+                planned,
+                private: Vec::new(),
+            };
+            !plan(&Connections::default(), "user", request)
+                .requires_replace
+                .is_empty()
+        };
+        let before = || block("main", "t".into());
+        assert!(!replaced(Value::Null, before()));
+        // Recovered from a survivor, and founded from a snapshot.
+        assert!(!replaced(before(), block("main", "u".into())));
+        assert!(!replaced(before(), block("main", Value::Unknown)));
+        assert!(replaced(before(), block("other", "u".into())));
+    }
+}

@@ -1,0 +1,137 @@
+//! The files that the translation and k3s need on a server.
+
+use super::directory;
+use crate::etcd::unit::{KEPT_FROM, KEPT_FROM_TOO};
+use crate::etcd::wal::HAS_LOG;
+use crate::host::{FileSpec, PRIVILEGE};
+use crate::topology::translation::table_name;
+use crate::topology::{ClusterName, ServerName, Translation};
+
+/// The name of the unit that puts the translation into place, without its ending.
+pub fn name(cluster: &str) -> String {
+    format!("etcd-k3s-{cluster}")
+}
+
+fn of_cluster(text: &str, cluster: &ClusterName, table: &str) -> String {
+    text.replace("@CLUSTER@", cluster.as_str()).replace("@TABLE@", table)
+}
+
+/// What the services may do that put the translation into place: root's rules and addresses, and nothing else of root's.
+fn limits() -> String {
+    format!(
+        "CapabilityBoundingSet=CAP_NET_ADMIN\n{KEPT_FROM}\nReadWritePaths=/run\nRestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX\n\
+         {KEPT_FROM_TOO}\n"
+    )
+}
+
+/// What starts k3s.
+pub fn guard(cluster: &str) -> String {
+    let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
+    format!(
+        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{PRIVILEGE}{HAS_LOG}{guard}"
+    )
+}
+
+/// The translation of one server: rules, address, and the units that put them into place at boot and when somebody took them away.
+pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation, service: &str) -> Vec<FileSpec> {
+    let etc = directory(cluster.as_str());
+    let unit = name(cluster.as_str());
+    let address = all
+        .own_address(server)
+        .map_or_else(String::new, |address| format!("{address}\n"));
+    let units = "/etc/systemd/system";
+    let head = format!("# Managed by Terraform.\n[Unit]\nDescription=Addresses of the etcd of k3s cluster {cluster}\n");
+    let service = format!(
+        "{head}After=network-pre.target nftables.service firewalld.service\nBefore={service}\n\n\
+         [Service]\nType=oneshot\nRemainAfterExit=yes\n\
+         ExecStart=/bin/sh {etc}/translation up\nExecReload=/bin/sh {etc}/translation up\n{}\n\
+         [Install]\nWantedBy=multi-user.target\n",
+        limits()
+    );
+    // Its own words of starting and ending, every few seconds, would fill the journal.
+    let check = format!(
+        "{head}\n[Service]\nType=oneshot\nExecStart=/bin/sh {etc}/translation check\nLogLevelMax=notice\nSyslogLevel=notice\n{}",
+        limits()
+    );
+    let timer = format!(
+        "{head}\n[Timer]\nOnActiveSec=5s\nOnUnitInactiveSec=5s\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n"
+    );
+    vec![
+        FileSpec::of_root(format!("{etc}/rules.nft"), 0o644, all.nft(server)),
+        FileSpec::of_root(format!("{etc}/address"), 0o644, address),
+        FileSpec::of_root(
+            format!("{etc}/translation"),
+            0o755,
+            of_cluster(include_str!("translation.sh"), cluster, &all.table()),
+        ),
+        FileSpec::of_root(format!("{units}/{unit}.service"), 0o644, service),
+        FileSpec::of_root(format!("{units}/{unit}-check.service"), 0o644, check),
+        FileSpec::of_root(format!("{units}/{unit}-check.timer"), 0o644, timer),
+    ]
+}
+
+/// The command that takes away by hand what the provider made on a server, except the data. A reboot takes away the rest.
+pub fn put_away(cluster: &str) -> String {
+    let (etc, unit, units) = (directory(cluster), name(cluster), "/etc/systemd/system");
+    let table = ClusterName::parse(cluster)
+        .map(|name| table_name(&name))
+        .unwrap_or_default();
+    format!(
+        "systemctl disable --now k3s {unit}-check.timer {unit}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
+         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.token; systemctl daemon-reload && nft delete table ip {table}"
+    )
+}
+
+/// The unit of k3s itself.
+pub fn k3s(cluster: &str, translated: bool) -> String {
+    let etc = directory(cluster);
+    let after = if translated {
+        format!(" {}.service", name(cluster))
+    } else {
+        String::new()
+    };
+    format!(
+        "# Managed by Terraform.\n[Unit]\nDescription=k3s server of cluster {cluster}\nDocumentation=https://docs.k3s.io\n\
+         After=network-online.target{after}\nWants=network-online.target{after}\n\n\
+         [Service]\nType=notify\nNotifyAccess=main\nExecStart=/bin/sh {etc}/guard\nKillMode=process\nDelegate=yes\n\
+         LimitNOFILE=1048576\nLimitNPROC=infinity\nLimitCORE=infinity\nTasksMax=infinity\nTimeoutStartSec=0\n\
+         Restart=always\nRestartSec=5s\nRestartPreventExitStatus=78\n\n[Install]\nWantedBy=multi-user.target\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::etcd::unit::may_do_at_most;
+
+    #[test]
+    fn systemd_finds_little_that_the_translation_may_do() {
+        may_do_at_most(
+            2.2,
+            &format!("[Service]\nExecStart=/bin/sh translation up\n{}", limits()),
+        );
+    }
+
+    #[test]
+    fn what_others_can_change_is_not_started_and_uses_up_no_permit() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (here, program) = (folder.path().join("here"), folder.path().join("k3s"));
+        std::fs::create_dir(&here).expect("a folder");
+        std::fs::write(&program, "#!/bin/sh\necho started\n").expect("a file");
+        std::fs::write(here.join("binary"), program.display().to_string()).expect("a file");
+        std::fs::write(here.join("founding-permit"), "id").expect("a file");
+        let guard = guard("main").replace("/etc/etcd-k3s/main", &here.display().to_string());
+        // The folder for temporary files is everybody's.
+        for shell in ["sh", "bash"] {
+            let ran = std::process::Command::new(shell).args(["-c", &guard]).output();
+            let ran = ran.expect("the shell runs");
+            let said = String::from_utf8_lossy(&ran.stderr);
+            assert_eq!(ran.status.code(), Some(78), "{shell}: {said}");
+            assert!(said.contains("another user than root can change"), "{shell}: {said}");
+            assert!(
+                ran.stdout.is_empty() && here.join("founding-permit").exists(),
+                "{shell}"
+            );
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Questions and requests to the members of a running cluster, for etcd and for k3s.
+
+pub mod borrowing;
+pub mod complaints;
+pub mod down;
+pub mod etcd_client;
+pub mod foreign;
+pub mod hand_over;
+pub mod leaving;
+pub mod list_changes;
+pub mod log;
+pub mod stale_connections;
+pub mod survey;
+pub mod turn;

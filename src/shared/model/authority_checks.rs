@@ -1,0 +1,273 @@
+//! What a plan says of the authorities that a user gives, and of those that are there: whether they are authorities, whether what the one signs is
+//! believed by who trusts the other, and whether they end soon. PURE.
+
+use time::format_description::well_known::Rfc3339;
+use time::{Duration, OffsetDateTime};
+
+use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, PrivateKeyPem, parse_all};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+
+/// So long before an authority ends a plan says so. Another one takes its place in three applies, with days between them.
+const WARN_BEFORE: Duration = Duration::days(90);
+
+/// An authority's kind, and the attribute by which a user gives it.
+const KINDS: [(&str, &str); 2] = [("peer", "peer_ca_certificate"), ("client", "client_ca_certificate")];
+
+/// Checks the certificates in `tls`, and where there are none those that the cluster has.
+pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let bundles = KINDS.map(|(kind, attribute)| {
+        let given = planned.at(&["tls", attribute]);
+        let (text, given) = match given {
+            Value::String(text) => (text.as_str(), true),
+            Value::Unknown => return None,
+            _ => (
+                prior.at(&["certificate_authorities", kind, "certificate"]).as_str()?,
+                false,
+            ),
+        };
+        let at = Path::of("tls").attribute(attribute);
+        let changes = |names: &[&str]| prior.at(names) != planned.at(names);
+        let replaced =
+            changes(&["tls", attribute]) || changes(&["tls", "ca_rotation"]) || !prior.get("rotation").is_null();
+        match parse_all(text) {
+            Ok(all) => {
+                let present = prior.at(&["certificate_authorities", kind, "certificate"]);
+                let runs = present.as_str() == Some(text);
+                if given || !replaced {
+                    diagnostics.append(authority(kind, &all[0], (given, runs), now, &at));
+                }
+                Some(all)
+            }
+            Err(error) => {
+                diagnostics.push(Diagnostic::error(format!("{attribute} can't be used"), sentence(&error)).at(at));
+                None
+            }
+        }
+    });
+    if let [Some(peers), Some(clients)] = &bundles {
+        let before = |attribute| prior.at(&["tls", attribute]) == planned.at(&["tls", attribute]);
+        let known = !prior.is_null() && KINDS.iter().all(|(_, attribute)| before(attribute));
+        diagnostics.append(common(peers, clients, known));
+        if !known && !diagnostics.has_errors() {
+            diagnostics.append(swapped(prior, peers, clients));
+        }
+    }
+    diagnostics
+}
+
+/// The authority that one kind has now can't become that of the other kind: certificates that it signed are still in use.
+fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
+    let present = |kind: &str| {
+        let text = prior.at(&["certificate_authorities", kind, "certificate"]).as_str();
+        text.and_then(|text| parse_all(text).ok()).unwrap_or_default()
+    };
+    let (of_peers, of_clients) = (present("peer"), present("client"));
+    let is_in =
+        |one: &CertificateInfo, all: &[CertificateInfo]| all.iter().any(|other| other.public_key == one.public_key);
+    let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]
+        .into_iter()
+        .find_map(|(now, own, others)| now.iter().find(|one| is_in(one, others) && !is_in(one, own)));
+    let refused = was_others.map(|one| {
+        let text = format!(
+            "{} is an authority of this cluster already, for the other of the two. Every client could act as a member of the cluster. Give a new \
+             authority.",
+            one.subject
+        );
+        Diagnostic::error("Peers and clients need authorities of their own", text).at(Path::of("tls"))
+    });
+    refused.into_iter().collect()
+}
+
+fn sentence(error: &CertificateError) -> String {
+    let text = error.to_string();
+    let mut letters = text.chars();
+    let first = letters
+        .next()
+        .map(|letter| letter.to_uppercase().to_string())
+        .unwrap_or_default();
+    format!("{first}{}.", letters.as_str())
+}
+
+/// `given`: by the user; `runs`: the cluster has it already.
+fn authority(
+    kind: &str,
+    first: &CertificateInfo,
+    (given, runs): (bool, bool),
+    now: OffsetDateTime,
+    at: &Path,
+) -> Diagnostics {
+    let subject = &first.subject;
+    let end = first.not_after.format(&Rfc3339).unwrap_or_default();
+    if !first.is_ca {
+        let error = CertificateError::NotACa {
+            subject: subject.clone(),
+        };
+        return Diagnostic::error(format!("{at} can't be used"), sentence(&error))
+            .at(at.clone())
+            .into();
+    }
+    let what = if given {
+        format!(
+            "Give the certificate of another authority in {at}. Add its key to that of the old one, one PEM block after the other"
+        )
+    } else {
+        "Set `tls.ca_rotation` to another text".to_owned()
+    };
+    if first.not_after <= now {
+        let way = match given {
+            true => format!("Give the certificate of another authority in {at}, with its key, and apply."),
+            false => "Set `tls.ca_rotation` to another text, and apply.".to_owned(),
+        };
+        let restart = match runs {
+            true => " All members are restarted at once: they can't connect to each other before.",
+            false => "",
+        };
+        let text = format!(
+            "The authority {subject} for {kind}s ended at {end}. No member and no client trusts its certificates, and it can sign no others. {way}{restart}"
+        );
+        let summary = "A certificate authority has ended";
+        let diagnostic = match given {
+            true => Diagnostic::error(summary, text),
+            false => Diagnostic::warning(summary, text),
+        };
+        return diagnostic.at(at.clone()).into();
+    }
+    if first.not_after - now < WARN_BEFORE {
+        let days = (first.not_after - now).whole_days();
+        let text = format!(
+            "The authority {subject} for {kind}s ends at {end}, in {days} days. All certificates that it signed end with it. {what}, and apply \
+             three times. Members are restarted one at a time in the first and the third."
+        );
+        return Diagnostic::warning("A certificate authority ends soon", text)
+            .at(at.clone())
+            .into();
+    }
+    Diagnostics::new()
+}
+
+/// Members trust every certificate of a bundle, and what those signed. (Go takes an intermediate one for a root, too.)
+fn common(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -> Diagnostics {
+    let signs =
+        |one: &CertificateInfo, other: &CertificateInfo| one.public_key == other.public_key || other.was_signed_by(one);
+    let pairs = peers
+        .iter()
+        .flat_map(|peer| clients.iter().map(move |client| (peer, client)));
+    let mut reasons = pairs.filter_map(|(peer, client)| {
+        if peer.public_key == client.public_key {
+            Some(format!("{} is in both", peer.subject))
+        } else if signs(peer, client) {
+            Some(format!(
+                "{}, which peers would trust, signed {}, which clients have",
+                peer.subject, client.subject
+            ))
+        } else if signs(client, peer) {
+            Some(format!(
+                "{}, which clients would trust, signed {}, which peers have",
+                client.subject, peer.subject
+            ))
+        } else {
+            None
+        }
+    });
+    let Some(reason) = reasons.next() else {
+        return unseen_issuer(peers, clients);
+    };
+    let text = format!(
+        "Peers and clients have an authority in common: {reason}. Every client could act as a member of the cluster. Make two authorities that have \
+         nothing in common. Or give each intermediate authority alone, without the one that signed it: members trust an intermediate authority as it \
+         is."
+    );
+    let at = Path::of("tls").attribute("client_ca_certificate");
+    let summary = "Peers and clients need authorities of their own";
+    let diagnostic = match known {
+        true => Diagnostic::warning(summary, text),
+        false => Diagnostic::error(summary, text),
+    };
+    diagnostic.at(at).into()
+}
+
+/// An authority for clients may lead to that for peers through one that is in neither bundle. A client can send that one along.
+fn unseen_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
+    // That authority and the one for clients are between.
+    let leads_far = |peer: &&CertificateInfo| peer.path_length.is_none_or(|between| between >= 2);
+    let possible = clients.iter().find_map(|client| {
+        if client.was_signed_by(client) || clients.iter().any(|other| client.was_signed_by(other)) {
+            return None;
+        }
+        // Both were signed by the same one: it is above that for peers, not below.
+        let peer = peers
+            .iter()
+            .filter(leads_far)
+            .find(|peer| peer.issuer != client.issuer)?;
+        Some((client, peer))
+    });
+    let Some((client, peer)) = possible else {
+        return Diagnostics::new();
+    };
+    let text = format!(
+        "{} signed {}, the authority for clients. The plan was not given the certificate of {}. If {}, the authority for peers, signed that one, \
+         every client can act as a member of the cluster. Use an authority for peers that can sign no other authorities (`pathlen:0`).",
+        client.issuer, client.subject, client.issuer, peer.subject
+    );
+    let at = Path::of("tls").attribute("peer_ca_certificate");
+    Diagnostic::warning("Clients may lead to the authority for peers", text)
+        .at(at)
+        .into()
+}
+
+/// Refuses keys that are not the authority's. `keys` is one PEM block or several, of which one has to fit. A member has them in `attribute`, the
+/// provider's configuration in `certificate_authorities`.
+pub fn key(cluster: &Value, kind: &str, keys: Option<&str>, attribute: Option<&str>) -> Option<Diagnostic> {
+    let keys = keys?;
+    let name = cluster.get("name").as_str()?;
+    let certificate = cluster.at(&["certificate_authorities", kind, "certificate"]).as_str()?;
+    let next = cluster
+        .at(&["certificate_authorities", kind, "next_certificate"])
+        .as_str();
+    let keys = PrivateKeyPem::new(keys.to_owned()).each();
+    // The last reason, if none of them fits.
+    let fits = |certificate: &str| {
+        let mut why = None;
+        for key in &keys {
+            match Ca::from_pem(certificate, key) {
+                Ok(_) => return Ok(()),
+                Err(error) => why = Some(error),
+            }
+        }
+        Err(why)
+    };
+    let why = match [Some(certificate), next]
+        .into_iter()
+        .flatten()
+        .map(fits)
+        .collect::<Result<Vec<()>, _>>()
+    {
+        Ok(_) => return None,
+        Err(Some(error)) => sentence(&error),
+        Err(None) => "It is not in PEM form.".to_owned(),
+    };
+    let (given, summary) = match attribute {
+        Some(attribute) => (attribute.to_owned(), "A key of the member does not fit"),
+        None => (
+            format!("The provider's certificate_authorities.{name}.{kind}_private_key"),
+            "A key of the provider's configuration does not fit",
+        ),
+    };
+    let way = match next {
+        Some(_) => {
+            "The authorities are being replaced, so write both keys there, one PEM block after the other. Then apply again."
+        }
+        None => "Write the key of that authority there, and apply again.",
+    };
+    let text = format!(
+        "{given} does not fit the authority for {kind}s of the cluster {name}. {why} Nothing was changed. {way}"
+    );
+    let diagnostic = Diagnostic::error(summary, text);
+    Some(match attribute {
+        Some(attribute) => diagnostic.at(Path::of(attribute)),
+        None => diagnostic,
+    })
+}

@@ -1,0 +1,18 @@
+//! Attributes that several blocks have: their schemas, decoding and checks. No I/O.
+
+pub mod another_server;
+pub mod authority_checks;
+pub mod cluster;
+pub mod download_password;
+pub mod durations;
+pub mod founding;
+pub mod keys;
+pub mod mocked;
+pub mod preflight;
+pub mod private_state;
+pub mod reference;
+pub mod renamed;
+pub mod server;
+pub mod service_state;
+pub mod timeouts;
+pub mod unfinished;

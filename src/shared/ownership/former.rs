@@ -1,0 +1,72 @@
+//! What is said of a cluster that was on the servers before: how to keep it if it is there, and how to get its data back if it is not.
+
+use std::collections::BTreeMap;
+
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::path::Path;
+use crate::shared::members::complaints::Kind;
+use crate::shared::model::server::{CLIENT_PORT, PEER_PORT, ServerModel};
+
+/// Says where data of a former cluster lies, before an empty one is founded. `aside` has the folders by their servers.
+pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>>) -> Option<Diagnostic> {
+    if aside.is_empty() {
+        return None;
+    }
+    let places = { aside.iter() }.map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
+    let former = match kind {
+        Kind::Etcd => "a former cluster of this name",
+        Kind::K3s => "a former k3s",
+    };
+    let detail = format!(
+        "Data of {former} was set aside ({}). The new cluster does not have it. If you want it back, see \"Back from data that was set aside\" \
+         in {}. If not, delete it.",
+        places.collect::<Vec<_>>().join("; "),
+        kind.recovery_guide()
+    );
+    let summary = format!("The cluster {cluster} is founded empty");
+    Some(Diagnostic::warning(summary, detail).at(Path::of("servers")))
+}
+
+/// What to write if the cluster that is on the servers is the one that is wanted.
+pub fn how_to_keep(kind: Kind, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
+    let (cluster, member) = (kind.cluster_block(), kind.block());
+    let each = { servers.iter() }.fold(String::new(), |text, (name, server)| {
+        text + "    " + name + " = " + &arguments(server) + "\n"
+    });
+    let ssh = match servers.values().any(|server| server.ssh.is_some()) {
+        true => " Add its `ssh` to each server that has one.",
+        false => "",
+    };
+    format!(
+        "\n\nIf the cluster's resources got other addresses in the configuration, write a block for each of them, and apply:\n\n\
+         moved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\n\n\
+         If its state was lost, import it. Write these blocks, and apply.{ssh} The guide \"Taking Over a Cluster\" says more.\n\n\
+         locals {{\n  to_import = {{\n{each}  }}\n}}\n\
+         import {{\n  to = {cluster}.<label>\n  id = jsonencode({{ name = {name:?}, servers = local.to_import }})\n}}\n\
+         import {{\n  for_each = local.to_import\n  to       = {member}.<label>[each.key]\n  \
+         id       = jsonencode({{ cluster = {name:?}, server = each.key, servers = local.to_import }})\n}}"
+    )
+}
+
+/// The arguments of an `etcd_server` that an import takes.
+fn arguments(server: &ServerModel) -> String {
+    let text = |name: &str, value: &str| Some(format!("{name} = {value:?}"));
+    let port = |name: &str, port: u16, usual: i64| (i64::from(port) != usual).then(|| format!("{name} = {port}"));
+    let egress = server.egress_addresses.as_ref();
+    let arguments = [
+        text("network", &server.network),
+        text("private_address", &server.private_address),
+        server
+            .public_address
+            .as_ref()
+            .and_then(|address| text("public_address", address)),
+        egress.map(|addresses| format!("egress_addresses = {addresses:?}")),
+        (server.outbound_only == Some(true)).then(|| "outbound_only = true".to_owned()),
+        port("peer_port", server.peer_port, PEER_PORT),
+        port("client_port", server.client_port, CLIENT_PORT),
+    ];
+    format!(
+        "{{ {} }}",
+        arguments.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    )
+}

@@ -1,0 +1,112 @@
+//! The identities of Terraform's objects: made at their create, kept in their private state, and known to this process for what it has
+//! created or planned. What decides is [`crate::membership::incarnation`].
+
+use super::other_aliases;
+use super::random::random_text;
+use crate::membership::incarnation::Incarnation;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+use crate::shared::model::private_state::{Note, PrivateState};
+use crate::shared::servers::connections::Connections;
+
+/// A fresh identity.
+///
+/// # Errors
+/// If the machine gives no random text.
+pub fn fresh() -> Result<Incarnation, Diagnostic> {
+    let text = random_text()?;
+    Incarnation::parse(&text).ok_or_else(|| Diagnostic::error("No random text could be made", text))
+}
+
+/// Members of one kind, as their blocks have them.
+pub struct Members {
+    /// The type of the block.
+    pub block: &'static str,
+    /// The attribute of its `cluster` that sets clusters apart.
+    pub cluster: &'static str,
+    /// The name of one in this process, by its cluster and its server.
+    pub thing: fn(&str, &str) -> String,
+}
+
+impl Members {
+    /// The same as [`refuse_twice`] for the member with this state.
+    pub fn refuse_twice(&self, connections: &Connections, prior: &Value, private: &[u8], goes: bool) -> Diagnostics {
+        let (cluster, server) = (
+            prior.at(&["cluster", self.cluster]).as_str(),
+            prior.get("server").as_str(),
+        );
+        let Some((cluster, server)) = cluster.zip(server) else {
+            return Diagnostics::new();
+        };
+        let (thing, private) = ((self.thing)(cluster, server), PrivateState::read(private));
+        let name = format!("member {server}");
+        refuse_twice(connections, (self.block, &name), (&thing, &private), goes)
+    }
+}
+
+/// Refuses a plan that keeps an object at one address, and deletes it at another one. `block` is its type, and `name` is for the user.
+pub fn refuse_twice(
+    connections: &Connections,
+    (block, name): (&str, &str),
+    (thing, private): (&str, &PrivateState),
+    goes: bool,
+) -> Diagnostics {
+    let object = private.object.as_ref();
+    // Only imported objects count as kept: in `terraform test`, the other process may be that of an earlier run.
+    let elsewhere =
+        (goes || private.has(Note::FromImport)) && other_aliases::has_opposite(&format!("imported {thing}"), goes);
+    let newest = connections.newest();
+    let Some(newest) = newest.filter(|newest| newest.is_planned_twice(thing, object, goes) || elsewhere) else {
+        return Diagnostics::new();
+    };
+    if newest.forgets_earlier_plans() {
+        // The run before this one changed nothing, so its end was not noticed.
+        connections.new_run();
+        return Diagnostics::new();
+    }
+    let detail = format!(
+        "The state has it at two addresses, probably because of an import. The plan deletes one of them, and that would delete {name} itself. \
+         Nothing was changed. If the old address shall go, write this block. Terraform then forgets that address, and changes no server:\n\n  \
+         removed {{\n    from = {block}.<old>\n    lifecycle {{\n      destroy = false\n    }}\n  }}"
+    );
+    let summary = format!("The plan would delete {name}, which has two addresses");
+    Diagnostic::error(summary, detail).into()
+}
+
+/// An object that is being created. Unless it is kept, what was known before counts again.
+pub struct Creating<'a> {
+    connections: &'a Connections,
+    thing: String,
+    before: Option<Option<Incarnation>>,
+    kept: bool,
+}
+
+impl<'a> Creating<'a> {
+    /// The thing belongs to this object from now on.
+    pub fn new(connections: &'a Connections, thing: String, object: &Incarnation) -> Self {
+        let before = connections
+            .newest()
+            .and_then(|newest| newest.note(&thing, Some(object.clone())));
+        Self {
+            connections,
+            thing,
+            before,
+            kept: false,
+        }
+    }
+
+    /// It is there.
+    pub fn keep(mut self) {
+        self.kept = true;
+    }
+}
+
+impl Drop for Creating<'_> {
+    fn drop(&mut self) {
+        if !self.kept
+            && let Some(newest) = self.connections.newest()
+        {
+            newest.put_back(&self.thing, self.before.take());
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The plans of the other processes in this run of Terraform: those of other aliases, and those of earlier phases.
+
+mod notes;
+
+use std::sync::atomic::Ordering;
+use std::sync::{LazyLock, OnceLock};
+
+pub(crate) use notes::Event;
+use notes::Notes;
+
+use crate::membership::refounding::Planned;
+
+/// The first refresh or plan looks for them: Terraform starts the provider several times in each run, often only for its schema.
+static NOTES: OnceLock<LazyLock<Option<Notes>>> = OnceLock::new();
+
+/// Has this process and those of other aliases in the same run of Terraform learn of each other's plans.
+pub fn share_plans() {
+    // It is called once.
+    let _ = NOTES.set(LazyLock::new(Notes::of_this_run));
+}
+
+fn notes() -> Option<&'static Notes> {
+    LazyLock::force(NOTES.get()?).as_ref()
+}
+
+/// Notes an event. Returns a cluster on the same servers to which another process does the opposite.
+pub(crate) fn opposite(kind: &str, event: Event, planned: &Planned) -> Option<Planned> {
+    notes()?.add(kind, event, planned).into_iter().next()
+}
+
+/// This process refreshes resources, so its plan is not that of `terraform destroy` alone.
+pub fn refreshes() {
+    if let Some(notes) = notes()
+        && !notes.refreshed.swap(true, Ordering::Relaxed)
+    {
+        thing_done("refresh");
+    }
+}
+
+/// Whether this run has `-refresh=false`. Otherwise a process refreshes before the first delete is planned, also for `terraform destroy`.
+pub fn skips_refresh() -> bool {
+    notes().is_some_and(Notes::none_refreshed)
+}
+
+/// The kind of everything but clusters.
+const THING: &str = "thing";
+
+fn thing(name: &str) -> Planned {
+    Planned {
+        name: name.to_owned(),
+        places: [name.to_owned()].into(),
+    }
+}
+
+/// Notes that this plan has a thing come or go. Returns whether another alias plans the opposite.
+pub fn has_opposite(name: &str, goes: bool) -> bool {
+    let event = if goes { Event::Goes } else { Event::Comes };
+    opposite(THING, event, &thing(name)).is_some()
+}
+
+/// The thing is created or deleted now.
+pub fn thing_done(name: &str) {
+    opposite(THING, Event::Done, &thing(name));
+}

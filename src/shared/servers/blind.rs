@@ -1,0 +1,142 @@
+//! A refresh that reached no server of a cluster knows nothing of it, and says so.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::connections::{ConnectionError, Connections};
+use super::each::StepError;
+use crate::host::RunError;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
+use crate::plugin::path::Path;
+use crate::plugin::value::{Value, from_value};
+use crate::shared::model::server::ServerModel;
+
+/// What a refresh could not be told by a server.
+pub struct Unseen<'a> {
+    /// The connections to the servers.
+    pub connections: &'a Connections,
+    /// The server.
+    pub name: &'a str,
+    /// How it is reached.
+    pub server: Option<&'a ServerModel>,
+    /// What is not known now, in one sentence.
+    pub what: String,
+}
+
+impl Unseen<'_> {
+    /// A warning, once for a server and run, or once if the provider's configuration is not known yet. Each block asks the same server, and the first one to ask says it. An error, once for a run,
+    /// if the provider's own configuration is at fault.
+    pub fn explain(self, error: &ConnectionError) -> Diagnostics {
+        let summary = format!("Server {} can't be reached", self.name);
+        if self.server.is_some_and(|server| !self.connections.says_first(server)) {
+            return Diagnostics::new();
+        }
+        if let ConnectionError::Config(error) = error {
+            return Diagnostic::error(
+                "Invalid SSH configuration",
+                format!("{error}. It is set in the provider's `ssh`. Nothing was changed."),
+            )
+            .into();
+        }
+        if let ConnectionError::NotConfigured = error {
+            let detail = "The provider's configuration depends on something that is not known yet. So the plan uses what the state has, and the apply \
+                          looks at the servers. To see them in the plan, apply first what the provider's configuration depends on (`-target`).";
+            return Diagnostic::warning("No server was looked at", detail).into();
+        }
+        let detail = format!(
+            "{error}. {} A refresh uses the addresses in the state. If the configuration has others, the apply uses those.",
+            self.what
+        );
+        Diagnostic {
+            severity: Severity::Warning,
+            ..Diagnostic::error(summary, detail).at(Path::of("ssh"))
+        }
+        .into()
+    }
+}
+
+/// The error of a server that was not observed. If it let us log in and not become root, it refuses this run as much as one that refuses the login.
+pub fn why(connections: &Connections, server: Option<&ServerModel>, error: &StepError) -> String {
+    if let (StepError::Run(RunError::Root { .. }), Some(server)) = (error, server) {
+        connections.note_refusal(server, error.to_string());
+    }
+    error.to_string()
+}
+
+/// An error for each server that stays where it is and plainly refused this run: what is known of it can't be trusted, and no apply mends that. A
+/// server that is to be reached in another way, or to be looked at as a new one (`-replace`), or that goes, is none.
+pub fn refuse_refusing(
+    connections: &Connections,
+    prior: &BTreeMap<String, &Value>,
+    planned: &BTreeMap<String, &Value>,
+) -> Diagnostics {
+    if connections.allows_unreachable() {
+        return Diagnostics::new();
+    }
+    let refusing = planned.iter().filter_map(|(name, server)| {
+        let before = prior.get(name)?;
+        let ways = ["ssh", "private_address", "public_address", "host_key"];
+        if ways.iter().any(|way| before.get(way) != server.get(way)) {
+            return None;
+        }
+        let model = from_value::<ServerModel>(&before.unknown_as_null()).ok()?;
+        let error = connections.refused_by(&model)?;
+        connections.says_refusal_first(&model).then(|| refusal(name, &error))
+    });
+    refusing.collect()
+}
+
+fn refusal(name: &str, error: &str) -> Diagnostic {
+    let detail = format!(
+        "{error}. So the provider doesn't know what is on it. Nothing was changed.\n\nCorrect the user and the credentials in `ssh`, or the server's \
+         authorized keys. If the machine was installed again, trust its new key (known_hosts), and run `terraform apply -replace` with the address \
+         of its etcd_server. To continue without this server, give it another machine's addresses, or take it out of the configuration. Or set \
+         ETCD_ALLOW_UNREACHABLE=true for this command."
+    );
+    Diagnostic::error(format!("No access to server {name}"), detail).at(Path::of("ssh"))
+}
+
+/// An error, if none of a cluster's servers could be observed. `errors` has those that could not. While the provider's configuration is not known, no
+/// server can be, and that is no error.
+pub fn refuse(
+    connections: &Connections,
+    cluster: &str,
+    servers: &BTreeMap<String, ServerModel>,
+    errors: &BTreeMap<&str, String>,
+) -> Option<Diagnostic> {
+    let none = !servers.is_empty() && servers.keys().all(|name| errors.contains_key(name.as_str()));
+    (none && connections.defers().is_none() && !connections.allows_unreachable()).then(|| {
+        let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
+        let detail = format!(
+            "So nothing is known of the cluster, and nothing was changed. Check the user and the credentials in the provider's `ssh`, and that this \
+             machine reaches the servers:\n\n{}\n\nIf all of these machines are gone for good, set `allow_unreachable = true` in the provider's \
+             configuration. Or set ETCD_ALLOW_UNREACHABLE=true in its environment. Then run the command again.",
+            each.join("\n")
+        );
+        let summary = format!("No server of the cluster {cluster} could be reached");
+        Diagnostic::error(summary, detail).at(Path::of("servers"))
+    })
+}
+
+/// The servers of a cluster's block.
+pub fn servers_of(block: &Value) -> BTreeMap<String, &Value> {
+    let servers = block.get("servers").as_map().into_iter().flatten();
+    servers.map(|(name, server)| (name.clone(), server)).collect()
+}
+
+/// The same for a block that was not told of any server: all servers of its cluster are asked.
+pub async fn refuse_alone(
+    connections: &Connections,
+    cluster: &str,
+    servers: &BTreeMap<String, ServerModel>,
+    within: Duration,
+) -> Option<Diagnostic> {
+    let all = servers.iter().map(|(name, server)| async move {
+        let error = connections.connect(server, within, false).await.err()?;
+        Some((name.as_str(), error.to_string()))
+    });
+    let errors: BTreeMap<&str, String> = join_all(all).await.into_iter().flatten().collect();
+    refuse(connections, cluster, servers, &errors)
+}

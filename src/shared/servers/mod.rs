@@ -1,0 +1,15 @@
+//! The SSH connections of this process, and questions to servers that etcd and k3s have in common.
+
+pub mod answering;
+pub mod blind;
+pub mod connections;
+pub mod dialling;
+pub mod each;
+pub mod mounted;
+pub mod ports;
+pub mod round_trips;
+pub mod shared_connection;
+pub mod shared_options;
+pub mod ssh_settings;
+pub mod unreached;
+pub mod whereabouts;

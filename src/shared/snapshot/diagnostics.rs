@@ -1,0 +1,39 @@
+//! The errors and warnings of taking a snapshot.
+
+use super::model::Place;
+use super::take::{TakeError, Taken};
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::path::Path;
+
+/// What became of it, as an error of a block that has the place in `path` or `directory`.
+pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
+    let at = match (error, place) {
+        (TakeError::File { .. }, Place::File(_)) => Path::of("path"),
+        (TakeError::File { .. }, Place::Folder(_)) => Path::of("directory"),
+        _ => Path::of("cluster"),
+    };
+    let detail = format!("{error}. Nothing was changed: earlier snapshots are as they were.");
+    Diagnostic::error(
+        format!("There is no snapshot of the cluster {cluster}"),
+        capital(&detail),
+    )
+    .at(at)
+}
+
+fn capital(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().map_or_else(String::new, |first| {
+        first.to_uppercase().collect::<String>() + letters.as_str()
+    })
+}
+
+/// A warning about one that was taken from a member without a leader.
+pub fn maybe_old(taken: &Taken) -> Option<Diagnostic> {
+    let text = format!(
+        "The member on {} knew no leader when it was asked. The snapshot holds what that member has, up to revision {}; others may have more.",
+        taken.member, taken.facts.revision
+    );
+    taken
+        .without_leader
+        .then(|| Diagnostic::warning("The snapshot may be old", text).at(Path::of("member")))
+}
