@@ -4,11 +4,11 @@
 
 use time::OffsetDateTime;
 
-use super::authority_checks;
-use super::model::Authority;
 use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value, to_value};
+use crate::shared::model::authority_checks;
+use crate::shared::model::cluster::Authority;
 use crate::topology::ClusterName;
 
 /// Members are being restarted to trust both.
@@ -94,10 +94,12 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
 
 fn explain(step: &str) -> &'static str {
     if step == ISSUING {
-        "Step 2 of 3: certificates are issued by the new authorities, without a restart. Then apply once more, to forget the old ones."
+        "Step 2 of 3: the new authorities issue the members' certificates, without a restart. If a client trusts only the old authority, it \
+         can't connect after this step. Next, give your clients certificates of the new authority. Then apply once more, to forget the old ones."
     } else {
-        "Step 1 of 3: members are restarted one at a time, to trust the old and the new authorities. Then apply again, to have \
-         certificates issued by the new ones, and once more to forget the old ones. Nothing is cut at any time, and there is no hurry."
+        "Step 1 of 3: members are restarted one at a time, to trust the old and the new authorities. Next, have your clients trust \
+         `certificate_authorities.client.trusted`. Restart those that read it only at their start, such as Kubernetes and k3s. Do that before \
+         the next apply, which makes step 2."
     }
 }
 
