@@ -1,5 +1,5 @@
 # shown_url URL: the address for a message, without a user, a password and a query.
-shown_url() { printf %s "$1" | sed 's|^\([a-z]*://\)[^/@]*@|\1|; s|?.*||'; }
+shown_url() { printf %s "$1" | sed 's|^\([a-z]*://\)[^/?]*@|\1|; s|?.*||'; }
 # download URL FILE MIB: has this server fetch a file, and no more than so much. If it fails, it says why and returns 69, or 72 if a tool is missing.
 download() (
   fail() { status=$1; shift; echo "$*" >&2; exit "$status"; }

@@ -4,8 +4,8 @@ fetch_etcd() (
   shift 3
   stamp=$folder/.archive-sha256
   shown=$(shown_url "$url")
-  # It may have a password in it.
-  source=$(printf %s "$url" | sha256sum) || source=unknown
+  # Every user can read this sum, and could guess a password by it.
+  source=$(printf %s "$shown" | sha256sum) || source=unknown
   fail() { status=$1; shift; echo "$*" >&2; exit "$status"; }
   # A folder is only ever renamed into place whole, but its programs may have been taken away since.
   complete=yes

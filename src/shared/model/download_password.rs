@@ -48,6 +48,7 @@ pub fn add(url: &mut Option<String>, source: &Value) {
             };
             text
         });
+        let name = name.replace('@', "%40");
         *address = format!("{}{name}:{encoded}@{rest}", &address[..begin]);
     }
 }
@@ -77,6 +78,7 @@ mod tests {
             "https://ci:p%40ss%2F1%3A%C3%BC@m.example/a@b"
         );
         assert_eq!(fetched("https://m.example/a@b"), "https://m.example/a@b");
+        assert!(fetched("https://me@corp@m.example/a").starts_with("https://me%40corp:p%40ss"));
         let refused = |url: &str, password: Value| validate(&source(url, password), &Path::of("binary")).has_errors();
         assert!(refused("https://ci:secret@m.example/a", Value::Null));
         assert!(refused("https://m.example/a", "secret".into()));
