@@ -11,8 +11,18 @@ use crate::rolling::started;
 
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
-fn a_member_with_a_list_of_its_own_is_named_and_replaced() -> Result<()> {
-    let lab = Builder::standard(&prefix("split")).only(&THREE).up()?;
+fn the_larger_part_of_a_split_cluster_stays() -> Result<()> {
+    is_named_and_mended("split-1", &["c1"], "larger")
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn the_smaller_part_of_a_split_cluster_stays() -> Result<()> {
+    is_named_and_mended("split-2", &["a1", "b1"], "smaller")
+}
+
+fn is_named_and_mended(name: &str, given_up: &[&str], stays: &str) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let others = ["a1", "b1"];
     // Otherwise it would tell the others that they were removed, and they would end.
@@ -28,7 +38,8 @@ fn a_member_with_a_list_of_its_own_is_named_and_replaced() -> Result<()> {
         Ok(member_list(&lab, "c1").is_ok_and(|list| list.len() == 1))
     })?;
     on(&lab, "c1", "sed -i /force-new-cluster/d /etc/etcd/main/etcd.yaml")?;
-    eventually("the others write", || Ok(ctl(&lab, "a1", "put later yes").is_ok()))?;
+    eventually("the others write", || Ok(ctl(&lab, "a1", "put part larger").is_ok()))?;
+    ctl(&lab, "c1", "put part smaller")?;
     let before = started(&lab, &others)?;
     lab.stop_sshd("a1")?;
     let changed = usual(&lab, &THREE)?.member("config", "{ \"snapshot-count\" = \"5000\" }");
@@ -46,17 +57,16 @@ fn a_member_with_a_list_of_its_own_is_named_and_replaced() -> Result<()> {
         ],
     )?;
     // The steps of the guide.
-    on(&lab, "c1", "systemctl stop etcd-main")?;
+    for host in given_up {
+        on(
+            &lab,
+            host,
+            "systemctl stop etcd-main && mv /var/lib/etcd/main/member /var/lib/etcd/main.split",
+        )?;
+    }
     lab.open_ports("c1")?;
-    night
-        .terraform
-        .run(&[
-            "apply",
-            "-auto-approve",
-            "-no-color",
-            "-replace=etcd_member.this[\"c1\"]",
-        ])?
-        .ok()?;
-    night.leads_out(&changed, &THREE)?;
-    has(&ctl(&lab, "c1", "get later")?, &["yes"])
+    night.leads_out(&usual(&lab, &THREE)?, &THREE)?;
+    THREE
+        .iter()
+        .try_for_each(|host| has(&ctl(&lab, host, "get part")?, &[stays]))
 }

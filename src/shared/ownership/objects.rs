@@ -52,9 +52,7 @@ pub fn refuse_twice(
     goes: bool,
 ) -> Diagnostics {
     let object = private.object.as_ref();
-    // Only imported objects count as kept: in `terraform test`, the other process may be that of an earlier run.
-    let elsewhere =
-        (goes || private.has(Note::FromImport)) && other_aliases::has_opposite(&format!("imported {thing}"), goes);
+    let elsewhere = other_aliases::has_twin(thing, private.has(Note::FromImport), goes);
     let newest = connections.newest();
     let Some(newest) = newest.filter(|newest| newest.is_planned_twice(thing, object, goes) || elsewhere) else {
         return Diagnostics::new();

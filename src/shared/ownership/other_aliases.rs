@@ -62,3 +62,15 @@ pub fn has_opposite(name: &str, goes: bool) -> bool {
 pub fn thing_done(name: &str) {
     opposite(THING, Event::Done, &thing(name));
 }
+
+/// Notes that this plan keeps or deletes an object. Returns whether another alias does the opposite to a second object of the same thing.
+/// Exactly one of two such objects was imported. Otherwise the other process may have planned the same object in an earlier run of `terraform test`.
+pub(super) fn has_twin(name: &str, imported: bool, goes: bool) -> bool {
+    let name = format!("{name}, the imported one stays: {}", imported != goes);
+    if notes().is_some_and(|notes| notes.refreshed.load(Ordering::Relaxed)) {
+        return has_opposite(&name, goes);
+    }
+    // This process applies or destroys, so the plan before it is over.
+    thing_done(&name);
+    false
+}
