@@ -238,6 +238,11 @@ fn a_member_that_was_imported_and_has_lost_its_data_is_replaced_as_the_refusal_s
     terraform.run(&["state", "rm", "etcd_member.this[\"c1\"]"])?.ok()?;
     lab.exec("c1", "systemctl disable etcd")?.ok()?;
     terraform.write("main.tf", &configured)?;
+    let plan = terraform.run(&["plan", "-no-color"])?.ok()?;
+    ensure!(!plan.contains("has no quorum"), "{plan}");
+    let said = terraform.apply_fails()?;
+    lab.exec("c1", crate::advice::between(&said, "If not, run `", "`")?)?
+        .ok()?;
     terraform.apply()?;
     terraform.nothing_to_do()?;
     one_cluster(&lab, &HOSTS).map(drop)

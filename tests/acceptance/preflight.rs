@@ -99,7 +99,7 @@ fn etcd_3_4_is_told_of_the_address_that_it_would_reject() -> Result<()> {
     terraform.configure(&configuration.render())?;
     let said = terraform.apply_fails()?;
     ensure!(
-        said.contains("see b1 come from 203.0.113.29")
+        said.contains("see b1 connect from 203.0.113.29")
             && said.contains("egress_addresses = [\"203.0.113.29\"] of the server b1"),
         "{said}"
     );

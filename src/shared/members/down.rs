@@ -212,6 +212,9 @@ pub(crate) async fn who_is_down(
             Part::Runs => {}
         }
     }
+    if let Some(etcd_client) = etcd_client {
+        etcd_client.know(answers.iter().map(|(name, _, id)| (*id, name)));
+    }
     let led = !answers.is_empty();
     let members = match answers.first() {
         Some((_, api, _)) => api.members(QUESTION).await.ok(),
