@@ -41,6 +41,7 @@ mod hosts_file;
 mod installing;
 mod interruption;
 mod k3s;
+mod kubernetes;
 mod lost_quorum;
 mod mocks;
 mod modules;
