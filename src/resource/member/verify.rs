@@ -247,7 +247,8 @@ impl BringUp<'_> {
 
     fn remarks(&self, looked: Option<&(Output, SystemTime)>, fsyncs: Option<Fsyncs>) -> Vec<Remark> {
         let clock = looked.and_then(|(output, received)| ClockOffset::of(output, *received));
-        let measured = looked.map(|(output, _)| round_trips::read(output)).unwrap_or_default();
+        // On a new connection, one lost packet would multiply the mean.
+        let measured = looked.map(|(output, _)| round_trips::least(output)).unwrap_or_default();
         let peers = self.topology.servers().keys().filter_map(|peer| {
             let dialled = self.topology.dials(&self.member.server, peer.as_str()).ok()?;
             Some((peer.to_string(), *measured.get(&dialled.to_string())?))
