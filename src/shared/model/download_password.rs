@@ -9,10 +9,10 @@ use crate::plugin::value::Value;
 
 const NAME: &str = "url_password_wo";
 
-/// The attribute, which stands beside `url`.
+/// The attribute, which stands beside `url`. Terraform shows no write-only value. If it were marked as sensitive too, the plan of an
+/// older state would update each member.
 pub fn attribute() -> Attribute {
     Attribute::string(NAME)
-        .sensitive()
         .write_only()
         .describe("The password of the user in `url`, such as `https://user@mirror.example/file`. Never stored.")
 }
