@@ -181,7 +181,10 @@ fn slow_trials() -> Vec<String> {
         let names = after.filter_map(|rest| rest.split("\nfn ").nth(1)?.split('(').next());
         names.map(|name| format!("{module}::{name}")).collect::<Vec<_>>()
     });
-    trials.filter(|name| !name.starts_with("upgrades::")).collect()
+    // These need programs that only their caller has.
+    trials
+        .filter(|name| !name.starts_with("upgrades::") && !name.starts_with("kubernetes::"))
+        .collect()
 }
 
 #[test]

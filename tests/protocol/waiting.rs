@@ -169,9 +169,8 @@ async fn a_refresh_keeps_the_state_until_the_configuration_is_known() {
     let cluster_block = { resources.resources().iter() }.find(|one| one.name() == "etcd_cluster");
     let schema = cluster_block.unwrap().schema();
     let mut server = cluster().at(&["servers", "a1"]).clone();
-    for port in ["peer_port", "client_port"] {
-        server.set(port, 2380);
-    }
+    server.set("peer_port", 2380);
+    server.set("client_port", 2379);
     let state = encoded(
         &schema,
         [

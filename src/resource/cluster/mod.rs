@@ -2,8 +2,6 @@
 //! it is new, leaves a founding permit on each.
 
 mod authorities;
-#[cfg(test)]
-mod authority_tests;
 mod clearing;
 mod diagnostics;
 mod establishing;
@@ -22,6 +20,8 @@ mod rotation;
 mod schema;
 pub mod servers;
 mod survivor;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
