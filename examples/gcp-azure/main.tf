@@ -1,0 +1,60 @@
+# One etcd cluster: two servers at Google Cloud and one at Azure.
+
+locals {
+  # A VPC of Google's spans all regions, so its servers connect to each other by private address.
+  servers = merge(
+    { for region, machine in google_compute_instance.etcd : region => {
+      network         = "google"
+      private_address = machine.network_interface[0].network_ip
+      public_address  = google_compute_address.etcd[region].address
+    } },
+    { azure = {
+      network         = "azure"
+      private_address = azurerm_linux_virtual_machine.etcd.private_ip_address
+      public_address  = azurerm_public_ip.etcd.ip_address
+    } },
+  )
+
+  flows = merge(
+    provider::etcd::peer_flows(local.servers),
+    provider::etcd::access_flows(local.servers, { ssh = { admin = var.admin_range } }),
+  )
+
+  cloud_config = { for name, key in tls_private_key.host : name => format("#cloud-config\n%s", yamlencode({
+    ssh_keys = { ed25519_private = key.private_key_openssh, ed25519_public = key.public_key_openssh }
+    # The metadata service would give this text, with the key, to every user of the machine. At Google it also answers DNS.
+    bootcmd = ["iptables -I OUTPUT -d 169.254.169.254 -p tcp ! --dport 53 -m owner ! --uid-owner 0 -j REJECT"]
+  })) }
+}
+
+# Terraform makes the host keys, so it can check the first connection too.
+resource "tls_private_key" "host" {
+  for_each  = setunion(var.google_regions, ["azure"])
+  algorithm = "ED25519"
+}
+
+resource "etcd_server" "this" {
+  for_each = local.servers
+
+  name            = each.key
+  network         = each.value.network
+  private_address = each.value.private_address
+  public_address  = each.value.public_address
+  ssh             = { user = "ubuntu", host_key = trimspace(tls_private_key.host[each.key].public_key_openssh) }
+
+  depends_on = [google_compute_firewall.flow, azurerm_subnet_network_security_group_association.etcd]
+}
+
+resource "etcd_cluster" "main" {
+  name    = "main"
+  servers = etcd_server.this
+}
+
+resource "etcd_member" "this" {
+  for_each = etcd_server.this
+
+  cluster   = etcd_cluster.main
+  server    = each.key
+  version   = "3.6.16"
+  snapshots = { schedule = "hourly" }
+}

@@ -1,0 +1,9 @@
+output "client_urls" {
+  description = "Where clients on the servers connect, by server."
+  value       = { for name, member in etcd_member.this : name => member.client_url }
+}
+
+output "snapshots" {
+  description = "The folder with the copies of all snapshots."
+  value       = "s3://${aws_s3_bucket.snapshots.bucket}/etcd/"
+}

@@ -1,0 +1,29 @@
+variable "admin_range" {
+  description = "The addresses that Terraform connects from, such as 198.51.100.7/32."
+  type        = string
+
+  validation {
+    condition     = can(cidrnetmask(var.admin_range)) && !endswith(var.admin_range, "/0")
+    error_message = "Write an IPv4 range that is yours, such as 198.51.100.7/32."
+  }
+}
+
+variable "public_key" {
+  description = "The key that may log in, as a line such as `ssh-ed25519 AAAA…`. Your ssh-agent has its private key."
+  type        = string
+}
+
+variable "home" {
+  description = "The server at home: its address there, the user who logs in, and the line in its /etc/ssh/ssh_host_ed25519_key.pub."
+  type = object({
+    address  = string
+    user     = string
+    host_key = string
+  })
+}
+
+variable "aws_region" {
+  description = "The region of the server at AWS, and of the bucket."
+  type        = string
+  default     = "eu-central-1"
+}
