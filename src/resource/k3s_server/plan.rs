@@ -1,4 +1,4 @@
-//! What follows for a k3s server from its configuration, before anything is touched.
+//! The plan of a k3s server.
 
 use super::{install, whole};
 use crate::plugin::diagnostics::Diagnostics;
@@ -31,7 +31,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             // An earlier version of the provider made it, and the next refresh fills it in.
             _ if same && prior.get("binary_sha256").is_null() => Value::Null,
             Some(sum) => sum.into(),
-            // What replaced it is taken as it is.
+            // The plan accepts a program that was replaced.
             None if same && !ServiceState::RestartPending.is_in(prior) => prior.get("binary_sha256").clone(),
             None => Value::Unknown,
         },
@@ -47,7 +47,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     match whole {
         Some(whole) => {
             let (server, cluster) = (&whole.server.server, &whole.server.cluster.name);
-            // What it is known by is there when it is: whoever uses the ID waits for k3s.
+            // The ID is unknown until k3s runs, so its users wait for k3s.
             match prior.is_null() {
                 true => planned.set("id", Value::Unknown),
                 false => planned.set("id", format!("{cluster}/{server}")),

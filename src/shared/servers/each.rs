@@ -34,7 +34,7 @@ impl From<StepError> for Failure {
     }
 }
 
-/// What every server gave, or why it gave nothing.
+/// Each server's answer, or its error.
 pub type Each<T> = BTreeMap<String, Result<T, StepError>>;
 
 /// Does something on all servers at once.

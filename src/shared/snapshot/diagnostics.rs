@@ -5,7 +5,7 @@ use super::take::{TakeError, Taken};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::path::Path;
 
-/// What became of it, as an error of a block that has the place in `path` or `directory`.
+/// The error for a block that has the place in `path` or `directory`.
 pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
     let at = match (error, place) {
         (TakeError::File { .. }, Place::File(_)) => Path::of("path"),
