@@ -42,9 +42,15 @@ impl Service {
                 ..Default::default()
             });
         }
-        let block = Arc::clone(&entry);
+        // Terraform reads the data source of a `check` block while it still deletes resources.
+        let (block, changes) = (Arc::clone(&entry), Arc::clone(&self.changes));
         let task = move |provider: Arc<dyn Provider>, context| {
-            async move { block.block(&*provider).read(&context, config).await }.boxed()
+            async move {
+                changes
+                    .between(|| block.block(&*provider).read(&context, config.clone()))
+                    .await
+            }
+            .boxed()
         };
         let mut answer = self.run("ReadDataSource", &request.type_name, task).await?;
         if !answer.state.is_wholly_known() && !answer.diagnostics.has_errors() {
