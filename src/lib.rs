@@ -9,6 +9,7 @@
 //! * [`plugin`]: Terraform's protocol. Knows nothing of etcd.
 //! * [`host`]: the only way to a machine (SSH).
 //! * [`etcd`]: etcd: its API, configuration, certificates, releases.
+//! * [`s3`]: objects in a bucket.
 //! * [`reconcile`]: the loops that observe, decide and perform.
 //! * [`shared`]: the code that more than one block uses.
 //! * [`resource`], [`data_source`], [`action`], [`ephemeral`], [`list`], [`function`]: one file per block.
@@ -28,5 +29,6 @@ pub mod plugin;
 pub mod provider;
 pub mod reconcile;
 pub mod resource;
+pub mod s3;
 pub mod shared;
 pub mod topology;

@@ -12,6 +12,7 @@ use crate::action::move_leader::MoveLeader;
 use crate::action::restart::Restart;
 use crate::action::snapshot::Snapshot;
 use crate::data_source::cluster_status::ClusterStatus;
+use crate::data_source::snapshots::Snapshots;
 use crate::ephemeral::client_certificate::ClientCertificate;
 use crate::ephemeral::k3s_kubeconfig::K3sKubeconfig;
 use crate::ephemeral::tunnel::Tunnel;
@@ -35,6 +36,7 @@ use crate::resource::user::UserResource;
 use crate::shared::ownership::other_aliases;
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
 use crate::shared::servers::ssh_settings::{self, ConfigError, SshConfig};
+use crate::shared::snapshot::stores::{self, Stores};
 
 /// The provider.
 #[must_use]
@@ -53,7 +55,10 @@ pub fn provider() -> impl Provider {
             Box::new(K3sClusterResource::new(Arc::clone(&connections))),
             Box::new(K3sServerResource::new(Arc::clone(&connections))),
         ],
-        data_sources: vec![Box::new(ClusterStatus::new(Arc::clone(&connections)))],
+        data_sources: vec![
+            Box::new(ClusterStatus::new(Arc::clone(&connections))),
+            Box::new(Snapshots::new(Arc::clone(&connections))),
+        ],
         functions: vec![
             Box::new(AccessFlows),
             Box::new(InitialCluster),
@@ -104,6 +109,7 @@ impl Provider for Etcd {
                 .sensitive()
                 .describe("The private key of the authority for clients, in PEM."),
         ];
+        let [s3, age_identity] = stores::attributes();
         Schema {
             version: 0,
             description: "Forms etcd clusters whose servers are in different networks, over SSH and without a VPN.",
@@ -118,18 +124,20 @@ impl Provider for Etcd {
                     "Private keys of your own certificate authorities, by the name of the cluster. Their certificates are in the cluster's `tls`. \
                      Provider configurations are never stored.",
                 ),
+                s3,
+                age_identity,
             ],
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        match ssh_config(config) {
-            Some(Err(diagnostic)) => diagnostic.into(),
-            _ => Diagnostics::new(),
-        }
+        let ssh = ssh_config(config).and_then(Result::err);
+        ssh.into_iter().chain(stores::validate(config)).collect()
     }
 
     async fn configure(&self, context: &Context, config: &Value) -> Diagnostics {
+        self.connections
+            .configure_stores(Stores::new(config, context.stop.clone()));
         let Some(ssh) = ssh_config(config) else {
             // Known only after apply: blocks say so if they need a server before.
             return Diagnostics::new();

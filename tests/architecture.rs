@@ -13,6 +13,7 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("plugin", &[]),
     ("host", &["topology", "platform"]),
     ("etcd", &["topology", "access", "host"]),
+    ("s3", &["host"]),
     ("shared", BELOW_BLOCKS),
     ("resource", BELOW_BLOCKS),
     ("function", &["topology", "plugin", "shared"]),
@@ -60,6 +61,7 @@ const BELOW_BLOCKS: &[&str] = &[
     "platform",
     "host",
     "etcd",
+    "s3",
     "plugin",
     "shared",
 ];

@@ -350,6 +350,8 @@ fn alerts_are_about_metrics_that_there_are() {
     let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let wanted: std::collections::BTreeSet<&str> = words
         .filter(|word| word.starts_with("etcd_") && word.len() > 20)
+        // The provider writes these.
+        .filter(|word| !word.starts_with("etcd_certificate_") && !word.starts_with("etcd_snapshot_"))
         .collect();
     assert!(wanted.len() > 5, "{wanted:?}");
     for (version, binaries) in binaries() {

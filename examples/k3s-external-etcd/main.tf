@@ -1,4 +1,4 @@
-# An etcd cluster across networks, and k3s on each of its servers that uses the member beside it.
+# An etcd cluster across networks, and k3s on each of its servers that uses all members.
 
 locals {
   servers = {
@@ -40,9 +40,9 @@ resource "etcd_k3s_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
 
-  # Files that etcd_member has put on every server.
+  # Every server knows the members' names, and has these files from etcd_member.
   datastore = {
-    endpoint  = "https://127.0.0.1:2379"
+    endpoint  = join(",", values(etcd_cluster.main.members)[*].client_url)
     ca_file   = "${local.pki}/client-ca.crt"
     cert_file = "${local.pki}/server.crt"
     key_file  = "${local.pki}/server.key"

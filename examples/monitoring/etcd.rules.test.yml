@@ -4,9 +4,23 @@ rule_files:
 evaluation_interval: 1m
 
 tests:
-  # Nothing is wrong.
+  # Nothing is wrong. One member was removed earlier.
   - interval: 1m
     input_series:
+      - series: 'etcd:member{cluster="main", instance="a1", network="a"}'
+        values: "1x120"
+      - series: 'etcd:member{cluster="main", instance="b1", network="b"}'
+        values: "1x120"
+      - series: 'etcd:member{cluster="main", instance="c1", network="c"}'
+        values: "1x120"
+      - series: 'etcd:pair{cluster="main", instance="a1", peer="c1", Remote="c", To="c"}'
+        values: "1x120"
+      - series: 'etcd_server_has_leader{job="etcd", cluster="main", instance="b1"}'
+        values: "1x120"
+      - series: 'etcd_server_has_leader{job="etcd", cluster="main", instance="c1"}'
+        values: "1x120"
+      - series: 'etcd_network_active_peers{job="etcd", cluster="main", instance="a1", Remote="removed"}'
+        values: "0x120"
       - series: 'up{job="etcd", cluster="main", instance="a1"}'
         values: "1x120"
       - series: 'up{job="etcd", cluster="main", instance="b1"}'
@@ -15,7 +29,7 @@ tests:
         values: "1x120"
       - series: 'etcd_server_has_leader{job="etcd", cluster="main", instance="a1"}'
         values: "1x120"
-      - series: 'etcd_network_active_peers{job="etcd", cluster="main", instance="a1", Remote="b"}'
+      - series: 'etcd_network_active_peers{job="etcd", cluster="main", instance="a1", Remote="c"}'
         values: "1x120"
       - series: 'etcd_server_leader_changes_seen_total{job="etcd", cluster="main", instance="a1"}'
         values: "1x120"
@@ -27,19 +41,33 @@ tests:
       - { eval_time: 2h, alertname: EtcdMemberDown }
       - { eval_time: 2h, alertname: EtcdToleratesNoFailure }
       - { eval_time: 2h, alertname: EtcdNoLeader }
+      - { eval_time: 2h, alertname: EtcdNoQuorum }
+      - { eval_time: 2h, alertname: EtcdNeedsNetwork }
       - { eval_time: 2h, alertname: EtcdPeerLost }
       - { eval_time: 2h, alertname: EtcdManyElections }
       - { eval_time: 2h, alertname: EtcdDatabaseNearlyFull }
 
-  # One of three is down, the others have lost it, and their database is nearly full.
+  # One of three is down, the others have lost it, and their database is nearly full. Its agent is lost with it.
   - interval: 1m
     input_series:
+      - series: 'etcd:member{cluster="main", instance="a1", network="a"}'
+        values: "1x120"
+      - series: 'etcd:member{cluster="main", instance="b1", network="b"}'
+        values: "1x120"
+      - series: 'etcd:member{cluster="main", instance="c1", network="c"}'
+        values: "1x120"
+      - series: 'etcd:pair{cluster="main", instance="a1", peer="c1", Remote="c", To="c"}'
+        values: "1x120"
+      - series: 'etcd_server_has_leader{job="etcd", cluster="main", instance="a1"}'
+        values: "1x120"
+      - series: 'etcd_server_has_leader{job="etcd", cluster="main", instance="b1"}'
+        values: "1x120"
       - series: 'up{job="etcd", cluster="main", instance="a1"}'
         values: "1x30"
       - series: 'up{job="etcd", cluster="main", instance="b1"}'
         values: "1x30"
       - series: 'up{job="etcd", cluster="main", instance="c1"}'
-        values: "1x5 0x25"
+        values: "1x5"
       - series: 'etcd_network_active_peers{job="etcd", cluster="main", instance="a1", Remote="c"}'
         values: "1x5 0x25"
       - series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", cluster="main", instance="a1"}'
@@ -50,7 +78,7 @@ tests:
       - eval_time: 20m
         alertname: EtcdMemberDown
         exp_alerts:
-          - exp_labels: { severity: warning, job: etcd, cluster: main, instance: c1 }
+          - exp_labels: { severity: warning, cluster: main, instance: c1, network: c }
             exp_annotations:
               summary: "etcd on c1 does not answer"
               description: "Look at the machine, and run `terraform plan`: it names what is wrong with the cluster."
@@ -64,9 +92,9 @@ tests:
       - eval_time: 20m
         alertname: EtcdPeerLost
         exp_alerts:
-          - exp_labels: { severity: warning, job: etcd, cluster: main, instance: a1, Remote: c }
+          - exp_labels: { severity: warning, cluster: main, instance: a1, peer: c1 }
             exp_annotations:
-              summary: "etcd on a1 has no connection to the member c"
+              summary: "etcd on a1 has no connection to c1"
               description: "`etcd_cluster_status` shows both directions of each pair, and the address that is dialled."
       - eval_time: 20m
         alertname: EtcdDatabaseNearlyFull
@@ -95,12 +123,12 @@ tests:
     input_series:
       - series: 'etcd_server_leader_changes_seen_total{job="etcd", cluster="main", instance="a1"}'
         values: "0+1x90"
-      - series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", cluster="main", instance="a1", To="c", le="0.2048"}'
-        values: "0x90"
-      - series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", cluster="main", instance="a1", To="c", le="0.4096"}'
-        values: "0+10x90"
-      - series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", cluster="main", instance="a1", To="c", le="+Inf"}'
-        values: "0+10x90"
+      - series: 'etcd:pair{cluster="main", instance="a1", peer="c1", Remote="c", To="c"}'
+        values: "1x120"
+      - series: 'etcd_network_peer_round_trip_time_seconds_sum{job="etcd", cluster="main", instance="a1", To="c"}'
+        values: "0+1x90"
+      - series: 'etcd_network_peer_round_trip_time_seconds_count{job="etcd", cluster="main", instance="a1", To="c"}'
+        values: "0+2x90"
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", cluster="main", instance="a1", le="0.128"}'
         values: "0x90"
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", cluster="main", instance="a1", le="0.256"}'
@@ -118,9 +146,9 @@ tests:
       - eval_time: 80m
         alertname: EtcdFarPeer
         exp_alerts:
-          - exp_labels: { severity: warning, cluster: main, instance: a1, To: c }
+          - exp_labels: { severity: warning, cluster: main, instance: a1, peer: c1 }
             exp_annotations:
-              summary: "A round trip from a1 to the member c takes 389.1ms"
+              summary: "A round trip from a1 to c1 takes 500ms"
               description: "Writes wait for it if the leader needs this member for its quorum."
       - eval_time: 80m
         alertname: EtcdSlowDisk
@@ -129,3 +157,20 @@ tests:
             exp_annotations:
               summary: "Synchronous writes on a1 take 243.2ms"
               description: "etcd wants 10 ms. From 100 ms on the leader may lose its place."
+
+  # The only snapshot is from the start, and the certificate expires 31 days after the start.
+  - interval: 4m
+    input_series:
+      - series: 'etcd_certificate_expiry_timestamp_seconds{job="etcd-node", etcd_cluster="main", instance="a1"}'
+        values: "2678400x400"
+      - series: 'etcd_snapshot_scheduled{job="etcd-node", etcd_cluster="main", instance="a1", place="bucket"}'
+        values: "1x400"
+      - series: 'etcd_snapshot_timestamp_seconds{job="etcd-node", etcd_cluster="main", instance="a1", place="bucket"}'
+        values: "0x400"
+    promql_expr_test:
+      - { eval_time: 23h, expr: ALERTS }
+      - eval_time: 26h
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="EtcdCertificateExpires"}', value: 1 }
+          - { labels: '{alertname="EtcdSnapshotOld"}', value: 1 }

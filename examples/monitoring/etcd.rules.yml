@@ -1,9 +1,47 @@
-# Alerts for etcd clusters whose members are in different networks. `job` is the name that prometheus.yml gives to the members.
+# Alerts for etcd clusters whose members are in different networks. `job` is the name that agent.yml gives to the members.
+# etcd:member and etcd:pair come from Terraform (prometheus.tf).
 groups:
   - name: etcd
     rules:
+      # 0 also if the member's agent sends nothing.
+      - record: etcd:member_up
+        expr: etcd:member * on (cluster, instance) group_left () max by (cluster, instance) (last_over_time(up{job="etcd"}[2m])) or etcd:member * 0
+
+      - record: etcd:member_healthy
+        expr: etcd:member_up * on (cluster, instance) group_left () max by (cluster, instance) (etcd_server_has_leader{job="etcd"}) or etcd:member * 0
+
+      # How many more members may fail. Below 0 the cluster has no quorum.
+      - record: etcd:quorum_margin
+        expr: |
+          sum by (cluster) (etcd:member_healthy)
+          - floor(count by (cluster) (etcd:member) / 2) - 1
+
+      # The same after the loss of a whole network.
+      - record: etcd:quorum_margin_without_network
+        expr: |
+          etcd:quorum_margin - on (cluster) group_right ()
+          sum by (cluster, network) (etcd:member_healthy)
+
+      # etcd has no value for a peer that it never reached, and keeps one for a peer that was removed.
+      - record: etcd:pair_connected
+        expr: |
+          max by (cluster, instance, peer) (etcd_network_active_peers{job="etcd"} * on (cluster, instance, Remote) group_left (peer) etcd:pair or etcd:pair * 0)
+          and on (cluster, instance) etcd:member_up == 1
+
+      - record: etcd:pair_round_trip_seconds
+        expr: |
+          max by (cluster, instance, peer) (
+            etcd:pair * on (cluster, instance, To) group_left () (
+              sum by (cluster, instance, To) (rate(etcd_network_peer_round_trip_time_seconds_sum{job="etcd"}[10m]))
+              / sum by (cluster, instance, To) (rate(etcd_network_peer_round_trip_time_seconds_count{job="etcd"}[10m]))
+            )
+          )
+
+      - record: etcd:snapshot_age_seconds
+        expr: time() - etcd_snapshot_timestamp_seconds{job="etcd-node"} and etcd_snapshot_scheduled{job="etcd-node"}
+
       - alert: EtcdMemberDown
-        expr: up{job="etcd"} == 0
+        expr: etcd:member_up == 0
         for: 3m
         labels:
           severity: warning
@@ -13,7 +51,7 @@ groups:
 
       # As many members as a quorum needs, and none more. The next failure stops all writes.
       - alert: EtcdToleratesNoFailure
-        expr: sum by (cluster) (up{job="etcd"}) <= floor(count by (cluster) (up{job="etcd"}) / 2) + 1 and count by (cluster) (up{job="etcd"}) > 2
+        expr: etcd:quorum_margin == 0 and count by (cluster) (etcd:member) > 2
         for: 5m
         labels:
           severity: critical
@@ -32,12 +70,12 @@ groups:
 
       # One direction of a pair. The cluster may look healthy for as long as all other connections hold.
       - alert: EtcdPeerLost
-        expr: etcd_network_active_peers{job="etcd"} == 0
+        expr: etcd:pair_connected == 0
         for: 3m
         labels:
           severity: warning
         annotations:
-          summary: "etcd on {{ $labels.instance }} has no connection to the member {{ $labels.Remote }}"
+          summary: "etcd on {{ $labels.instance }} has no connection to {{ $labels.peer }}"
           description: "`etcd_cluster_status` shows both directions of each pair, and the address that is dialled."
 
       # Elections come from round trips near the election timeout, from lost packets, and from slow disks.
@@ -50,12 +88,12 @@ groups:
           description: "Compare the round trips with `election_timeout` of `etcd_cluster`."
 
       - alert: EtcdFarPeer
-        expr: histogram_quantile(0.9, sum by (cluster, instance, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket{job="etcd"}[10m]))) > 0.3
+        expr: etcd:pair_round_trip_seconds > 0.3
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "A round trip from {{ $labels.instance }} to the member {{ $labels.To }} takes {{ $value | humanizeDuration }}"
+          summary: "A round trip from {{ $labels.instance }} to {{ $labels.peer }} takes {{ $value | humanizeDuration }}"
           description: "Writes wait for it if the leader needs this member for its quorum."
 
       - alert: EtcdSlowDisk
@@ -75,3 +113,63 @@ groups:
         annotations:
           summary: "The database of etcd on {{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota"
           description: "At the quota the cluster refuses writes. Compact and defragment: see the guide on a full database."
+
+      - alert: EtcdNoQuorum
+        expr: etcd:quorum_margin < 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Too few members of the etcd cluster {{ $labels.cluster }} are known to be healthy"
+          description: "Bring the members back. If most are gone for good, see the guide on disaster recovery."
+
+      # Silent for a network that the cluster needs even if all members are healthy.
+      - alert: EtcdNeedsNetwork
+        expr: |
+          etcd:quorum_margin_without_network < 0 and on (cluster) etcd:quorum_margin >= 0
+          and 2 * count by (cluster, network) (etcd:member) < on (cluster) group_left () count by (cluster) (etcd:member)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The etcd cluster {{ $labels.cluster }} no longer tolerates the loss of the network {{ $labels.network }}"
+          description: "Bring the members of the other networks back."
+
+      - alert: EtcdCertificateExpires
+        expr: min by (etcd_cluster, instance) (etcd_certificate_expiry_timestamp_seconds{job="etcd-node"}) - time() < 30 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A certificate of etcd on {{ $labels.instance }} expires within 30 days"
+          description: "Run `terraform apply`. If the authority expires too, the plan says how to replace it."
+
+      # For daily snapshots. Lower the age if you take them more often.
+      - alert: EtcdSnapshotOld
+        expr: etcd:snapshot_age_seconds > 25 * 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The newest snapshot of {{ $labels.instance }} ({{ $labels.place }}) is {{ $value | humanizeDuration }} old"
+          description: "`etcd_cluster_status` has the reason."
+
+      - alert: EtcdNoSnapshot
+        expr: etcd_snapshot_scheduled{job="etcd-node"} unless etcd_snapshot_timestamp_seconds{job="etcd-node"}
+        for: 25h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has stored no snapshot yet ({{ $labels.place }})"
+          description: "`etcd_cluster_status` has the reason."
+
+      - alert: EtcdNotWatched
+        expr: |
+          last_over_time(up{job="etcd"}[2m]) == 1
+          unless on (cluster, instance) (etcd:member and on (cluster, instance) node_textfile_mtime_seconds{file=~".*[.]member[.]prom"})
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Some alerts for etcd on {{ $labels.instance }} can't fire"
+          description: "Write etcd-members.rules.json again, and check that the node exporter reads /var/lib/etcd-metrics."

@@ -1,12 +1,7 @@
-# Terraform writes the targets: see docs/guides/monitoring.md.
+# The central Prometheus: prometheus --web.enable-remote-write-receiver
 global:
-  scrape_interval: 30s
+  evaluation_interval: 30s
 
 rule_files:
+  - etcd-members.rules.json # terraform output -json members
   - etcd.rules.yml
-
-scrape_configs:
-  - job_name: etcd
-    file_sd_configs:
-      - files:
-          - etcd-targets.json

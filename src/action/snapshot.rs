@@ -12,7 +12,7 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::servers::connections::Connections;
-use crate::shared::snapshot::diagnostics::{explain, maybe_old};
+use crate::shared::snapshot::diagnostics::{explain, warnings};
 use crate::shared::snapshot::model::{self, SnapshotModel};
 use crate::shared::snapshot::take::{Progress as Step, Taking};
 
@@ -47,7 +47,8 @@ impl Snapshot {
             topology: &site.topology,
             member: config.get("member").as_str(),
             place: &place,
-            keep: wanted.keep,
+            retention: wanted.retention(),
+            recipients: wanted.age_recipients.clone(),
             stop: &context.stop,
             progress: &|step| match step {
                 Step::From(member) => progress.say(format!("taking it from the member on {member}")),
@@ -65,15 +66,15 @@ impl Snapshot {
         let taken = taken.map_err(|error| explain(&error, &site.model.name, &place))?;
         progress.say(format!(
             "{}: {}, revision {}, sha256 {}",
-            taken.file.display(),
+            taken.file,
             size(taken.facts.size),
             taken.facts.revision,
             taken.facts.sha256
         ));
-        for file in &taken.pruned {
-            progress.say(format!("{} was one too many and is deleted", file.display()));
+        for file in taken.pruned.iter().flatten() {
+            progress.say(format!("{file} is old and is deleted"));
         }
-        Ok(maybe_old(&taken).into_iter().collect())
+        Ok(warnings(&taken))
     }
 }
 
@@ -96,7 +97,7 @@ impl Action for Snapshot {
         ]);
         Schema {
             version: 0,
-            description: "Saves a snapshot of a cluster in a file on the machine that runs Terraform.",
+            description: "Saves a snapshot of a cluster in a bucket, or on the machine that runs Terraform.",
             attributes,
         }
     }

@@ -16,6 +16,7 @@ pub mod release;
 pub mod restoring;
 pub mod scheduled;
 pub mod snapshot;
+pub mod textfile;
 pub mod unit;
 mod verifier;
 pub mod version;

@@ -10,6 +10,7 @@ pub mod calendar;
 use super::layout::{Layout, PathError, ServerPath};
 use super::program;
 use super::restoring;
+use super::textfile;
 use super::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, WRITABLE};
 use super::version::Version;
 use crate::host::PRIVILEGE;
@@ -19,7 +20,12 @@ use bucket::Bucket;
 /// How many mebibytes are left free on the disk.
 const RESERVE_MIB: u32 = 512;
 /// Folders with files of ours, which go with the member.
-const OURS: [&str; 3] = ["/etc/etcd", "/usr/local/lib/etcd", "/var/lib/etcd-restore"];
+const OURS: [&str; 4] = [
+    textfile::FOLDER,
+    "/etc/etcd",
+    "/usr/local/lib/etcd",
+    "/var/lib/etcd-restore",
+];
 
 /// What a server takes snapshots with.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +46,18 @@ pub struct Scheduled {
     pub tls: bool,
     /// Where copies of them go.
     pub bucket: Option<Bucket>,
+    /// Whether their times are written to [`textfile::FOLDER`].
+    pub metrics: bool,
+}
+
+impl Scheduled {
+    /// The folders that the services write to, as a unit lists them.
+    fn writable(&self) -> String {
+        match self.metrics {
+            true => format!("-{} -{}", self.directory, textfile::FOLDER),
+            false => format!("-{}", self.directory),
+        }
+    }
 }
 
 /// Where snapshots go unless the user says otherwise.
@@ -104,25 +122,6 @@ pub fn script_file(layout: &Layout) -> String {
     format!("{}/scheduled-snapshot", layout.etc_dir())
 }
 
-/// When a snapshot was taken, in RFC 3339, and its revision, as the name of its file says; `None` for another file.
-#[must_use]
-pub fn parse_name(cluster: &ClusterName, name: &str) -> Option<(String, i64)> {
-    let (stamp, revision) = name
-        .strip_prefix(cluster.as_str())?
-        .strip_prefix('-')?
-        .split_once("Z-r")?;
-    let (day, hour) = stamp.split_once('T')?;
-    let digits = |text: &str, count: usize| text.len() == count && text.bytes().all(|byte| byte.is_ascii_digit());
-    let revision = revision.strip_suffix(".db")?;
-    if !digits(day, 8) || !digits(hour, 6) || !digits(revision, revision.len()) {
-        return None;
-    }
-    let (year, month, day) = (&day[..4], &day[4..6], &day[6..]);
-    let (hour, minute, second) = (&hour[..2], &hour[2..4], &hour[4..]);
-    let taken_at = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
-    Some((taken_at, revision.parse().ok()?))
-}
-
 /// The text of the timer.
 #[must_use]
 pub fn timer(cluster: &ClusterName, schedule: &str) -> String {
@@ -152,7 +151,12 @@ WantedBy=timers.target
 #[must_use]
 pub fn service(layout: &Layout, what: &Scheduled) -> String {
     let (directory, tools) = (&what.directory, tools(what));
-    let script = script_file(layout);
+    let (script, writable) = (script_file(layout), what.writable());
+    let copy = what
+        .bucket
+        .as_ref()
+        .map(|_| format!("Wants={}\n", bucket::service_name(layout.cluster())));
+    let copy = copy.unwrap_or_default();
     format!(
         "\
 # Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
@@ -160,7 +164,7 @@ pub fn service(layout: &Layout, what: &Scheduled) -> String {
 Description=Snapshot of the etcd cluster {cluster}, from this server's member
 Documentation=https://etcd.io/docs/
 After={member}
-RequiresMountsFor={directory}
+{copy}RequiresMountsFor={directory}
 StartLimitIntervalSec=0
 
 [Service]
@@ -173,8 +177,8 @@ IOSchedulingPriority=7
 UnsetEnvironment=HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY http_proxy https_proxy all_proxy no_proxy
 CapabilityBoundingSet=
 {KEPT_FROM}
-ReadWritePaths=-{directory}
-NoExecPaths=/ -{directory} {WRITABLE}
+ReadWritePaths={writable}
+NoExecPaths=/ {writable} {WRITABLE}
 ExecPaths=/usr -/bin -/sbin {tools} {LIBRARIES}
 RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
 {KEPT_FROM_TOO}
@@ -198,8 +202,13 @@ pub fn script(layout: &Layout, what: &Scheduled) -> String {
     } else {
         String::new()
     };
-    let bucket = what.bucket.as_ref().map(|bucket| bucket.script(layout));
-    let (functions, copy) = bucket.unwrap_or_default();
+    let mut after = String::new();
+    if what.bucket.is_some() {
+        after += bucket::NOTE_NEWEST;
+    }
+    if what.metrics {
+        after += &format!("{}publish_time server \"$(date +%s)\"\n", textfile::SCRIPT);
+    }
     format!(
         "#!/bin/sh
 # Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
@@ -212,7 +221,7 @@ endpoint={}
 pki={pki}
 tools={tools}
 reader={}
-{functions}{PRIVILEGE}{}{}{copy}",
+{PRIVILEGE}{}{}{after}",
         layout.cluster(),
         layout.unit_name(),
         what.directory,

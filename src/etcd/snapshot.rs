@@ -1,6 +1,8 @@
 //! Snapshot files: etcd's database, and behind it the SHA-256 of all of it, as etcd sends it.
 
 mod database;
+pub mod encryption;
+pub mod name;
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -83,6 +85,19 @@ pub enum SnapshotError {
         /// What it is.
         found: String,
     },
+}
+
+impl SnapshotError {
+    /// The same error about the original of a temporary copy.
+    #[must_use]
+    pub fn about(mut self, original: &str) -> Self {
+        let (Self::Read { path, .. }
+        | Self::Foreign { path, .. }
+        | Self::Cut { path, .. }
+        | Self::Damaged { path, .. }) = &mut self;
+        original.clone_into(path);
+        self
+    }
 }
 
 /// Takes the checksums of a snapshot as it goes by, in flat memory.

@@ -8,76 +8,7 @@ use super::{servers_parameter, topology, wrong};
 use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
-use crate::shared::k3s::API_PORT;
-use crate::shared::model::server::{CLIENT_PORT, PEER_PORT};
-use crate::topology::translation::ETCD_PORTS;
-use crate::topology::{Address, LINK_PORT};
-
-/// SSH's own port.
-const SSH_PORT: i64 = 22;
-/// The kubelet's port, and that of flannel's WireGuard. Source: <https://docs.k3s.io/installation/requirements>.
-const KUBELET_PORT: i64 = 10250;
-const WIREGUARD_PORT: i64 = 51820;
-
-/// What listens on a server.
-struct Service {
-    /// The word for it in a flow's `purpose`.
-    purpose: &'static str,
-    protocol: &'static str,
-    port: Port,
-}
-
-/// Where it listens.
-enum Port {
-    /// The same port on every server.
-    Fixed(i64),
-    /// An attribute of the server, with its default.
-    Of(&'static [&'static str], i64),
-}
-
-impl Port {
-    fn on(&self, server: &Value) -> Value {
-        match self {
-            Self::Fixed(port) => (*port).into(),
-            Self::Of(names, default) => match server.at(names) {
-                Value::Null => (*default).into(),
-                port => port.clone(),
-            },
-        }
-    }
-}
-
-const fn tcp(purpose: &'static str, port: Port) -> Service {
-    Service {
-        purpose,
-        protocol: "tcp",
-        port,
-    }
-}
-
-const PEER: Service = tcp("peer", Port::Of(&["peer_port"], PEER_PORT));
-
-/// The service to which servers that are `outbound_only` connect.
-const LINK: Service = tcp("link", Port::Fixed(LINK_PORT as i64));
-
-const K3S: [Service; 5] = [
-    tcp("client", Port::Fixed(ETCD_PORTS[0] as i64)),
-    tcp("peer", Port::Fixed(ETCD_PORTS[1] as i64)),
-    tcp("kubernetes", Port::Fixed(API_PORT as i64)),
-    tcp("kubelet", Port::Fixed(KUBELET_PORT)),
-    Service {
-        purpose: "wireguard",
-        protocol: "udp",
-        port: Port::Fixed(WIREGUARD_PORT),
-    },
-];
-
-/// What others than the servers connect to.
-const ACCESS: [Service; 3] = [
-    tcp("client", Port::Of(&["client_port"], CLIENT_PORT)),
-    tcp("kubernetes", Port::Fixed(API_PORT as i64)),
-    tcp("ssh", Port::Of(&["ssh", "port"], SSH_PORT)),
-];
+use crate::shared::model::flows::{ACCESS, Flow, K3S, PEER, Service, between, flows_type, is_outbound_only};
 
 /// `peer_flows(servers)`.
 pub struct PeerFlows;
@@ -111,7 +42,7 @@ impl Function for PeerFlows {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        between(arguments, &[PEER])
+        of_servers(arguments, &[PEER])
     }
 }
 
@@ -138,7 +69,7 @@ impl Function for K3sFlows {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        between(arguments, &K3S)
+        of_servers(arguments, &K3S)
     }
 }
 
@@ -212,32 +143,6 @@ impl Function for AccessFlows {
     }
 }
 
-/// One connection, without what listens at its end.
-struct Flow<'a> {
-    from: (&'a str, &'a Value),
-    to: (&'a str, &'a Value),
-    source_cidr: Value,
-    address: &'a Value,
-}
-
-impl Flow<'_> {
-    fn add(self, service: &Service, source: &str, flows: &mut BTreeMap<String, Value>) {
-        let key = format!("{} {} from {source}", self.to.0, service.purpose);
-        let flow = Value::object([
-            ("from", self.from.0.into()),
-            ("from_network", self.from.1.get("network").clone()),
-            ("to", self.to.0.into()),
-            ("to_network", self.to.1.get("network").clone()),
-            ("source_cidr", self.source_cidr),
-            ("address", self.address.clone()),
-            ("port", service.port.on(self.to.1)),
-            ("protocol", service.protocol.into()),
-            ("purpose", service.purpose.into()),
-        ]);
-        flows.insert(key, flow);
-    }
-}
-
 /// The servers before all of their addresses are known.
 fn planned_servers() -> Parameter {
     Parameter {
@@ -246,102 +151,14 @@ fn planned_servers() -> Parameter {
     }
 }
 
-fn flows_type() -> Type {
-    let text = [
-        "from",
-        "from_network",
-        "to",
-        "to_network",
-        "source_cidr",
-        "address",
-        "protocol",
-        "purpose",
-    ];
-    let mut attributes: BTreeMap<String, Type> = text.map(|name| (name.to_owned(), Type::String)).into();
-    attributes.insert("port".into(), Type::Number);
-    Type::Map(Box::new(Type::Object(attributes)))
-}
-
-/// Every server connects to every other one.
-fn between(arguments: &[Value], services: &[Service]) -> Result<Value, FunctionError> {
+fn of_servers(arguments: &[Value], services: &[Service]) -> Result<Value, FunctionError> {
     let [servers] = arguments else {
         return Err(wrong(0, "one argument is needed: servers".into()));
     };
-    let Some(servers) = checked(servers)? else {
-        return Ok(Value::Unknown);
-    };
-    let mut flows = BTreeMap::new();
-    for (to, server) in servers {
-        for (from, other) in servers.iter().filter(|(from, _)| *from != to) {
-            let same = server.get("network") == other.get("network");
-            let address = server.get(if same { "private_address" } else { "public_address" });
-            let Some(sources) = sources(other, same) else {
-                return Ok(Value::Unknown);
-            };
-            for (index, source) in sources.into_iter().enumerate() {
-                let name = match index {
-                    0 => from.clone(),
-                    _ => format!("{from} ({})", index + 1),
-                };
-                // Other networks do not connect to an `outbound_only` server. It connects to the servers that can be reached.
-                let by_link = !same && is_outbound_only(server);
-                let keeps = is_outbound_only(other) && !is_outbound_only(server) && needs_link(servers, other);
-                let services = services.iter().filter(|_| !by_link);
-                for service in services.chain(keeps.then_some(&LINK)) {
-                    let flow = Flow {
-                        from: (from, other),
-                        to: (to, server),
-                        source_cidr: match source.is_null() && is_outbound_only(other) {
-                            true => "0.0.0.0/0".into(),
-                            false => cidr(source)?,
-                        },
-                        address,
-                    };
-                    flow.add(service, &name, &mut flows);
-                }
-            }
-        }
+    match checked(servers)? {
+        Some(servers) => between(servers, services).map_err(|problem| wrong(0, problem)),
+        None => Ok(Value::Unknown),
     }
-    Ok(Value::Map(flows))
-}
-
-fn is_outbound_only(server: &Value) -> bool {
-    server.get("outbound_only").as_bool() == Some(true)
-}
-
-/// Whether there are servers in other networks than this one's.
-fn needs_link(servers: &BTreeMap<String, Value>, server: &Value) -> bool {
-    servers
-        .values()
-        .any(|other| other.get("network") != server.get("network"))
-}
-
-/// The addresses that a server's connections come from. `None` if it is not known how many there are.
-fn sources(server: &Value, same_network: bool) -> Option<Vec<&Value>> {
-    if same_network {
-        return Some(vec![server.get("private_address")]);
-    }
-    match server.get("egress_addresses") {
-        Value::Unknown => None,
-        Value::List(egress) if !egress.is_empty() => Some(egress.iter().collect()),
-        // Carriers change the addresses of their customers.
-        _ if is_outbound_only(server) && server.get("public_address").is_null() => Some(vec![&Value::Null]),
-        _ => Some(vec![server.get("public_address")]),
-    }
-}
-
-/// The range of one address.
-fn cidr(address: &Value) -> Result<Value, FunctionError> {
-    let Some(text) = address.as_str() else {
-        return Ok(address.clone());
-    };
-    let address: Address = text.parse().map_err(|problem| wrong(0, problem))?;
-    // The address behind a name changes.
-    let Some(address) = address.canonical().ip() else {
-        return Ok("0.0.0.0/0".into());
-    };
-    let bits = if address.is_ipv4() { 32 } else { 128 };
-    Ok(format!("{address}/{bits}").into())
 }
 
 /// The servers by name, if their networks are known. What else is known of them is checked as a cluster's servers are.

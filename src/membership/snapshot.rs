@@ -1,6 +1,7 @@
-//! Which member a snapshot is taken from.
+//! Which member a snapshot is taken from, and which snapshots stay.
 
 use std::fmt;
+use std::time::Duration;
 
 /// How far a member may lag behind the newest entry that anybody knows of: a moment's work.
 const LAG: u64 = 5000;
@@ -87,11 +88,26 @@ pub fn choose<'c>(candidates: &'c [Candidate], wanted: Option<&str>) -> Result<&
     best.ok_or_else(|| SnapshotRefusal::NoQuorum(names()))
 }
 
-/// The files of earlier snapshots that are one too many, where the newest `keep` stay: the oldest first. Names tell their age.
-pub fn superfluous(mut names: Vec<String>, keep: usize) -> Vec<String> {
-    names.sort();
-    names.truncate(names.len().saturating_sub(keep));
-    names
+/// Which snapshots stay. A snapshot is deleted if either limit says so.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// How many.
+    pub keep: Option<usize>,
+    /// For how long.
+    pub max_age: Option<Duration>,
+}
+
+impl Retention {
+    /// The snapshots to delete, of these with their ages, the oldest first. The newest one always stays.
+    pub fn superfluous<T>(self, oldest_first: Vec<(Duration, T)>) -> Vec<T> {
+        let newer = (1..oldest_first.len()).rev();
+        let goes =
+            |newer, age| self.keep.is_some_and(|keep| newer >= keep) || self.max_age.is_some_and(|most| age > most);
+        newer
+            .zip(oldest_first)
+            .filter_map(|(newer, (age, one))| goes(newer, age).then_some(one))
+            .collect()
+    }
 }
 
 #[cfg(test)]
@@ -155,12 +171,12 @@ mod tests {
         }
 
         #[test]
-        fn the_newest_stay(count in 0usize..20, keep in 1usize..10) {
-            let names: Vec<String> = (0..count).rev().map(|at| format!("main-2026010{}T000000Z-r{at}.db", at % 10)).collect();
-            let gone = superfluous(names.clone(), keep);
-            prop_assert_eq!(gone.len(), count.saturating_sub(keep));
-            let stays = names.iter().filter(|name| !gone.contains(name)).min();
-            prop_assert!(gone.iter().max() < stays || stays.is_none());
+        fn the_newest_stay(count in 0u64..20, keep in 1u64..25, most in 0u64..30) {
+            let ages: Vec<u64> = (5..5 + count).rev().collect();
+            let retention = Retention { keep: usize::try_from(keep).ok(), max_age: Some(Duration::from_secs(most)) };
+            let gone = retention.superfluous(ages.iter().map(|age| (Duration::from_secs(*age), *age)).collect());
+            let stay = keep.min(most.saturating_sub(4)).max(1);
+            prop_assert_eq!(gone, (5 + stay..5 + count).rev().collect::<Vec<_>>());
         }
     }
 }

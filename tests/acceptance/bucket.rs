@@ -1,153 +1,60 @@
-//! Snapshots that a server copies to a bucket, with a real S3 server on the machine that runs Terraform.
+//! Snapshots that a server copies to a bucket.
 
 use std::fs;
-use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail, ensure};
-use etcd_lab::{Builder, Lab, cache_folder};
-use rcgen::{CertificateParams, KeyPair};
-use serde_json::Value;
-use tempfile::TempDir;
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Builder, Lab};
+use sha2::{Digest as _, Sha256};
 
 use crate::complaint::Complaint;
-use crate::configuration::{Configuration, STATUS, quoted};
-use crate::outside::{ctl, eventually, on};
+use crate::configuration::{Configuration, STATUS};
+use crate::outside::{ctl, eventually, leftovers, on};
 use crate::prefix;
-use crate::serving::Serving;
+use crate::store::{KEY, Store, TOKEN, with_key};
 use crate::terraform::Terraform;
 
-const KEY: &str = "a-key/of+the-store";
 const FOLDER: &str = "/var/lib/etcd-snapshots/main";
+const COPIER: &str = "etcd-snapshot-copy@main";
 
-/// An S3 server on the controller, with the bucket `backups`.
-struct Store {
-    serving: Option<Serving>,
-    folder: TempDir,
-    certificate: String,
-    endpoint: String,
-}
-
-impl Store {
-    fn start(lab: &Lab) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let address = lab.controller_address().to_string();
-        let key = KeyPair::generate()?;
-        let certificate = CertificateParams::new(vec![address.clone()])?.self_signed(&key)?.pem();
-        let file = |name: &str| folder.path().join(name);
-        fs::write(file("server.crt"), &certificate)?;
-        fs::write(file("server.key"), key.serialize_pem())?;
-        fs::create_dir_all(file("data/backups"))?;
-        let serving = Some(Self::serve(lab, &folder)?);
-        let endpoint = format!("https://{address}:9000");
-        Ok(Self {
-            serving,
-            folder,
-            certificate,
-            endpoint,
-        })
-    }
-
-    fn serve(lab: &Lab, folder: &TempDir) -> Result<Serving> {
-        let address = lab.controller_address();
-        let program = cache_folder().join("versitygw/versitygw");
-        ensure!(
-            program.exists(),
-            "{} is missing: tests/setup makes it",
-            program.display()
-        );
-        let file = |name: &str| folder.path().join(name);
-        let mut command = lab.controller(&program.display().to_string());
-        command
-            .args([
-                "--access",
-                "store-id",
-                "--secret",
-                KEY,
-                "--port",
-                &format!("{address}:9000"),
-            ])
-            .arg("--cert")
-            .arg(file("server.crt"))
-            .arg("--key")
-            .arg(file("server.key"))
-            .arg("posix")
-            .arg(file("data"));
-        let serving = Serving::start(&mut command)?;
-        eventually("the S3 server answers", || {
-            let asked = lab
-                .controller("curl")
-                .args(["-sk", &format!("https://{address}:9000/")])
-                .output()?;
-            Ok(asked.status.success())
-        })?;
-        Ok(serving)
-    }
-
-    fn stop(&mut self) {
-        self.serving = None;
-    }
-
-    fn start_again(&mut self, lab: &Lab) -> Result<()> {
-        self.serving = Some(Self::serve(lab, &self.folder)?);
-        Ok(())
-    }
-
-    fn objects(&self) -> PathBuf {
-        self.folder.path().join("data/backups/etcd/a1")
-    }
-
-    fn names(&self) -> Result<Vec<String>> {
-        let entries = fs::read_dir(self.objects()).context("the server's folder in the bucket")?;
-        let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-        let mut names: Vec<String> = names.collect::<Result<_>>()?;
-        names.sort();
-        Ok(names)
-    }
-}
-
-/// Has the server take one, in another second than the one before. Says why the run failed, if it did.
-fn take(lab: &Lab) -> Result<Option<String>> {
+/// Has a1 take a snapshot, and returns its name.
+fn take(lab: &Lab) -> Result<String> {
     ctl(lab, "a1", "put key 1")?;
-    let script = "was=$(date +%s); until [ $was != $(date +%s) ]; do sleep 0.05; done; systemctl start etcd-snapshot@main.service";
-    if lab.exec("a1", script)?.success() {
-        return Ok(None);
-    }
-    on(lab, "a1", "journalctl -u etcd-snapshot@main -o cat --no-pager -n 20").map(Some)
+    let next_second = "was=$(date +%s); until [ $was != $(date +%s) ]; do sleep 0.05; done";
+    let name = on(
+        lab,
+        "a1",
+        &format!("{next_second}; systemctl start etcd-snapshot@main && ls {FOLDER} | tail -n 1"),
+    )?;
+    Ok(name.trim().to_owned())
 }
 
-fn takes(lab: &Lab) -> Result<()> {
-    take(lab)?.map_or(Ok(()), |said| bail!("the run failed: {said}"))
+/// The same, and waits for its copy.
+pub(crate) fn take_and_copy(lab: &Lab) -> Result<String> {
+    let name = take(lab)?;
+    eventually("the copy ends", || {
+        Ok(!on(lab, "a1", "systemctl list-jobs")?.contains(COPIER))
+    })?;
+    on(lab, "a1", &format!("! systemctl is-failed {COPIER}")).with_context(|| journal(lab))?;
+    Ok(name)
+}
+
+fn journal(lab: &Lab) -> String {
+    on(lab, "a1", &format!("journalctl -u {COPIER} -o cat")).unwrap_or_default()
 }
 
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn snapshots_go_to_a_bucket() -> Result<()> {
     let lab = Builder::standard(&prefix("bucket")).only(&["a1"]).up()?;
-    let mut store = Store::start(&lab)?;
+    let store = Store::start(&lab)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let with = |key: &str, more: &str| -> Result<String> {
-        let s3 = format!(
-            "{{ endpoint = {}, bucket = \"backups\", access_key = \"store-id\", secret_key_wo = {}, ca_certificate = {}{more} }}",
-            quoted(&store.endpoint),
-            quoted(key),
-            quoted(&store.certificate),
-        );
-        let snapshots = format!("{{ schedule = \"yearly\", keep = 5, s3 = {s3} }}");
-        Ok(Configuration::new(&lab, &["a1"], "3.6.16")?
-            .member("snapshots", snapshots)
-            .render())
-    };
-    let (right, fewer, other) = (
-        with(KEY, "")?,
-        with(KEY, ", keep = 2")?,
-        with("another", ", secret_key_wo_version = 2")?,
-    );
-    let none = Configuration::new(&lab, &["a1"], "3.6.16")?
-        .member("snapshots", "{ schedule = \"yearly\", keep = 5 }")
-        .render();
+    let base = Configuration::new(&lab, &["a1"], "3.6.16")?;
+    let with = |more: &str| base.clone().member("snapshots", store.snapshots(more)).render();
+    let apply = |more: &str| terraform.write("main.tf", &with(more)).and_then(|()| terraform.apply());
+    let (key, names) = (with_key(KEY), || store.names("etcd/a1"));
 
     // A wrong key is an error before anything of the member is there.
-    terraform.configure(&with("wrong", "")?)?;
+    terraform.configure(&with(&with_key("wrong")))?;
     let words = ["a1", "backups", "403 SignatureDoesNotMatch", "Nothing was changed"];
     Complaint::expect(
         &terraform.complaints()?,
@@ -157,84 +64,137 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
     )?;
     ensure!(!lab.exec("a1", "systemctl is-active etcd-main")?.success());
 
-    terraform.write("main.tf", &right)?;
-    terraform.apply()?;
+    store.fault("write-only")?;
+    apply(&key)?;
     terraform.nothing_to_do()?;
-    ensure!(store.names()? == ["main.txt"], "{:?}", store.names()?);
-    takes(&lab)?;
-    let newest = on(&lab, "a1", &format!("ls {FOLDER}"))?;
-    ensure!(store.names()? == [newest.trim(), "main.txt"], "{:?}", store.names()?);
-    let sum = on(&lab, "a1", &format!("cat {FOLDER}/{newest} | sha256sum"))?;
-    let copy = lab
-        .controller("sha256sum")
-        .arg(store.objects().join(newest.trim()))
-        .output()?;
-    ensure!(String::from_utf8(copy.stdout)?[..64] == sum[..64], "the copy differs");
-    // The key is root's alone.
+    let first = take_and_copy(&lab)?;
+    let copy = Sha256::digest(fs::read(store.file("etcd/a1").join(&first))?);
+    ensure!(on(&lab, "a1", &format!("sha256sum {FOLDER}/{first}"))?.starts_with(&format!("{copy:x}")));
     ensure!(!fs::read_to_string(terraform.work().join("terraform.tfstate"))?.contains(KEY));
     ensure!(on(&lab, "a1", "stat -c '%a %U' /etc/etcd/main/s3-secret-key")?.trim() == "600 root");
-
-    // Two stay there, and all five here.
     let process = on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
-    terraform.write("main.tf", &fewer)?;
-    terraform.apply()?;
-    takes(&lab)?;
-    takes(&lab)?;
-    let here: Vec<String> = on(&lab, "a1", &format!("ls {FOLDER}"))?
-        .lines()
-        .map(str::to_owned)
-        .collect();
-    let mut there = here[1..].to_vec();
-    there.push("main.txt".into());
-    ensure!(
-        here.len() == 3 && store.names()? == there,
-        "{here:?} {:?}",
-        store.names()?
-    );
 
-    // An outage costs the copy alone, and shows.
-    store.stop();
+    // Retention by age and by count. It counts neither another cluster's snapshot nor one with a future date.
+    store.fault("")?;
+    let [other, old, future] =
+        ["main-2-20200101", "main-20200101", "main-29990101"].map(|day| format!("{day}T000000Z-r1.db"));
+    for name in [&other, &old, &future] {
+        fs::copy(store.file("etcd/a1").join(&first), store.file("etcd/a1").join(name))?;
+    }
+    apply(&format!("{key}, max_age = \"30d\""))?;
+    let second = take_and_copy(&lab)?;
+    assert_eq!(names(), [other.as_str(), &first, &second, &future]);
+    apply(&format!("{key}, keep = 2"))?;
+    let third = take_and_copy(&lab)?;
+    assert_eq!(names(), [other.as_str(), &second, &third, &future]);
+
+    // A key that the store does not take is refused, and the right one stays.
+    terraform.write(
+        "main.tf",
+        &with(&format!("{}, secret_key_wo_version = 2", with_key("another"))),
+    )?;
+    ensure!(terraform.apply_fails()?.contains("SignatureDoesNotMatch"));
+    take_and_copy(&lab)?;
+
+    // The instance profile. The server's own rules keep these packets in the lab.
+    let metadata = |rule: &str| {
+        let chain = format!(
+            "chain out {{ type nat hook output priority -100; ip daddr 169.254.169.254 tcp dport 80 {rule}; }}"
+        );
+        on(
+            &lab,
+            "a1",
+            &format!("nft 'table ip ec2; flush table ip ec2; table ip ec2 {{ {chain}; }}'"),
+        )
+    };
+    metadata("redirect to :1")?;
+    terraform.write("main.tf", &with(""))?;
+    ensure!(terraform.apply_fails()?.contains("has no instance profile"));
+    metadata(&format!("dnat to {}", store.metadata))?;
+    store.fault("wants-token")?;
+    terraform.apply()?;
+    terraform.nothing_to_do()?;
+    let copied = take_and_copy(&lab)?;
+    ensure!(names().contains(&copied));
     on(
         &lab,
         "a1",
-        "sed -i 's/ 600; then$/ 3; then/' /etc/etcd/main/scheduled-snapshot",
+        &format!("! grep -rF -e '{KEY}' -e '{TOKEN}' /etc && ! journalctl | grep -F -e '{KEY}' -e '{TOKEN}'"),
     )?;
-    let said = take(&lab)?.context("the store is down, and the run did not fail")?;
-    ensure!(said.contains("the snapshot is not in the bucket: curl: (7)"), "{said}");
-    ensure!(on(&lab, "a1", &format!("ls {FOLDER}"))?.lines().count() == 4);
-    store.start_again(&lab)?;
-    terraform.write("status.tf", STATUS)?;
-    terraform.apply()?;
-    let outputs: Value = serde_json::from_str(&terraform.run(&["output", "-json"])?.ok()?)?;
-    let said = outputs["status"]["value"]["problems"].to_string();
-    ensure!(
-        said.contains("its last snapshot is not in the bucket: curl: (7)"),
-        "{said}"
-    );
-    let copied = outputs["status"]["value"]["members"]["a1"]["snapshots"]["copied_taken_at"].as_str();
-    let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
-    ensure!(
-        copied.is_some_and(|at| digits(&here[2]).starts_with(&digits(at))),
-        "{copied:?} of {here:?}"
-    );
 
-    // Another key, that the store does not take, is refused; and the right one is still there.
-    terraform.write("main.tf", &other)?;
-    ensure!(terraform.apply_fails()?.contains("SignatureDoesNotMatch"));
-    takes(&lab)?;
-
-    // Taken back, nothing of it is left, and etcd ran all the time.
-    terraform.write("main.tf", &none)?;
+    terraform.write(
+        "main.tf",
+        &base.clone().member("snapshots", "{ schedule = \"yearly\" }").render(),
+    )?;
     terraform.apply()?;
     terraform.nothing_to_do()?;
-    let left = lab.exec(
+    on(
+        &lab,
         "a1",
-        "ls /etc/etcd/main | grep s3; grep s3_ /etc/etcd/main/scheduled-snapshot",
+        "! ls /etc/etcd/main /etc/systemd/system | grep -e s3 -e copy",
     )?;
-    ensure!(left.stdout.is_empty(), "{}", left.stdout);
     ensure!(
         on(&lab, "a1", "systemctl show -p MainPID etcd-main")? == process,
         "etcd was restarted"
     );
     terraform.destroy().map(drop)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
+    let lab = Builder::standard(&prefix("bad-store")).only(&["a1"]).up()?;
+    let store = Store::start(&lab)?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let snapshots = store.snapshots(&format!("{}, keep = 1", with_key(KEY)));
+    terraform.configure(
+        &(Configuration::new(&lab, &["a1"], "3.6.16")?
+            .member("snapshots", snapshots)
+            .render()
+            + STATUS),
+    )?;
+    terraform.apply()?;
+    let status = || terraform.apply().and_then(|_| terraform.output("status"));
+    let good = take_and_copy(&lab)?;
+    for (fault, words) in [
+        ("denies", "403 AccessDenied"),
+        ("full", "400 QuotaExceeded"),
+        ("flips", "400 XAmzContentSHA256Mismatch"),
+        ("cuts", "curl: (5"),
+        ("swallows", "does not list all of it"),
+        ("floods", "too long"),
+    ] {
+        store.fault(fault)?;
+        take(&lab)?;
+        eventually(fault, || Ok(journal(&lab).contains(words))).with_context(|| journal(&lab))?;
+        let status = status()?;
+        ensure!(status["problems"].to_string().contains(words), "{}", status["problems"]);
+        let copied = status["members"]["a1"]["snapshots"]["copied_taken_at"]
+            .as_str()
+            .context("no time")?;
+        ensure!(good.contains(&copied.replace(['-', ':'], "")), "{copied} of {good}");
+        assert_eq!(store.names("etcd/a1"), [good.as_str()], "{fault}");
+        on(&lab, "a1", &format!("systemctl stop {COPIER}"))?;
+    }
+    // Snapshots continue while an upload waits. Afterwards the newest one follows by itself.
+    store.fault("hangs")?;
+    let (waiting, newest) = (take(&lab)?, take(&lab)?);
+    ensure!(waiting != newest && store.names("etcd/a1") == [good]);
+    store.fault("")?;
+    eventually("the newest is copied", || {
+        Ok(store.names("etcd/a1") == [newest.as_str()])
+    })?;
+    ensure!(status()?["members"]["a1"]["snapshots"]["error"].is_null());
+    store.fault("keeps")?;
+    take_and_copy(&lab)?;
+    ensure!(
+        status()?["problems"]
+            .to_string()
+            .contains("old snapshots stay in the bucket")
+    );
+    store.fault("hangs")?;
+    take(&lab)?;
+    terraform.destroy()?;
+    assert_eq!(leftovers(&lab, "a1")?, "");
+    Ok(())
 }

@@ -17,6 +17,7 @@ use crate::writer::Writer;
 
 mod certificates;
 mod datastore;
+mod firewalls;
 mod guide;
 mod names;
 mod objects;

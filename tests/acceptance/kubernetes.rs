@@ -26,12 +26,6 @@ struct Kubernetes<'a> {
 }
 
 impl Kubernetes<'_> {
-    fn output(&self, name: &str) -> Result<Value> {
-        Ok(serde_json::from_str(
-            &self.terraform.run(&["output", "-json", name])?.ok()?,
-        )?)
-    }
-
     fn apply(&self, configuration: &Configuration) -> Result<()> {
         self.terraform.write("main.tf", &configuration.render())?;
         self.terraform.apply().map(drop)
@@ -52,7 +46,10 @@ impl Kubernetes<'_> {
 
     /// One API server after the other gets the files and flags of the outputs.
     fn restart(&self) -> Result<()> {
-        let (files, flags) = (self.output("files")?, self.output("apiserver_flags")?);
+        let (files, flags) = (
+            self.terraform.output("files")?,
+            self.terraform.output("apiserver_flags")?,
+        );
         for host in API_SERVERS {
             for (path, text) in files.as_object().context("no files")? {
                 self.lab
@@ -122,7 +119,7 @@ impl Kubernetes<'_> {
 
     /// kubeadm makes the same flags of the configuration.
     fn kubeadm_agrees(&self, programs: &Path) -> Result<()> {
-        let configuration = self.output("kubeadm_configuration")?;
+        let configuration = self.terraform.output("kubeadm_configuration")?;
         self.lab
             .write_file("a1", "/root/kubeadm", &std::fs::read(programs.join("kubeadm"))?)?;
         self.lab.write_file(
@@ -133,7 +130,7 @@ impl Kubernetes<'_> {
         let script = "cd /root && chmod +x kubeadm && echo \"kubernetesVersion: $(./kubeadm version -o short)\" >>kubeadm.yaml && \
             ./kubeadm init phase control-plane apiserver --config kubeadm.yaml && cat /etc/kubernetes/manifests/kube-apiserver.yaml";
         let manifest = on(self.lab, "a1", script)?;
-        for flag in self.output("apiserver_flags")?["A"]
+        for flag in self.terraform.output("apiserver_flags")?["A"]
             .as_str()
             .context("no flags")?
             .split(' ')

@@ -231,7 +231,10 @@ resource "terraform_data" "version" {{
         "-invoke=action.etcd_snapshot.main",
     ];
     let said = terraform.run(&invoke)?.ok()?;
-    ensure!(said.contains("revision") && said.contains("one too many"), "{said}");
+    ensure!(
+        said.contains("revision") && said.contains("is old and is deleted"),
+        "{said}"
+    );
     ensure!(
         files(&folder)?.len() == 1 && files(&folder)? != one,
         "{:?}",

@@ -170,6 +170,11 @@ impl<'a> Terraform<'a> {
         Ok(Complaint::all(&output.stdout))
     }
 
+    /// The value of an output.
+    pub(crate) fn output(&self, name: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.run(&["output", "-json", name])?.ok()?)?)
+    }
+
     /// Forgets what was made, as if this were a fresh working directory.
     pub(crate) fn forget(&self) -> Result<()> {
         for name in ["terraform.tfstate", "terraform.tfstate.backup"] {

@@ -240,6 +240,7 @@ fn script(topology: &Topology) -> Script {
         .set("end_mark", hosts_block::end_mark(cluster))
         .set("timer", scheduled::timer_name(cluster))
         .set("taker", scheduled::service_name(cluster))
+        .set("copier", scheduled::bucket::service_name(cluster))
         .set("seconds", REJECTED_WITHIN.as_secs().to_string())
         .line(include_str!("../../shared/scripts/lend.sh"))
         .line(ports::SCRIPT);

@@ -1,5 +1,5 @@
 # What this server shows of its member. Changes nothing. Given: cluster, unit, ports (of all peers), hex_ports (the same in four
-# hexadecimal digits, as /proc has them), own_ports, begin_mark, end_mark, seconds, timer and taker (the units that take snapshots by themselves).
+# hexadecimal digits, as /proc has them), own_ports, begin_mark, end_mark, seconds, timer, taker and copier (the units for snapshots).
 set +e
 tell date_first "$(date +%s.%N)"
 pki=/etc/etcd/$cluster/pki
@@ -57,12 +57,14 @@ if [ -f "$script" ]; then
   tell snapshots.directory "$directory"
   stat -c '%s %n' "$directory/$cluster"-[0-9]*T[0-9]*Z-r[0-9]*.db 2>/dev/null | tell_lines snapshot
   tell snapshots.timer "$(systemctl show -p ActiveState --value "$timer" 2>/dev/null)"
-  if grep -q '^s3_bucket=' "$script"; then tell snapshots.copied "$(head -n 1 "$directory/.$cluster.copied" 2>/dev/null)"; fi
+  if [ -f "/etc/etcd/$cluster/s3-copy" ]; then
+    for mark in copied uncopied undeleted; do
+      if [ -f "$directory/.$cluster.$mark" ]; then tell "snapshots.$mark" "$(head -c 400 "$directory/.$cluster.$mark")"; fi
+    done
+    tell snapshots.copier "$(systemctl show -p Result --value "$copier" 2>/dev/null)"
+  fi
   if [ "$(systemctl show -p Result --value "$taker" 2>/dev/null)" != success ]; then
-    # 74: it was taken, and not copied to the bucket.
-    case $(systemctl show -p ExecMainStatus --value "$taker" 2>/dev/null) in 74) failed=uncopied ;; *) failed=failed ;; esac
-    said=$(journalctl -u "$taker" -n 50 -o cat --no-pager 2>/dev/null)
-    tell "snapshots.$failed" "$(printf '%s\n' "$said" | sed -n 's/^no snapshot was taken: //p; s/^the snapshot is not in the bucket: //p' | tail -n 1)"
+    tell snapshots.failed "$(journalctl -u "$taker" -n 50 -o cat --no-pager 2>/dev/null | sed -n 's/^no snapshot was taken: //p' | tail -n 1)"
   fi
 fi
 tell date_last "$(date +%s.%N)"

@@ -3,6 +3,7 @@
 use super::snapshots;
 use crate::plugin::schema::{Attribute, Schema, Type};
 use crate::shared::model::cluster;
+use crate::shared::model::flows::flows_type;
 
 /// The schema.
 pub(super) fn schema() -> Schema {
@@ -42,6 +43,7 @@ pub(super) fn schema() -> Schema {
             number("failures_tolerated", "How many more of them may fail before nothing can be written any more."),
             texts("expendable_networks", "The networks that may be lost now, one at a time, with a quorum left."),
             number("clock_difference_ms", "How far the clocks of the servers are apart at least, in ms, in steps of 500."),
+            Attribute::plain("peer_flows", flows_type()).computed().describe("The connections that the members need, as the function `peer_flows` returns them."),
             text("diagram_mermaid", "A picture of it as a Mermaid flowchart."),
             text("diagram_svg", "A picture of it as an SVG image that needs nothing else, for light and dark pages."),
             Attribute::map_of("members", member())

@@ -1,6 +1,6 @@
 //! Snapshots that a server takes of its member by itself, as the status shows them.
 
-use crate::etcd::scheduled;
+use crate::etcd::snapshot::name::Name;
 use crate::host::Output;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
@@ -33,12 +33,12 @@ impl ScheduledLook {
         let file = |line: &str| {
             let (size, path) = line.split_once(' ')?;
             let name = path.strip_prefix(&directory)?.strip_prefix('/')?;
-            let (taken_at, revision) = scheduled::parse_name(cluster, name)?;
+            let name = Name::parse(cluster.as_str(), name)?;
             Some(Newest {
                 path: path.to_owned(),
                 size: size.parse().ok()?,
-                taken_at,
-                revision,
+                taken_at: name.time(),
+                revision: name.revision,
             })
         };
         let (mut count, mut newest) = (0, None::<Newest>);
@@ -52,17 +52,23 @@ impl ScheduledLook {
             "" => "its last run failed, and the journal says why".to_owned(),
             why => format!("its last run took none: {why}"),
         });
-        let uncopied = output.value("snapshots.uncopied");
+        let copier = output.value("snapshots.copier").filter(|result| *result != "success");
+        let uncopied = output
+            .value("snapshots.uncopied")
+            .or(copier.map(|_| "the journal of etcd-snapshot-copy says why"));
+        let undeleted = output
+            .value("snapshots.undeleted")
+            .map(|why| format!("its old snapshots stay in the bucket: {why}"));
         let uncopied = uncopied.map(|why| format!("its last snapshot is not in the bucket: {why}"));
         let copied = output.value("snapshots.copied");
-        let copied = copied.and_then(|name| scheduled::parse_name(cluster, name));
+        let copied = copied.and_then(|name| Name::parse(cluster.as_str(), name));
         let idle = (output.value("snapshots.timer") != Some("active")).then(|| "its timer does not run".to_owned());
         Some(Self {
             directory,
             count,
             newest,
-            copied: copied.map(|(taken_at, _)| taken_at),
-            error: idle.or(failed).or(uncopied),
+            copied: copied.map(|name| name.time()),
+            error: idle.or(failed).or(uncopied).or(undeleted),
         })
     }
 

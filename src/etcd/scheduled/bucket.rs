@@ -1,10 +1,22 @@
 //! Copies of a server's snapshots in a bucket of a store that speaks S3. The server makes them by itself, with `curl`.
+//!
+//! Copying is a service of its own. So a slow or dead store never delays the next snapshot.
 
+use std::time::Duration;
+
+use super::{RESERVE_MIB, Scheduled};
 use crate::etcd::layout::Layout;
+use crate::etcd::textfile;
+use crate::etcd::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, WRITABLE};
+use crate::host::PRIVILEGE;
+use crate::topology::ClusterName;
 
 /// Functions of the shell that write and delete objects.
 pub const FUNCTIONS: &str = include_str!("bucket.sh");
 const COPY: &str = include_str!("copy.sh");
+/// Tells the copying service which snapshot is the newest. The names alone would mislead after the clock was wrong.
+pub(super) const NOTE_NEWEST: &str =
+    "printf '%s\\n' \"${file##*/}\" >\"$draft\" && mv -T \"$draft\" \"$directory/.$cluster.newest\" || exit 1\n";
 
 /// A bucket, and what is written there. The secret key is in a file of its own ([`secret_file`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,8 +29,12 @@ pub struct Bucket {
     pub name: String,
     /// The folder in it that is this server's alone.
     pub folder: String,
-    /// The ID of the key.
-    pub access_key: String,
+    /// The ID of the key. Without one, the server uses its instance profile.
+    pub access_key: Option<String>,
+    /// The public keys of age that copies are encrypted for.
+    pub recipients: Vec<String>,
+    /// How long snapshots stay there.
+    pub max_age: Option<Duration>,
     /// How many snapshots stay there; all, unless it is set.
     pub keep: Option<u32>,
     /// Whether the store's certificate is checked with [`authority_file`].
@@ -93,35 +109,109 @@ pub fn authority_file(layout: &Layout) -> String {
     format!("{}/s3-ca.crt", layout.etc_dir())
 }
 
+/// The name of the service that copies.
+#[must_use]
+pub fn service_name(cluster: &ClusterName) -> String {
+    format!("etcd-snapshot-copy@{cluster}.service")
+}
+
+/// Its unit's file.
+#[must_use]
+pub fn service_file(cluster: &ClusterName) -> String {
+    format!("/etc/systemd/system/{}", service_name(cluster))
+}
+
+/// Its script: `root`, 0700.
+#[must_use]
+pub fn script_file(layout: &Layout) -> String {
+    format!("{}/s3-copy", layout.etc_dir())
+}
+
+/// The text of the service. It runs as root, with none of root's capabilities. Each request has a time limit, so the service needs none.
+#[must_use]
+pub fn service(layout: &Layout, what: &Scheduled) -> String {
+    let (cluster, writable) = (layout.cluster(), what.writable());
+    format!(
+        "\
+# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+[Unit]
+Description=Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket
+After={taker}
+RequiresMountsFor={directory}
+StartLimitIntervalSec=0
+
+[Service]
+Type=oneshot
+ExecStart=/bin/sh {script}
+SyslogIdentifier=etcd-snapshot-copy
+Nice=10
+IOSchedulingPriority=7
+CapabilityBoundingSet=
+{KEPT_FROM}
+InaccessiblePaths=-{pki}
+ReadWritePaths={writable}
+NoExecPaths=/ {writable} {WRITABLE}
+ExecPaths=/usr -/bin -/sbin {LIBRARIES}
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+{KEPT_FROM_TOO}
+",
+        taker = super::service_name(cluster),
+        directory = what.directory,
+        script = script_file(layout),
+        pki = layout.pki_dir(),
+    )
+}
+
 impl Bucket {
     /// The variables that [`FUNCTIONS`] read, without the key and the authority.
     #[must_use]
-    pub fn settings(&self) -> [(&'static str, &str); 5] {
+    pub fn settings(&self) -> [(&'static str, String); 8] {
+        let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
         [
-            ("s3_endpoint", &self.endpoint),
-            ("s3_region", &self.region),
-            ("s3_bucket", &self.name),
-            ("s3_folder", &self.folder),
-            ("s3_access_key", &self.access_key),
+            ("s3_endpoint", self.endpoint.clone()),
+            ("s3_region", self.region.clone()),
+            ("s3_bucket", self.name.clone()),
+            ("s3_folder", self.folder.clone()),
+            ("s3_own_key", self.access_key.clone().unwrap_or_default()),
+            ("s3_recipients", self.recipients.join(",")),
+            ("s3_keep", number(self.keep.map(u64::from))),
+            ("s3_max_age", number(self.max_age.map(|age| age.as_secs()))),
         ]
     }
 
-    /// The parts of the script before and after the one that takes a snapshot.
-    pub(super) fn script(&self, layout: &Layout) -> (String, &'static str) {
+    /// The text of the script.
+    #[must_use]
+    pub fn script(&self, layout: &Layout, what: &Scheduled) -> String {
         let settings = self
             .settings()
             .map(|(name, value)| format!("{name}={value}\n"))
             .concat();
-        let authority = if self.own_authority {
-            authority_file(layout)
+        let authority = self.own_authority.then(|| authority_file(layout));
+        let secret = self
+            .access_key
+            .as_ref()
+            .map(|_| format!("$(cat {})", secret_file(layout)));
+        let publish = if what.metrics {
+            textfile::SCRIPT
         } else {
-            String::new()
+            "publish_time() { :; }\n"
         };
-        let keep = self.keep.map(|keep| keep.to_string()).unwrap_or_default();
-        let secret = secret_file(layout);
-        let before =
-            format!("{settings}s3_secret_key=$(cat {secret})\ns3_authority={authority}\ns3_keep={keep}\n{FUNCTIONS}");
-        (before, COPY)
+        format!(
+            "#!/bin/sh
+# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+cluster={}
+taker={}
+directory={}
+reserve={RESERVE_MIB}
+{settings}s3_secret_key={}
+s3_authority={}
+{PRIVILEGE}{FUNCTIONS}{publish}{COPY}",
+            layout.cluster(),
+            super::service_name(layout.cluster()),
+            what.directory,
+            secret.unwrap_or_default(),
+            authority.unwrap_or_default(),
+        )
     }
 }
 
@@ -170,7 +260,7 @@ mod tests {
     fn a_request_is_signed_as_amazons_example() {
         let example = "s3_endpoint=https://examplebucket.s3.amazonaws.com s3_region=us-east-1
             s3_secret_key=wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY
-            now=20130524T000000Z body=$(digest </dev/null)
+            s3_token= now=20130524T000000Z body=$(digest </dev/null)
             signature GET / 'max-keys=2&prefix=J'";
         assert_eq!(
             runs(example).trim(),

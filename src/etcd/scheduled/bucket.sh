@@ -1,5 +1,5 @@
-# Copies of snapshots in a bucket of a store that speaks S3. Given: s3_endpoint, s3_region, s3_bucket, s3_folder, s3_access_key, s3_secret_key,
-# s3_authority (a file with the certificates that the store's is checked with, or empty).
+# Copies of snapshots in a bucket of a store that speaks S3. Given: s3_endpoint, s3_region, s3_bucket, s3_folder, s3_own_key and s3_secret_key (both
+# empty for the instance profile), s3_recipients, s3_keep, s3_max_age (in seconds), s3_authority (a file with the certificates that the store's is checked with, or empty).
 # The signature (AWS Signature Version 4) is made here. curl signs uploads of files from version 7.87 on only, and `openssl` takes a key as an
 # argument, which every user of the server can read. `printf` is the shell's own: no list of processes shows what it is given.
 hexadecimal() { od -An -v -tx1 | tr -d ' \n'; }
@@ -25,27 +25,60 @@ hmac() { # KEY
   { printf "$(bytes_of "$key" 92 64)" && printf "$(bytes_of "$within" 0 32)"; } | digest
 }
 
+signed_headers() { printf 'host;x-amz-content-sha256;x-amz-date%s' "${s3_token:+;x-amz-security-token}"; }
+
 # The signature of a request at $now with the body's checksum $body.
 signature() { # METHOD PATH QUERY
   today=${now%T*}
-  asked=$(printf '%s\n%s\n%s\nhost:%s\nx-amz-content-sha256:%s\nx-amz-date:%s\n\nhost;x-amz-content-sha256;x-amz-date\n%s' \
-    "$1" "$2" "$3" "${s3_endpoint#https://}" "$body" "$now" "$body" | digest)
+  asked=$({
+    printf '%s\n' "$1" "$2" "$3" "host:${s3_endpoint#https://}" "x-amz-content-sha256:$body" "x-amz-date:$now" ${s3_token:+"x-amz-security-token:$s3_token"}
+    printf '\n%s\n%s' "$(signed_headers)" "$body"
+  } | digest)
   key=$(printf 'AWS4%s' "$s3_secret_key" | hexadecimal)
   for part in "$today" "$s3_region" s3 aws4_request; do key=$(printf %s "$part" | hmac "$key"); done
   printf 'AWS4-HMAC-SHA256\n%s\n%s/%s/s3/aws4_request\n%s' "$now" "$today" "$s3_region" "$asked" | hmac "$key"
 }
 
+# Asks the metadata service of Amazon EC2, in its version 2.
+metadata() { # METHOD PATH HEADER
+  printf 'request = "%s"\nurl = "http://169.254.169.254/latest/%s"\nheader = "%s"\n' "$@" |
+    curl --disable --silent --fail --noproxy '*' --max-time 3 --config - | head -c 20000
+}
+# Only characters that mean nothing in curl's configuration.
+plain() { tr -cd 'A-Za-z0-9+/=,.@_-'; }
+field() { printf '%s\n' "$profile" | sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p" | plain; }
+
+# Sets the key for one request. The key of an instance profile expires within hours.
+load_key() {
+  s3_access_key=$s3_own_key s3_token=
+  if [ -n "$s3_own_key" ]; then return 0; fi
+  session=$(metadata PUT api/token 'X-aws-ec2-metadata-token-ttl-seconds: 60' | plain)
+  if [ -z "$session" ]; then return 1; fi
+  role=$(metadata GET meta-data/iam/security-credentials/ "X-aws-ec2-metadata-token: $session" | plain)
+  profile=$(metadata GET "meta-data/iam/security-credentials/$role" "X-aws-ec2-metadata-token: $session")
+  s3_access_key=$(field AccessKeyId) s3_secret_key=$(field SecretAccessKey) s3_token=$(field Token)
+  [ -n "$s3_access_key" ]
+}
+
+# Prints a file, encrypted. The recipients are public keys.
+encrypted() { # FILE
+  # shellcheck disable=SC2046 # a list of options
+  age $(printf ',%s' "$s3_recipients" | sed 's/,/ -r /g') <"$1" 2>"$errors"
+}
+
 # An answer is cut off at 4 MB: curl before 8.4 lets one of unknown length go on (`--max-filesize`).
 # Sends a request with FILE as its body, or none. The answer is in $answer, the status in $status: 000 if there is none, and why is in $errors.
 request() { # METHOD PATH QUERY FILE SECONDS
-  now=$(date -u +%Y%m%dT%H%M%SZ)
   body=$(cat "${4:-/dev/null}" | digest)
+  now=$(date -u +%Y%m%dT%H%M%SZ) status=keyless
+  : >"$answer"
+  load_key || return 0
   signed=$(signature "$1" "$2" "$3")
   status=$(
     {
       printf 'request = "%s"\nurl = "%s%s%s"\n' "$1" "$s3_endpoint" "$2" "${3:+?$3}"
-      printf 'header = "%s"\n' "x-amz-date: $now" "x-amz-content-sha256: $body" \
-        "Authorization: AWS4-HMAC-SHA256 Credential=$s3_access_key/${now%T*}/$s3_region/s3/aws4_request, SignedHeaders=host;x-amz-content-sha256;x-amz-date, Signature=$signed"
+      printf 'header = "%s"\n' "x-amz-date: $now" "x-amz-content-sha256: $body" ${s3_token:+"x-amz-security-token: $s3_token"} \
+        "Authorization: AWS4-HMAC-SHA256 Credential=$s3_access_key/${now%T*}/$s3_region/s3/aws4_request, SignedHeaders=$(signed_headers), Signature=$signed"
       if [ -n "$4" ]; then printf 'upload-file = "%s"\n' "$4"; fi
       if [ -n "$s3_authority" ]; then printf 'cacert = "%s"\n' "$s3_authority"; fi
     } | { ulimit -f 8000; exec curl --disable --silent --show-error --proto =https --connect-timeout 10 --speed-limit 1000 --speed-time 60 --max-time "$5" \
@@ -55,45 +88,53 @@ request() { # METHOD PATH QUERY FILE SECONDS
 
 # Prints why the last request failed.
 why_not() {
-  if [ "$status" = 000 ]; then
-    grep "^curl: " "$errors" | head -n 1
-  else
-    echo "the store answers $status $(tr '<' '\n' <"$answer" | sed -n 's/^Code>\([A-Za-z0-9]\{1,60\}\)$/\1/p' | head -n 1)"
-  fi
+  case $status in
+    000) grep -m 1 "^curl: " "$errors" || echo "the store's answer is too long" ;;
+    keyless) echo "access_key is not set, and the server has no instance profile" ;;
+    lost) echo "the store accepted the object, and does not list all of it" ;;
+    *) echo "the store answers $status $(tr '<' '\n' <"$answer" | sed -n 's/^Code>\([A-Za-z0-9]\{1,60\}\)$/\1/p' | head -n 1)" ;;
+  esac
 }
 
-# Writes an object, whole or not at all: the store compares it with the checksum. Tries again for SECONDS if the store does not answer or is overloaded.
+# Whether another try of the last request may succeed.
+may_pass() { case $status in 000 | 408 | 429 | 5?? | keyless | lost) ;; *) return 1 ;; esac }
+
+# The store lists up to 1000 objects, in the order of their names.
+list_objects() { # BEGINNING
+  request GET "/$s3_bucket/" "list-type=2&prefix=$(printf '%s/%s' "$s3_folder" "$1" | sed 's|/|%2F|g')" '' 60
+}
+
+# Writes an object, whole or not at all: the store compares it with the checksum. Then checks that the store lists it.
 put_object() { # FILE NAME SECONDS
-  until=$(($(date +%s) + $3)) pause=2
-  while true; do
-    request PUT "/$s3_bucket/$s3_folder/$2" '' "$1" 3000
-    case $status in
-      200) return 0 ;;
-      000 | 429 | 5??) ;;
-      *) return 1 ;;
-    esac
-    if [ $(($(date +%s) + pause)) -gt $until ]; then return 1; fi
-    sleep $pause
-    pause=$((pause * 2))
-  done
+  length=$(stat -c %s "$1")
+  request PUT "/$s3_bucket/$s3_folder/$2" '' "$1" "$3"
+  [ "$status" = 200 ] || return 1
+  list_objects "$2"
+  # A key that may only write is the safest one, and enough if nothing is to be deleted.
+  if [ "$status" = 403 ] && [ -z "$s3_keep$s3_max_age" ]; then return 0; fi
+  [ "$status" = 200 ] || return 1
+  grep -qF "<Key>$s3_folder/$2</Key>" "$answer" && grep -qF "<Size>$length</Size>" "$answer" && return 0
+  status=lost
+  return 1
 }
 
-# Deletes the oldest snapshots of $cluster in the folder beyond KEEP. The store lists up to 1000, the oldest first.
-delete_objects() { # KEEP
-  request GET "/$s3_bucket/" "list-type=2&prefix=$(printf '%s/%s-' "$s3_folder" "$cluster" | sed 's|/|%2F|g')" '' 60
-  if [ "$status" != 200 ]; then
-    echo "none was deleted in the bucket $s3_bucket: $(why_not)" >&2
-    return 1
-  fi
-  names=$(tr '<' '\n' <"$answer" | sed -n "s|^Key>$s3_folder/\($cluster-[0-9]\{8\}T[0-9]\{6\}Z-r[0-9]\{1,19\}\.db\)\$|\1|p" | sort)
-  beyond=$(($(printf '%s\n' "$names" | grep -c .) - $1))
-  for name in $names; do
-    if [ $beyond -le 0 ]; then break; fi
+# Deletes the snapshots of $cluster in the folder that are too many or too old. Only those before NEWEST count, so that one always stays.
+delete_objects() { # NEWEST
+  if [ -z "$s3_keep$s3_max_age" ]; then return 0; fi
+  list_objects "$cluster-"
+  [ "$status" = 200 ] || return 1
+  earlier=$({
+    echo "$1"
+    tr '<' '\n' <"$answer" | sed -n "s|^Key>$s3_folder/\($cluster-[0-9]\{8\}T[0-9]\{6\}Z-r[0-9]\{1,19\}\.db\(\.age\)\{0,1\}\)\$|\1|p"
+  } | sort -u | sed "/^$1\$/,\$d")
+  beyond=0 limit=0
+  if [ -n "$s3_keep" ]; then beyond=$(($(printf '%s\n' "$earlier" | grep -c .) + 1 - s3_keep)); fi
+  if [ -n "$s3_max_age" ]; then limit=$(date -u -d "@$(($(date +%s) - s3_max_age))" +%Y%m%d%H%M%S) || limit=0; fi
+  for old in $earlier; do
+    stamp=${old#"$cluster"-}
+    [ $beyond -gt 0 ] || [ "$(printf %s "${stamp%%Z*}" | tr -d T)" -lt "$limit" ] || break
     beyond=$((beyond - 1))
-    request DELETE "/$s3_bucket/$s3_folder/$name" '' '' 60
-    case $status in
-      20?) echo "deleted $name in the bucket $s3_bucket" ;;
-      *) echo "$name was not deleted in the bucket $s3_bucket: $(why_not)" >&2 ;;
-    esac
+    request DELETE "/$s3_bucket/$s3_folder/$old" '' '' 60
+    case $status in 20?) echo "deleted $old in the bucket $s3_bucket" ;; *) return 1 ;; esac
   done
 }

@@ -1,12 +1,70 @@
-# Copies the snapshot that was just taken into the bucket. Whatever comes of that, it stays on the server.
-answer=$(mktemp)
-trap 'rm -f "$errors" "$answer"' EXIT
-if ! put_object "$file" "${file##*/}" 600; then
-  echo "the snapshot is not in the bucket: $(why_not)" >&2
-  exit 74
+# Copies the newest snapshot into the bucket, and then any that was taken meanwhile. The snapshots on the server stay as they are.
+set -u
+umask 077
+export LC_ALL=C
+marks=$directory/.$cluster
+sealed=$marks.copying
+patience=600
+
+# note MARK TEXT: for the next run, and for `etcd_cluster_status`.
+note() { printf '%s\n' "$2" >"$sealed.note" && mv -T "$sealed.note" "$marks.$1"; }
+noted() { head -n 1 "$marks.$1" 2>/dev/null; }
+uncopied() {
+  echo "the snapshot is not in the bucket: $1" >&2
+  note uncopied "$1"
+}
+
+# Encrypts $file into $sealed.
+seal() {
+  # shellcheck disable=SC2046 # three numbers
+  set -- $(stat -f -c '%a %S' "$directory") $(stat -c %s "$file")
+  if [ $((($1 * $2 - $3) / 1048576)) -lt "$reserve" ]; then
+    uncopied "$directory has no room for the encrypted copy; $reserve MiB have to stay free"
+    return 1
+  fi
+  encrypted "$file" >"$sealed" && return 0
+  uncopied "age did not encrypt it ($(head -n 1 "$errors"))"
+  return 1
+}
+
+loose=$(others_write "$directory")
+if [ -n "$loose" ]; then
+  echo "another user than root can change the files in $directory ($loose)" >&2
+  exit 1
 fi
-echo "copied it to $s3_bucket/$s3_folder/${file##*/}"
-printf '%s\n' "${file##*/}" >"$draft"
-mv -T "$draft" "$directory/.$cluster.copied"
-if [ -n "$s3_keep" ]; then delete_objects "$s3_keep"; fi
-exit 0
+errors=$(mktemp) answer=$(mktemp)
+trap 'rm -f "$errors" "$answer" "$sealed"' EXIT
+trap 'exit 0' TERM INT
+pause=2
+while true; do
+  rm -f "$sealed"
+  # systemd does not start this service again for a snapshot that began while it ran.
+  while [ "$(systemctl is-active "$taker")" = activating ]; do sleep 1; done
+  newest=$(noted newest)
+  file=$directory/$newest name=$newest
+  if [ ! -f "$file" ] || [ "$newest" = "$(noted copied)" ]; then exit 0; fi
+  taken_at=$(stat -c %Y "$file")
+  if [ -n "$s3_recipients" ]; then
+    seal || exit 74
+    file=$sealed name=$newest.age
+  fi
+  if ! put_object "$file" "$name" 10800; then
+    uncopied "$(why_not)"
+    if [ "$newest" = "$(noted newest)" ]; then
+      may_pass && [ $pause -lt $((patience / 2)) ] || exit 74
+      rm -f "$sealed"
+      sleep $pause
+      pause=$((pause * 2))
+    fi
+    continue
+  fi
+  echo "copied $newest to $s3_bucket/$s3_folder/$name"
+  note copied "$newest" || exit 1
+  rm -f "$marks.uncopied" "$marks.undeleted"
+  publish_time bucket "$taken_at"
+  pause=2
+  if ! delete_objects "$name"; then
+    echo "old snapshots stay in the bucket: $(why_not)" >&2
+    note undeleted "$(why_not)"
+  fi
+done

@@ -20,6 +20,7 @@ fn hourly(keep: u32) -> (Layout, Scheduled) {
         endpoint: "https://127.0.0.1:2379".into(),
         tls: true,
         bucket: None,
+        metrics: false,
     };
     (layout, what)
 }
@@ -308,6 +309,7 @@ fn systemd_reads_the_units() {
         endpoint: "https://127.0.0.1:2379".into(),
         tls: true,
         bucket: None,
+        metrics: false,
     };
     let write = |name: String, text: String| {
         let path = folder.path().join(name);

@@ -176,7 +176,7 @@ impl Backend for Establishing<'_> {
     type Lock = Lock;
 
     async fn read_snapshot(&self) -> Result<Option<Restoring>, String> {
-        Restoring::read(self.cluster).await
+        Restoring::read(&self.connections.stores(), self.cluster).await
     }
 
     async fn observe(&self, leave: &BTreeSet<String>) -> Look {

@@ -369,7 +369,7 @@ impl Resource for ClusterResource {
         let founded = self.founded_for(&request.prior, &request.planned).await;
         let known = as_known(&request.prior, founded);
         let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned, &request.config, founded);
-        diagnostics.append(restoring::refine(&known, &mut planned).await);
+        diagnostics.append(restoring::refine(&self.connections.stores(), &known, &mut planned).await);
         if let Some(name) = planned.get("name").as_str() {
             let AuthorityKeys {
                 peer_private_key: peer,

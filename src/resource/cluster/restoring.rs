@@ -1,13 +1,12 @@
 //! Founding a cluster from a snapshot: the file is read before anything is touched, and brought to every server before any permit is.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::join_all;
 
 use crate::etcd::restoring::{Order, snapshot_folder};
-use crate::etcd::snapshot::{self, Facts};
+use crate::etcd::snapshot::Facts;
 use crate::host::{Host, Script, Upload};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -16,6 +15,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster::{ClusterModel, RestoreModel};
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::servers::connections::Connections;
+use crate::shared::snapshot::stores::{Fetched, Stores};
 use crate::topology::{ClusterName, Topology};
 
 /// The attribute `restore`.
@@ -25,7 +25,7 @@ pub(super) fn attribute() -> Attribute {
         vec![
             Attribute::string("snapshot_file")
                 .required()
-                .describe("The snapshot: a file on this machine, as `etcd_snapshot` or `etcdctl snapshot save` make it."),
+                .describe("The snapshot: a file on this machine, or `s3://bucket/key`. If it is encrypted, the provider needs `age_identity`."),
             Attribute::number("bump_revision").describe(
                 "The number by which the revision is raised. Everything before it is marked as compacted. So clients that watch the cluster notice \
                  that it went back, and Kubernetes needs that. Give more than the revisions that were lost, such as `1000000000`, and \
@@ -80,7 +80,7 @@ fn at() -> Path {
 }
 
 /// Refines the plan: what the file is, where a cluster is to be founded from it; and that it is of no use to one that is there.
-pub(super) async fn refine(prior: &Value, planned: &mut Value) -> Diagnostics {
+pub(super) async fn refine(stores: &Stores, prior: &Value, planned: &mut Value) -> Diagnostics {
     if !prior.is_null() {
         planned.set("restored", prior.get("restored").clone());
         return changed(prior, planned).into_iter().collect();
@@ -91,16 +91,17 @@ pub(super) async fn refine(prior: &Value, planned: &mut Value) -> Diagnostics {
         return Diagnostics::new();
     }
     let model = from_value::<RestoreModel>(&restore.unknown_as_null());
-    let (true, Ok(model)) = (restore.is_wholly_known(), model) else {
+    let model = model.ok().filter(|model| stores.can_fetch(&model.snapshot_file));
+    let (true, Some(model)) = (restore.is_wholly_known(), model) else {
         planned.set("restored", Value::Unknown);
         return Diagnostics::new();
     };
-    match read(&model.snapshot_file).await {
-        Ok(facts) => {
-            planned.set("restored", value(&facts));
+    match stores.fetch(&model.snapshot_file).await {
+        Ok(fetched) => {
+            planned.set("restored", value(&fetched.facts));
             Diagnostics::new()
         }
-        Err(why) => unusable(&why).into(),
+        Err(why) => unusable(&why.to_string()).into(),
     }
 }
 
@@ -124,14 +125,6 @@ fn changed(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     )
 }
 
-async fn read(file: &str) -> Result<Facts, String> {
-    let path = PathBuf::from(file);
-    let facts = tokio::task::spawn_blocking(move || snapshot::read(&path)).await;
-    facts
-        .map_err(|error| error.to_string())?
-        .map_err(|error| error.to_string())
-}
-
 /// Says why a snapshot can't be used.
 pub(super) fn unusable(why: &str) -> Diagnostic {
     let text = format!("{why}. Nothing was changed on any server.");
@@ -140,9 +133,8 @@ pub(super) fn unusable(why: &str) -> Diagnostic {
 
 /// A snapshot that a cluster is founded from.
 pub(super) struct Restoring {
-    file: PathBuf,
+    snapshot: Fetched,
     bump_revision: Option<u64>,
-    facts: Facts,
 }
 
 impl Restoring {
@@ -150,20 +142,22 @@ impl Restoring {
     ///
     /// # Errors
     /// If it is damaged, cut off, or something else.
-    pub(super) async fn read(cluster: &ClusterModel) -> Result<Option<Self>, String> {
+    pub(super) async fn read(stores: &Stores, cluster: &ClusterModel) -> Result<Option<Self>, String> {
         let Some(restore) = &cluster.restore else {
             return Ok(None);
         };
         Ok(Some(Self {
-            facts: read(&restore.snapshot_file).await?,
-            file: restore.snapshot_file.clone().into(),
+            snapshot: stores
+                .fetch(&restore.snapshot_file)
+                .await
+                .map_err(|error| error.to_string())?,
             bump_revision: restore.bump_revision,
         }))
     }
 
     /// What it is.
     pub(super) fn facts(&self) -> &Facts {
-        &self.facts
+        &self.snapshot.facts
     }
 
     /// What the servers are told.
@@ -172,7 +166,7 @@ impl Restoring {
             token: cluster.token().to_owned(),
             snapshot: remote(topology.cluster()),
             bump_revision: self.bump_revision,
-            minor: self.facts.needs_minor(),
+            minor: self.snapshot.facts.needs_minor(),
         }
     }
 
@@ -204,17 +198,17 @@ impl Restoring {
 
     async fn bring_to(&self, host: &Host, cluster: &ClusterName) -> Result<(), String> {
         // What is there, and what is made of it, perhaps on the same disk.
-        let needed = (self.facts.size / 1024 + 1) * 2;
+        let needed = (self.snapshot.facts.size / 1024 + 1) * 2;
         let prepare = Script::new("making room for the snapshot")
             .set("folder", snapshot_folder(cluster))
             .set("needed", needed.to_string())
             .line(include_str!("make_room.sh"));
         host.run_checked(&prepare).await.map_err(|error| error.to_string())?;
         let upload = Upload {
-            from: self.file.clone(),
+            from: self.snapshot.file.clone(),
             to: remote(cluster),
             mode: 0o600,
-            sha256: self.facts.sha256.clone(),
+            sha256: self.snapshot.facts.sha256.clone(),
             look_first: true,
         };
         host.upload(&upload).await.map(drop).map_err(|error| error.to_string())

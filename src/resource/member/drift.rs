@@ -8,10 +8,11 @@ use difference::{has, kinds};
 
 use super::WholeResource;
 use super::binary;
-use super::install::service_files;
 use super::observe::Seen;
 use super::revoked;
 use super::scheduled;
+use super::service_files::service_files;
+use super::textfile;
 use super::wanted::{self, WantedFile};
 use crate::membership::damage::Damage;
 use crate::membership::member::{Data, Service};
@@ -74,7 +75,8 @@ pub(super) fn drift(whole: &WholeResource, seen: &Seen, awaits_adoption: bool) -
         }
     }
     let files = service_files(&whole.member, &whole.topology, &whole.layout, &whole.version, seen);
-    for file in files.iter().flatten() {
+    let textfile = textfile::wanted(&whole.member, &whole.layout, &seen.certificates);
+    for file in files.iter().flatten().chain(&textfile) {
         if let Some(kind) = of_file(file, seen) {
             found.note(&file.path, kind);
         }

@@ -6,16 +6,15 @@ use std::time::Duration;
 use super::binary::{self, BinaryError};
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::model::MemberModel;
 use super::observe::{self, Look, Seen};
 use super::revoked;
 use super::scheduled;
+use super::service_files::{guard_file, service_files};
+use super::textfile;
 use super::wanted::{self, Certificates, WantedFile, certificates, configurations};
 use crate::etcd::config::{check, restarting};
-use crate::etcd::layout::Layout;
 use crate::etcd::names;
 use crate::etcd::restoring::{self, Order, snapshot_folder};
-use crate::etcd::unit::{self, UnitSpec};
 use crate::etcd::version::{Minor, Version};
 use crate::etcd::wal::HAS_LOG;
 use crate::host::said;
@@ -23,7 +22,7 @@ use crate::host::{Host, MOUNTS, Output, PRIVILEGE, RunError, Script};
 use crate::membership::member::Start;
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::each::root_file;
-use crate::topology::{ServerName, Topology, hosts_block, timing};
+use crate::topology::{ServerName, hosts_block, timing};
 
 /// What the start of a process may take longer on one server than on another.
 const LEEWAY: Duration = Duration::from_millis(50);
@@ -37,6 +36,7 @@ pub(super) struct Plan {
     pub(super) configuration: String,
     /// Snapshots by a timer.
     scheduled: Option<scheduled::Wanted>,
+    textfile: Option<WantedFile>,
     pub(super) installed: bool,
     pub(super) restart_needed: bool,
     /// Whether other authorities are trusted, or other certificates revoked: etcd reads that only when it starts.
@@ -47,45 +47,6 @@ impl Plan {
     /// Whether certificates have ended that can be renewed by themselves.
     pub(super) fn has_expired(&self) -> bool {
         !self.certificates.restart_needed && !self.certificates.expired.is_empty()
-    }
-}
-
-/// The guard and the service unit, and the units that keep the cluster's names.
-///
-/// # Errors
-/// If etcd is not built for the server's processor, or the executable's path can't stand in a unit.
-pub(super) fn service_files(
-    member: &MemberModel,
-    topology: &Topology,
-    layout: &Layout,
-    version: &Version,
-    seen: &Seen,
-) -> Result<[WantedFile; 4], BringUpError> {
-    let (_, server) = topology.find(&member.server)?;
-    let spec = UnitSpec {
-        binary: binary::executable(member, version, seen)?,
-        version: version.clone(),
-        arch: binary::arch(&member.server, seen)?,
-        lowest_port: server.peer_port.min(server.client_port),
-    };
-    let unit = WantedFile {
-        path: layout.unit_file().to_string(),
-        mode: 0o644,
-        contents: unit::render(layout, &spec).into(),
-    };
-    let [service, path] = names::units(layout).map(|(path, contents)| WantedFile {
-        path,
-        mode: 0o644,
-        contents: contents.into(),
-    });
-    Ok([guard_file(layout), unit, service, path])
-}
-
-fn guard_file(layout: &Layout) -> WantedFile {
-    WantedFile {
-        path: layout.guard_file().to_string(),
-        mode: 0o755,
-        contents: unit::guard(layout).into(),
     }
 }
 
@@ -149,11 +110,13 @@ impl BringUp<'_> {
         let other_list = revoked.as_ref().is_some_and(|list| !list.is_there(seen));
         files.extend(revoked);
         let scheduled = scheduled::wanted(member, topology, layout, self.version, seen)?;
+        let textfile = textfile::wanted(member, layout, &certificates.leaves);
         let right_binary = !self.program.is_to_be_brought(self.version, seen);
         let retries = seen.tcp_retries2 == self.member.tcp_retries2;
         let installed = right_binary
             && seen.enabled
             && retries
+            && textfile::in_place(textfile.as_ref(), layout, seen)
             && files.iter().all(|file| file.is_there(seen))
             && scheduled::in_place(scheduled.as_ref(), layout, seen);
         let other_version = seen
@@ -181,6 +144,7 @@ impl BringUp<'_> {
             certificates,
             configuration: texts.standing,
             scheduled,
+            textfile,
             installed,
             restart_needed,
         })
@@ -342,6 +306,11 @@ impl BringUp<'_> {
                     Some(number) => format!("set_retries \"$cluster\" {number}"),
                     None => "forget_retries \"$cluster\"".to_owned(),
                 });
+        }
+        if let Some(plan) = &plan
+            && !textfile::in_place(plan.textfile.as_ref(), self.layout, seen)
+        {
+            script = textfile::put(script, plan.textfile.as_ref(), self.layout);
         }
         if let Some(plan) = &plan
             && !scheduled::in_place(plan.scheduled.as_ref(), self.layout, seen)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
+use super::metrics::{self, MetricsModel};
 use super::scheduled::{self, ScheduledModel};
 use crate::etcd::config::{OptionError, check_option, owned_option};
 use crate::etcd::layout::hidden_above;
@@ -50,6 +51,9 @@ pub struct MemberModel {
     /// Snapshots that its server takes by itself.
     #[serde(default)]
     pub snapshots: Option<ScheduledModel>,
+    /// Its port for metrics.
+    #[serde(default)]
+    pub metrics: Option<MetricsModel>,
     /// What `net.ipv4.tcp_retries2` of its server is to be.
     #[serde(default)]
     pub tcp_retries2: Option<i64>,
@@ -216,6 +220,8 @@ pub fn schema() -> Schema {
                  again. It applies to the whole server and all its connections. Default: unchanged.",
             ),
             scheduled::attribute(),
+            metrics::attribute(),
+            metrics::scrape_target(),
             Attribute::string("peer_ca_private_key_wo").sensitive().write_only().describe(
                 "The private key of your own authority for peers, in PEM. Never stored.",
             ),
@@ -283,6 +289,7 @@ pub fn validate(config: &Value) -> Diagnostics {
     validate_options(config, version.as_ref(), &mut diagnostics);
     validate_binary(config.get("binary"), version.as_ref(), &mut diagnostics);
     diagnostics.append(download_password::validate(config.get("binary"), &Path::of("binary")));
+    metrics::validate(config, &mut diagnostics);
     scheduled::validate(config, &mut diagnostics);
     if let Some(directory) = config.get("data_dir").as_str().filter(|path| !is_plain_absolute(path)) {
         diagnostics.push(

@@ -204,6 +204,10 @@ pub(super) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .server()
         .filter(|_| look.ports)
         .map(|server| format!("{} {}", server.peer_port, server.client_port))
+        .map(|ports| match member.metrics {
+            Some(metrics) => format!("{ports} {}", metrics.port),
+            None => ports,
+        })
         .unwrap_or_default();
     scheduled::given(script, member, layout, look)
         .set("cluster", &member.cluster.name)

@@ -7,7 +7,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::model::{self, MemberModel};
 use super::wanted::{configurations, issued};
-use super::{drift, etcd_3_4};
+use super::{drift, etcd_3_4, metrics};
 use crate::etcd::certificates::parse;
 use crate::etcd::config::restarting;
 use crate::etcd::layout::Layout;
@@ -47,6 +47,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     planned.set("drift", BTreeMap::new());
     // What is wrong with the servers is the cluster's to say, once.
     let topology = cluster::topology(planned.get("cluster"), &Path::of("cluster"), &mut Diagnostics::new());
+    diagnostics.append(metrics::refine(&mut planned, topology.as_ref()).into_iter().collect());
     if let Some(topology) = &topology {
         views(&mut planned, topology, &mut diagnostics);
     }
@@ -117,7 +118,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
     );
     // What is measured when servers come is not known before, nor may be what the user writes.
     let measured = ["heartbeat_interval", "election_timeout"].map(|name| planned.at(&["cluster", name]));
-    let written = ["version", "config", "data_dir"].map(|name| planned.get(name));
+    let written = ["version", "config", "data_dir", "metrics"].map(|name| planned.get(name));
     let revoked = planned.at(&["cluster", "tls", "revoked"]);
     if !revoked.as_list().unwrap_or_default().is_empty()
         && let Some(Ok(version)) = planned.get("version").as_str().map(Version::parse)

@@ -12,7 +12,7 @@ use super::observe::{Look, Seen};
 use super::wanted::WantedFile;
 use crate::etcd::layout::Layout;
 use crate::etcd::restoring;
-use crate::etcd::scheduled::bucket::{authority_file, secret_file};
+use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
 use crate::etcd::scheduled::{self, Scheduled, calendar};
 use crate::etcd::version::Version;
 use crate::host::{Host, Output, PRIVILEGE, Script, Secret};
@@ -144,7 +144,7 @@ pub(crate) fn refine(config: &Value, planned: &mut Value) {
 }
 
 /// The files by path, wanted or not.
-pub(crate) fn paths(layout: &Layout) -> [String; 5] {
+pub(crate) fn paths(layout: &Layout) -> [String; 7] {
     let cluster = layout.cluster();
     [
         scheduled::script_file(layout),
@@ -152,6 +152,8 @@ pub(crate) fn paths(layout: &Layout) -> [String; 5] {
         scheduled::timer_file(cluster),
         secret_file(layout),
         authority_file(layout),
+        copying::script_file(layout),
+        copying::service_file(cluster),
     ]
 }
 
@@ -198,9 +200,10 @@ pub(crate) fn wanted(
         endpoint: format!("{}://{loopback}:{}", topology.scheme(), server.client_port),
         tls: member.cluster.tls_enabled(),
         bucket: model.s3.as_ref().map(|s3| s3.of_server(&member.server)),
+        metrics: member.metrics.is_some(),
     };
     let cluster = layout.cluster();
-    let [script, service, timer, ..] = paths(layout);
+    let [script, service, timer, .., copy_script, copy_service] = paths(layout);
     let file = |path, mode, contents: String| WantedFile {
         path,
         mode,
@@ -209,6 +212,10 @@ pub(crate) fn wanted(
     // The key is there before the script that needs it.
     let s3 = model.s3.as_ref();
     let mut files = s3.map(|s3| s3.files(layout)).unwrap_or_default();
+    if let Some(bucket) = &what.bucket {
+        files.push(file(copy_script, 0o700, bucket.script(layout, &what)));
+        files.push(file(copy_service, 0o644, copying::service(layout, &what)));
+    }
     files.extend([
         file(script, 0o755, scheduled::script(layout, &what)),
         file(service, 0o644, scheduled::service(layout, &what)),
@@ -216,7 +223,9 @@ pub(crate) fn wanted(
     ]);
     Ok(Some(Wanted {
         files,
-        unread: s3.filter(|s3| s3.secret_key.is_none()).map(|_| secret_file(layout)),
+        unread: s3
+            .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
+            .map(|_| secret_file(layout)),
         directory: what.directory.to_string(),
     }))
 }
@@ -313,28 +322,41 @@ pub(crate) fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen)
 /// Brings it into place, or takes it away.
 pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> Script {
     let cluster = layout.cluster();
-    let script = script.set("snapshots_of", cluster.as_str());
+    let script = script
+        .set("snapshots_of", cluster.as_str())
+        .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"));
     let Some(wanted) = wanted else {
-        return script
-            .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
-            .line("remove_snapshots \"$snapshots_of\" keep_data");
+        return script.line("remove_snapshots \"$snapshots_of\" keep_data");
     };
     let files = wanted.files.iter();
-    let script = files.fold(script, |script, file| file.put(script, layout));
+    let script = files
+        .fold(script, |script, file| file.put(script, layout))
+        .line("stop_copying \"$snapshots_of\"");
     let left = left_over(Some(wanted), layout).into_iter();
-    left.fold(script, |script, path| script.set("left", path).line("rm -f \"$left\""))
+    let script = left
+        .fold(script, |script, path| script.set("left", path).line("rm -f \"$left\""))
         .set("snapshot_directory", &wanted.directory)
         .set("timer", scheduled::timer_name(cluster))
         .line(PRIVILEGE)
         .line("only_roots \"$snapshot_directory\"")
         .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
-        .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
         // Enabling has systemd read its units anew, and only a timer that is started again goes by another schedule at once.
         .line("systemctl --quiet enable \"$timer\" 2>/dev/null")
         .line("systemctl daemon-reload")
-        .line("systemctl restart \"$timer\"")
+        .line("systemctl restart \"$timer\"");
+    match wanted
+        .files
+        .iter()
+        .any(|file| file.path == copying::service_file(cluster))
+    {
+        // A snapshot may still lack its copy.
+        true => script
+            .set("copier", copying::service_name(cluster))
+            .line("systemctl start --no-block \"$copier\""),
+        false => script,
+    }
 }
 
 /// What an observing script needs to know. Whether something on the server is in the way is looked at where it is asked for.

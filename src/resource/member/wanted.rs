@@ -13,14 +13,14 @@ pub use file::WantedFile;
 use super::drift::{Difference, Drift, Kind};
 use super::model::MemberModel;
 use super::observe::Seen;
-use super::revoked;
+use super::{metrics, revoked};
 use crate::etcd::certificates::{
     CertificateError, LeafRequest, OPERATOR_LIFETIME, ROOT, have_ended, needs_renewal, parse,
 };
 use crate::etcd::config::{ConfigError, InitialClusterState, MemberConfig, render};
 use crate::etcd::layout::Layout;
-use crate::etcd::names;
 use crate::etcd::version::Version;
+use crate::etcd::{names, textfile};
 use crate::shared::members::survey::Survey;
 use crate::shared::model::cluster::{Authorities, Authority};
 use crate::shared::model::keys::{KeyError, Keys};
@@ -82,6 +82,10 @@ fn standing(
     server: &Server,
 ) -> Result<MemberConfig, WantedError> {
     let tls = member.cluster.tls_enabled();
+    let mut extra = member.config.clone().unwrap_or_default();
+    if let Some(wanted) = member.metrics {
+        extra.insert(metrics::OPTION.into(), format!("http://{}", wanted.address(server)));
+    }
     Ok(MemberConfig {
         name: name.to_string(),
         data_dir: layout.data_dir().into(),
@@ -103,7 +107,7 @@ fn standing(
             .heartbeat_interval
             .unwrap_or(timing::DEFAULT.heartbeat_ms),
         election_timeout_ms: member.cluster.election_timeout.unwrap_or(timing::DEFAULT.election_ms),
-        extra: member.config.clone().unwrap_or_default(),
+        extra,
     })
 }
 
@@ -396,6 +400,7 @@ pub fn compared_files(layout: &Layout) -> Vec<String> {
     files.extend(names::paths(layout));
     files.push(layout.founding_file().to_string());
     files.push(layout.revoked_file().to_string());
+    files.push(textfile::member_file(layout.cluster()));
     files.extend(super::scheduled::paths(layout));
     let certificates = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
     files.extend(certificates.iter().map(|name| pki(layout, &format!("{name}.crt"))));

@@ -1,13 +1,11 @@
-//! `etcd_snapshot`: a snapshot of a cluster in a file on the machine that runs Terraform.
+//! `etcd_snapshot`: a snapshot of a cluster in a bucket, or on the machine that runs Terraform.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use time::format_description::well_known::Rfc3339;
 
-use crate::membership::incarnation::{Incarnation, is_superseded};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
 };
@@ -19,10 +17,9 @@ use crate::shared::model::cluster;
 use crate::shared::model::private_state::PrivateState;
 use crate::shared::model::timeouts;
 use crate::shared::servers::connections::Connections;
-use crate::shared::snapshot::diagnostics::{explain, maybe_old};
-use crate::shared::snapshot::file;
+use crate::shared::snapshot::diagnostics::{explain, warnings};
 use crate::shared::snapshot::model;
-use crate::shared::snapshot::model::{Place, SnapshotModel, TAKEN};
+use crate::shared::snapshot::model::{SnapshotModel, TAKEN};
 use crate::shared::snapshot::take::{Taken, Taking};
 
 /// How long a snapshot may take.
@@ -40,30 +37,41 @@ impl SnapshotResource {
     }
 
     /// The private state of a snapshot that was just written.
-    fn written(&self, file: &std::path::Path) -> Vec<u8> {
-        let object = lies_at(file);
+    fn written(&self, taken: &Taken) -> Vec<u8> {
         if let Some(newest) = self.connections.newest() {
-            newest.note(&file.display().to_string(), object.clone());
+            newest.note(&taken.file, taken.written.clone());
         }
-        PrivateState::of(object).write()
+        PrivateState::of(taken.written.clone()).write()
     }
 
-    /// Whether the file at this place is a newer snapshot's. A warning says so, unless this run has taken that one.
-    fn belongs_to_another(&self, file: &str, request: &ApplyRequest) -> Option<Diagnostics> {
-        let (path, own) = (std::path::Path::new(file), PrivateState::read(&request.private).object);
+    /// Deletes the file, unless it is a newer snapshot. A warning says so, unless this run has taken that one.
+    async fn delete_file(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
+        let (store, own) = (
+            self.connections.stores().of(file),
+            PrivateState::read(&request.private).object,
+        );
         let newest = self.connections.newest();
         if newest.and_then(|newest| newest.is_superseded(file, own.as_ref())) == Some(true) {
             tracing::info!("{file} is a newer snapshot: it stays");
-            return Some(Diagnostics::new());
+            return Ok(Diagnostics::new());
         }
-        let other = match &own {
-            Some(_) => is_superseded(own.as_ref(), lies_at(path).as_ref()),
-            None => path.exists() && !has_checksum(path, request.prior.get("sha256")),
-        };
-        other.then(|| {
+        let is_another = store.look(file).await?.is_some_and(|stored| match own {
+            Some(_) => stored.written != own,
+            None => !has_checksum(file.as_ref(), request.prior.get("sha256")),
+        });
+        if is_another {
             let detail = format!("{file} was written by something else since. Delete it if you don't need it.");
-            Diagnostic::warning("The file of a snapshot stays", detail).into()
-        })
+            return Ok(Diagnostic::warning("The file of a snapshot stays", detail).into());
+        }
+        store.protect(file, false);
+        store.delete(file).await.map(|()| Diagnostics::new())
+    }
+
+    /// Protects the file of a state from the retention of others, or no longer. Only files in a folder need that.
+    fn protect(&self, state: &Value, protected: bool) {
+        if let (Some(file), Some(_)) = (state.get("file").as_str(), state.get("directory").as_str()) {
+            self.connections.stores().of(file).protect(file, protected);
+        }
     }
 
     async fn take(&self, context: &Context, request: ApplyRequest, within: Duration) -> ApplyResponse {
@@ -94,28 +102,24 @@ impl SnapshotResource {
             topology: &topology,
             member: request.config.get("member").as_str(),
             place: &place,
-            keep: model.keep,
+            retention: model.retention(),
+            recipients: model.age_recipients.clone(),
             stop: &context.stop,
             progress: &|_| {},
         };
-        let former = request.prior.get("file").as_str().map(std::path::PathBuf::from);
-        let protect_former = |protected| {
-            if let Some(former) = &former {
-                file::protect(&place, former, protected);
-            }
-        };
-        protect_former(false);
+        self.protect(&request.prior, false);
         let outcome = tokio::time::timeout(within, taking.take()).await;
         if !matches!(outcome, Ok(Ok(_))) {
-            protect_former(true);
+            self.protect(&request.prior, true);
         }
         match outcome {
             Ok(Ok(taken)) => {
-                file::protect(&place, &taken.file, true);
+                let state = state_of(request.planned, &taken);
+                self.protect(&state, true);
                 ApplyResponse {
-                    diagnostics: maybe_old(&taken).into_iter().collect(),
-                    private: self.written(&taken.file),
-                    state: state_of(request.planned, &taken),
+                    diagnostics: warnings(&taken),
+                    private: self.written(&taken),
+                    state,
                 }
             }
             Ok(Err(error)) => keep(explain(&error, &model.cluster.name, &place).into()),
@@ -128,13 +132,6 @@ impl SnapshotResource {
             }
         }
     }
-}
-
-/// Which file lies there: two snapshots of one path may have the same contents, and never the same time.
-fn lies_at(file: &std::path::Path) -> Option<Incarnation> {
-    let written = std::fs::metadata(file).ok()?.modified().ok()?;
-    let since = written.duration_since(std::time::UNIX_EPOCH).ok()?;
-    Incarnation::parse(&since.as_nanos().to_string())
 }
 
 /// Whether the file is the one that a state of an older version has, which knows its checksum alone.
@@ -150,7 +147,7 @@ fn unreadable(what: &str) -> Diagnostic {
 }
 
 fn state_of(mut state: Value, taken: &Taken) -> Value {
-    let file = taken.file.display().to_string();
+    let file = taken.file.clone();
     state.set("id", file.as_str());
     state.set("file", file);
     state.set("revision", taken.facts.revision);
@@ -178,20 +175,29 @@ impl Resource for SnapshotResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let file = request
+        let file = request.state.get("file").as_str().unwrap_or_default();
+        let size = request
             .state
-            .get("file")
-            .as_str()
-            .map(PathBuf::from)
-            .unwrap_or_default();
-        let size = request.state.get("size").as_i64();
-        let found = tokio::fs::metadata(&file).await;
-        let there = found.is_ok_and(|found| i64::try_from(found.len()).ok() == size);
+            .get("size")
+            .as_i64()
+            .and_then(|size| u64::try_from(size).ok());
+        let is_whole = |found| match request.state.get("age_recipients").is_null() {
+            true => Some(found) == size,
+            false => Some(found) > size,
+        };
+        let (there, diagnostics) = match self.connections.stores().of(file).look(file).await {
+            Ok(found) => (found.is_some_and(|found| is_whole(found.size)), Diagnostics::new()),
+            // An outage of the store must not block the repair of a cluster.
+            Err(error) => {
+                let detail = format!("{file} can't be read: {error}. Keeping the last known state.");
+                (true, Diagnostic::warning("The snapshot was not checked", detail).into())
+            }
+        };
         ReadResponse {
             // One that is gone, or not whole any more, is taken again.
             state: if there { request.state } else { Value::Null },
             private: request.private,
-            diagnostics: Diagnostics::new(),
+            diagnostics,
         }
     }
 
@@ -227,20 +233,20 @@ impl Resource for SnapshotResource {
             let within = timeouts::get(&request.planned, "update", TAKE);
             return self.take(context, request, within).await;
         }
-        // Nothing but how many are kept can concern the files that there are.
-        let keep = request
-            .planned
-            .get("keep")
-            .as_i64()
-            .and_then(|keep| usize::try_from(keep).ok());
-        let folder = request.planned.get("directory").as_str();
-        let cluster = request.planned.at(&["cluster", "name"]).as_str();
+        // Only the retention can concern the files that there are.
+        let changed = ["keep", "max_age"]
+            .iter()
+            .any(|name| request.prior.get(name) != request.planned.get(name));
+        let own = request.planned.get("file").as_str().unwrap_or_default();
+        let store = self.connections.stores().of(own);
         let mut diagnostics = Diagnostics::new();
-        if let (Some(keep), Some(folder), Some(cluster)) = (keep, folder, cluster)
-            && let Err(error) = file::prune(std::path::Path::new(folder), cluster, keep)
+        if changed
+            && let Ok(model) = from_value::<SnapshotModel>(&request.planned.unknown_as_null())
+            && let Some(place) = model.place()
+            && let Err(error) = store.prune(&place, &model.cluster.name, model.retention(), own).await
         {
-            let text = format!("Old snapshots in {folder} could not be deleted: {error}");
-            diagnostics.push(Diagnostic::error("Old snapshots stay", text).at(Path::of("keep")));
+            let text = format!("Old snapshots in {} could not be deleted: {error}", place.path());
+            diagnostics.push(Diagnostic::error("Old snapshots stay", text).at(Path::of("directory")));
         }
         ApplyResponse {
             state: if diagnostics.has_errors() {
@@ -255,21 +261,17 @@ impl Resource for SnapshotResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let file = request.prior.get("file").as_str().unwrap_or_default();
-        let mut diagnostics = Diagnostics::new();
-        let deletes = request.prior.get("on_destroy").as_str() == Some("delete");
-        if deletes && let Some(said) = self.belongs_to_another(file, &request) {
-            return ApplyResponse::deleted(request.prior, request.private, said);
-        }
-        if let Some(folder) = request.prior.get("directory").as_str() {
-            file::protect(&Place::Folder(folder.into()), std::path::Path::new(file), false);
-        }
-        if deletes
-            && let Err(error) = tokio::fs::remove_file(file).await
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
-            let text = format!("{file} could not be deleted: {error}");
-            diagnostics.push(Diagnostic::error("The snapshot stays", text).at(Path::of("file")));
-        }
+        let diagnostics = if request.prior.get("on_destroy").as_str() == Some("delete") {
+            self.delete_file(file, &request).await.unwrap_or_else(|error| {
+                let text = format!("{file} could not be deleted: {error}");
+                Diagnostic::error("The snapshot stays", text)
+                    .at(Path::of("file"))
+                    .into()
+            })
+        } else {
+            self.protect(&request.prior, false);
+            Diagnostics::new()
+        };
         ApplyResponse::deleted(request.prior, request.private, diagnostics)
     }
 }

@@ -51,7 +51,8 @@ pub struct Datastore {
     pub key_file: Option<String>,
 }
 
-/// Whether two values of `datastore` are the same etcd, as far as its addresses tell: only ports and files differ.
+/// Whether two values of `datastore` are the same etcd, as far as they tell. Either only ports and files differ. Or members come and go, while
+/// one stays and the authority stays: the members of another cluster have no certificates of it.
 pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
     let hosts = |datastore: &Value| -> BTreeSet<String> {
         let endpoints = datastore.get("endpoint").as_str().unwrap_or_default();
@@ -61,7 +62,12 @@ pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
         };
         { endpoints.split(',') }.map(|endpoint| host(endpoint.trim())).collect()
     };
-    before.is_null() == after.is_null() && hosts(before) == hosts(after)
+    let (old, new) = (hosts(before), hosts(after));
+    let same_authority = before.get("ca_file").as_str().is_some() && before.get("ca_file") == after.get("ca_file");
+    let overlap = !old.is_disjoint(&new) && new.iter().all(|host| host.starts_with("https://"));
+    // The endpoints of new servers may be unknown. Terraform plans again when it knows them.
+    let members_change = same_authority && (overlap || after.get("endpoint").is_unknown());
+    before.is_null() == after.is_null() && (old == new || members_change)
 }
 
 impl K3sClusterModel {
@@ -107,7 +113,7 @@ pub fn shared_attributes() -> Vec<Attribute> {
             "datastore",
             vec![
                 Attribute::string("endpoint").required().describe(
-                    "The value of k3s' `datastore-endpoint`, such as `https://127.0.0.1:2379` for an `etcd_member` on each server.",
+                    "The value of k3s' `datastore-endpoint`, such as the `client_url` of all members, with commas between them.",
                 ),
                 Attribute::string("ca_file").describe("The authority that signed its certificate: a file on every server."),
                 Attribute::string("cert_file").describe("The client certificate that k3s shows: a file on every server."),
@@ -115,8 +121,8 @@ pub fn shared_attributes() -> Vec<Attribute> {
             ],
         )
         .describe(
-            "An etcd outside of k3s, such as one of `etcd_member`s. Then k3s runs none of its own, no address is translated, and every \
-             server is like every other.",
+            "An etcd outside of k3s, such as one of `etcd_member`s. Then k3s runs no etcd, no address is translated, and all servers are equal. \
+             Ports, files and members can change later. Another etcd is refused.",
         ),
     ]
 }
@@ -232,6 +238,22 @@ mod tests {
             (false, Value::Null),
         ] {
             assert_eq!(is_same_datastore(&before, &after), same);
+        }
+    }
+
+    #[test]
+    fn members_come_and_go_under_one_authority() {
+        let at =
+            |endpoint: Value, authority: &str| Value::object([("endpoint", endpoint), ("ca_file", authority.into())]);
+        let before = at("https://a1.main:2379,https://b1.main:2379".into(), "ca");
+        for (same, after) in [
+            (true, at("https://a1.main:2379,https://c1.main:2379".into(), "ca")),
+            (true, at(Value::Unknown, "ca")),
+            (false, at("https://a1.main:2379,https://c1.main:2379".into(), "other")),
+            (false, at("https://a1.main:2379,http://c1.main:2379".into(), "ca")),
+            (false, at("https://a1.other:2379".into(), "ca")),
+        ] {
+            assert_eq!(is_same_datastore(&before, &after), same, "{after:?}");
         }
     }
 

@@ -55,6 +55,12 @@ pub const MEMBER_RENEWAL: Range = Range {
     longest: ("182d", 182 * DAY),
     example: "720h",
 };
+/// How long a snapshot stays. "1m" is a minute and not a month, so it is refused.
+pub const SNAPSHOT_AGE: Range = Range {
+    shortest: ("1h", HOUR),
+    longest: ("3650d", 3650 * DAY),
+    example: "30d",
+};
 
 impl Range {
     /// The duration of a text.

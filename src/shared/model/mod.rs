@@ -5,6 +5,7 @@ pub mod authority_checks;
 pub mod cluster;
 pub mod download_password;
 pub mod durations;
+pub(crate) mod flows;
 pub mod founding;
 pub mod keys;
 pub mod mocked;

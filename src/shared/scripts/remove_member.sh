@@ -131,7 +131,7 @@ remove_member() {
   rmdir /usr/local/lib/etcd 2>/dev/null || true
   rm -f "$etc/etcd.yaml" "$etc/founding.yaml" "$etc/joining.yaml" "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml" "$etc/guard"
   delete_trees "$etc/pki" "/var/lib/etcd-restore/$1"
-  rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1"
-  rmdir /var/lib/etcd-restore /var/lib/etcd 2>/dev/null || true
+  rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1" "/var/lib/etcd-metrics/$1".*.prom
+  rmdir /var/lib/etcd-metrics /var/lib/etcd-restore /var/lib/etcd 2>/dev/null || true
   forget_retries "$1"
 }

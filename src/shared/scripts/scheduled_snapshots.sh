@@ -21,6 +21,13 @@ claim_folder() {
     exit 4
   fi
 }
+# stop_copying CLUSTER: ends an upload, which has the settings from its start.
+stop_copying() {
+  if [ -f "/etc/systemd/system/etcd-snapshot-copy@$1.service" ]; then
+    systemctl stop "etcd-snapshot-copy@$1.service" 2>/dev/null || true
+    systemctl reset-failed "etcd-snapshot-copy@$1.service" 2>/dev/null || true
+  fi
+}
 # remove_snapshots CLUSTER MODE: takes away timer, service and script. The snapshots stay (MODE keep_data), or go too (delete_data).
 remove_snapshots() {
   taker=/etc/etcd/$1/scheduled-snapshot
@@ -31,14 +38,16 @@ remove_snapshots() {
   if [ -n "$(ls $units 2>/dev/null)" ]; then
     systemctl --quiet disable --now "etcd-snapshot@$1.timer" 2>/dev/null || true
     systemctl stop "etcd-snapshot@$1.service" 2>/dev/null || true
-    rm -f $units
+    stop_copying "$1"
+    rm -f $units "/etc/systemd/system/etcd-snapshot-copy@$1.service"
     systemctl daemon-reload
     systemctl reset-failed "etcd-snapshot@$1.timer" "etcd-snapshot@$1.service" 2>/dev/null || true
   fi
-  rm -f "$taker" "/etc/etcd/$1/s3-secret-key" "/etc/etcd/$1/s3-ca.crt" "/var/lib/systemd/timers/stamp-etcd-snapshot@$1.timer"
+  rm -f "$taker" "/etc/etcd/$1/s3-copy" "/etc/etcd/$1/s3-secret-key" "/etc/etcd/$1/s3-ca.crt" "/var/lib/systemd/timers/stamp-etcd-snapshot@$1.timer"
   for place in $places; do
     if ! has_folder "$1" "$place"; then continue; fi
-    rm -f "$place/.$1.scheduled.partial"* "$place/.$1.copied" "$place/.$1.server"
+    rm -f "$place/.$1.scheduled.partial"* "$place/.$1.server" "$place/.$1.newest" "$place/.$1.copying"* "$place/.$1.copied" "$place/.$1.uncopied" \
+      "$place/.$1.undeleted"
     if [ "$2" = delete_data ]; then
       for taken in "$place/$1"-[0-9][0-9][0-9][0-9][0-9][0-9][0-9][0-9]T[0-9][0-9][0-9][0-9][0-9][0-9]Z-r*.db; do
         rest=${taken##*Z-r}

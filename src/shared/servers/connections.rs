@@ -21,6 +21,7 @@ use crate::reconcile::limits::{Limits, Stopped};
 use crate::reconcile::session::{Session, Sessions};
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::newest::Newest;
+use crate::shared::snapshot::stores::Stores;
 
 /// What the provider was configured with, shared by its blocks. Empty until then.
 #[derive(Default)]
@@ -29,6 +30,7 @@ pub struct Connections {
     /// Whether it was said that the configuration is not known yet.
     said_unknown: AtomicBool,
     sessions: Sessions,
+    stores: RwLock<Stores>,
 }
 
 /// What is said once in a run, by the first block to see it.
@@ -119,6 +121,16 @@ impl Connections {
         };
         self.sessions.clear();
         *self.configured.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(configured));
+    }
+
+    /// Takes the part of the configuration that is about snapshots. It may be known before that of SSH.
+    pub fn configure_stores(&self, stores: Stores) {
+        *self.stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
+    }
+
+    /// The places for snapshots.
+    pub fn stores(&self) -> Stores {
+        self.stores.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Another run begins in this process: what the last one has said of members, and what its plans did, is no longer true. What was measured

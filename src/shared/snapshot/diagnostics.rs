@@ -2,7 +2,7 @@
 
 use super::model::Place;
 use super::take::{TakeError, Taken};
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 
 /// The error for a block that has the place in `path` or `directory`.
@@ -15,7 +15,12 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
     let detail = format!("{error}. Nothing was changed: earlier snapshots are as they were.");
     Diagnostic::error(
         format!("There is no snapshot of the cluster {cluster}"),
-        capital(&detail),
+        // A path keeps its spelling.
+        if matches!(error, TakeError::File { .. }) {
+            detail
+        } else {
+            capital(&detail)
+        },
     )
     .at(at)
 }
@@ -27,8 +32,19 @@ fn capital(text: &str) -> String {
     })
 }
 
-/// A warning about one that was taken from a member without a leader.
-pub fn maybe_old(taken: &Taken) -> Option<Diagnostic> {
+/// The warnings about a snapshot that is stored.
+pub fn warnings(taken: &Taken) -> Diagnostics {
+    let stay = taken.pruned.as_ref().err().map(|error| {
+        let text = format!(
+            "{} is stored. Older snapshots next to it could not be deleted: {error}. The next snapshot tries again.",
+            taken.file
+        );
+        Diagnostic::warning("Old snapshots stay", text).at(Path::of("directory"))
+    });
+    maybe_old(taken).into_iter().chain(stay).collect()
+}
+
+fn maybe_old(taken: &Taken) -> Option<Diagnostic> {
     let text = format!(
         "The member on {} knew no leader when it was asked. The snapshot holds what that member has, up to revision {}; others may have more.",
         taken.member, taken.facts.revision

@@ -4,13 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use time::OffsetDateTime;
-
 use super::model::Place;
-use crate::membership::snapshot::superfluous;
-use crate::platform::{
-    create_private, create_private_folder, delete_left_over, is_written, set_read_only, sync_folder,
-};
+use crate::platform::{create_private, create_private_folder, delete_left_over, is_written, sync_folder};
 
 /// A file that is being written. Dropped before it is kept it goes away.
 pub struct Draft {
@@ -25,10 +20,11 @@ impl Draft {
     pub fn begin(place: &Place, cluster: &str) -> io::Result<Self> {
         let (folder, name) = match place {
             Place::File(path) => {
+                let path = Path::new(path);
                 let name = path.file_name().ok_or(io::Error::from(ErrorKind::InvalidFilename))?;
                 (folder_of(path), name.to_string_lossy().into_owned())
             }
-            Place::Folder(folder) => (folder.clone(), cluster.to_owned()),
+            Place::Folder(folder) => (folder.into(), cluster.to_owned()),
         };
         create_private_folder(&folder)?;
         let path = folder.join(format!(".{name}.partial"));
@@ -44,6 +40,29 @@ impl Draft {
             }
         }
         Err(is_written(&path))
+    }
+
+    /// Begins a file in the folder for temporary files.
+    pub fn temporary() -> io::Result<Self> {
+        let (file, path) = tempfile::Builder::new().prefix("etcd-snapshot-").tempfile()?.keep()?;
+        Ok(Self {
+            path,
+            file,
+            kept: false,
+        })
+    }
+
+    /// A temporary file that `convert` makes of another file, on a thread that may block.
+    pub async fn made_of<E: From<io::Error> + Send + 'static>(
+        from: &Path,
+        convert: impl FnOnce(&Path, File) -> Result<(), E> + Send + 'static,
+    ) -> Result<Self, E> {
+        let made = Self::temporary()?;
+        let (from, into) = (from.to_owned(), made.writer()?);
+        tokio::task::spawn_blocking(move || convert(&from, into))
+            .await
+            .map_err(io::Error::from)??;
+        Ok(made)
     }
 
     /// To write to.
@@ -80,57 +99,6 @@ fn folder_of(path: &Path) -> PathBuf {
     }
 }
 
-/// The file of a snapshot in its place.
-pub fn path_in(place: &Place, cluster: &str, taken_at: OffsetDateTime, revision: i64) -> PathBuf {
-    let format = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
-    match place {
-        Place::File(path) => path.clone(),
-        Place::Folder(folder) => {
-            let stamp = taken_at.format(&format).unwrap_or_default();
-            folder.join(format!("{cluster}-{stamp}-r{revision}.db"))
-        }
-    }
-}
-
-/// Whether a file has the name that [`path_in`] gives to snapshots of a cluster.
-fn is_of(cluster: &str, name: &str) -> bool {
-    let digits = |text: &str, count: usize| text.len() == count && text.bytes().all(|byte| byte.is_ascii_digit());
-    let parts = || {
-        let (stamp, revision) = name.strip_prefix(cluster)?.strip_prefix('-')?.split_once("-r")?;
-        let (day, hour) = stamp.strip_suffix('Z')?.split_once('T')?;
-        let revision = revision.strip_suffix(".db")?;
-        Some(digits(day, 8) && digits(hour, 6) && !revision.is_empty() && digits(revision, revision.len()))
-    };
-    parts().unwrap_or(false)
-}
-
-/// Protects the last snapshot of a resource from the `keep` of others, or no longer. Only files in a folder are counted.
-pub fn protect(place: &Place, file: &Path, protected: bool) {
-    if matches!(place, Place::Folder(_))
-        && let Err(error) = set_read_only(file, protected)
-    {
-        tracing::debug!(file = %file.display(), %error, "whether the snapshot is read-only was not changed");
-    }
-}
-
-/// Deletes the oldest snapshots of a cluster in a folder, but for the newest `keep`. The last one of another resource stays: it is read-only.
-pub fn prune(folder: &Path, cluster: &str, keep: usize) -> io::Result<Vec<PathBuf>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let name = entry?.file_name();
-        if let Some(name) = name.to_str().filter(|name| is_of(cluster, name)) {
-            names.push(name.to_owned());
-        }
-    }
-    let is_protected = |file: &PathBuf| fs::metadata(file).is_ok_and(|metadata| metadata.permissions().readonly());
-    let gone: Vec<PathBuf> = { superfluous(names, keep).into_iter() }
-        .map(|name| folder.join(name))
-        .filter(|file| !is_protected(file))
-        .collect();
-    gone.iter().try_for_each(fs::remove_file)?;
-    Ok(gone)
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{Read as _, Write as _};
@@ -143,7 +111,7 @@ mod tests {
     fn nothing_is_written_into_what_another_has_put_there() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("main.db");
-        let place = Place::File(path.clone());
+        let place = Place::File(path.display().to_string());
         let partial = folder.path().join(".main.db.partial");
         let target = folder.path().join("target");
         fs::write(&target, "precious").unwrap();
@@ -179,7 +147,7 @@ mod tests {
     fn a_file_appears_whole_or_not_at_all() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("new/main.db");
-        let place = Place::File(path.clone());
+        let place = Place::File(path.display().to_string());
         drop(Draft::begin(&place, "main").unwrap());
         assert_eq!(fs::read_dir(folder.path().join("new")).unwrap().count(), 0);
         // What a killed run has left is taken over.
@@ -197,33 +165,5 @@ mod tests {
             b"whole",
             "one that came to nothing leaves it as it was"
         );
-    }
-
-    #[test]
-    fn the_oldest_go_and_other_files_stay() {
-        let folder = tempfile::tempdir().unwrap();
-        let place = Place::Folder(folder.path().to_owned());
-        let day = |day: u8| time::macros::datetime!(2026-01-01 00:00 UTC).replace_day(day).unwrap();
-        let files: Vec<PathBuf> = (1..=4)
-            .map(|at| path_in(&place, "main", day(at), i64::from(at) * 90))
-            .collect();
-        let others = [
-            "main-2-20260101T000000Z-r5.db",
-            "main-notes.db",
-            "main-20260101T000000Z-r.db",
-            "other.db",
-        ];
-        others
-            .iter()
-            .for_each(|name| fs::write(folder.path().join(name), "").unwrap());
-        files.iter().for_each(|file| fs::write(file, "").unwrap());
-        // The last one of another resource.
-        protect(&place, &files[1], true);
-        assert_eq!(prune(folder.path(), "main", 2).unwrap(), files[..1]);
-        assert_eq!(prune(folder.path(), "main", 2).unwrap(), files[..0]);
-        protect(&place, &files[1], false);
-        assert_eq!(prune(folder.path(), "main", 2).unwrap(), files[1..2]);
-        assert!(files[2].exists() && files[3].exists());
-        assert!(others.iter().all(|name| folder.path().join(name).exists()));
     }
 }

@@ -1,6 +1,8 @@
-//! Takes a snapshot, for the resource and for the action.
+//! Takes snapshots, stores them, and reads them back.
 
 pub mod diagnostics;
 pub mod file;
 pub mod model;
+pub mod store;
+pub mod stores;
 pub mod take;

@@ -1,14 +1,16 @@
 //! What a configuration says about a snapshot.
 
-use std::path::PathBuf;
-
 use serde::Deserialize;
 
+use crate::etcd::snapshot::encryption::is_recipient;
+use crate::membership::snapshot::Retention;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema, Type};
 use crate::plugin::value::Value;
+use crate::s3::Location;
 use crate::shared::model::cluster::{self, ClusterModel};
+use crate::shared::model::durations::SNAPSHOT_AGE;
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::reference::remember_cluster;
 use crate::shared::model::timeouts;
@@ -17,9 +19,17 @@ use crate::shared::model::timeouts;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// To this file.
-    File(PathBuf),
+    File(String),
     /// Into this folder, each under a name of its own.
-    Folder(PathBuf),
+    Folder(String),
+}
+
+impl Place {
+    /// The file or the folder.
+    pub fn path(&self) -> &str {
+        let (Self::File(path) | Self::Folder(path)) = self;
+        path
+    }
 }
 
 /// A snapshot as plan and state have it.
@@ -36,9 +46,23 @@ pub struct SnapshotModel {
     /// How many stay in that folder.
     #[serde(default)]
     pub keep: Option<usize>,
+    /// How long they stay there.
+    #[serde(default)]
+    pub max_age: Option<String>,
+    /// The public keys that it is encrypted for.
+    #[serde(default)]
+    pub age_recipients: Option<Vec<String>>,
 }
 
 impl SnapshotModel {
+    /// Which earlier snapshots stay.
+    pub fn retention(&self) -> Retention {
+        Retention {
+            keep: self.keep,
+            max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
+        }
+    }
+
     /// Where it goes.
     pub fn place(&self) -> Option<Place> {
         match (&self.path, &self.directory) {
@@ -58,13 +82,19 @@ pub fn shared_attributes() -> Vec<Attribute> {
             .required()
             .describe("The cluster: `etcd_cluster.<name>`. Private keys are left out, and are in no state here."),
         Attribute::string("path")
-            .describe("The file on this machine that the snapshot is written to. Another snapshot replaces the whole file."),
+            .describe("The file for the snapshot: on this machine, or `s3://bucket/key`. Another snapshot replaces the whole file."),
         Attribute::string("directory").describe(
-            "In place of `path`: a folder on this machine. Each snapshot gets a name of cluster, time and revision in it, such as \
+            "In place of `path`: a folder on this machine, or `s3://bucket/folder`. Each snapshot gets a name of cluster, time and revision in it, such as \
              `main-20260131T235959Z-r4711.db`.",
         ),
         Attribute::number("keep").describe(
             "With `directory`: how many snapshots of this cluster stay in it. When there are more, the oldest are deleted. Default: all.",
+        ),
+        Attribute::string("max_age").describe(
+            "With `directory`: older snapshots of this cluster are deleted after a new one is stored. A duration such as `30d`. Default: no limit.",
+        ),
+        Attribute::list("age_recipients", Type::String).describe(
+            "With a bucket: public keys of age (`age1…`). The provider encrypts the snapshot for them before the upload. Default: not encrypted.",
         ),
     ]
 }
@@ -87,8 +117,8 @@ pub fn schema() -> Schema {
         fact("id", "The file."),
         fact("file", "The file with the snapshot."),
         number("revision", "The revision of the newest change in it."),
-        number("size", "Its size in bytes."),
-        fact("sha256", "The SHA-256 of the file, in hexadecimal."),
+        number("size", "Its size in bytes, before any encryption."),
+        fact("sha256", "The SHA-256 of the file before any encryption, in hexadecimal."),
         fact("cluster_id", "etcd's ID of the cluster, in hexadecimal."),
         fact("etcd_version", "The version of etcd that the member ran."),
         fact("taken_at", "When it was taken, in RFC 3339."),
@@ -99,7 +129,7 @@ pub fn schema() -> Schema {
     ]);
     Schema {
         version: 0,
-        description: "A snapshot of an etcd cluster in a file on the machine that runs Terraform. It is taken from one healthy member through the \
+        description: "A snapshot of an etcd cluster in a bucket, or on the machine that runs Terraform. It is taken from one healthy member through the \
                       SSH connection to its server, and checked.",
         attributes: remember_cluster(attributes),
     }
@@ -117,8 +147,40 @@ pub const TAKEN: [&str; 8] = [
     "taken_at",
 ];
 
+/// Checks an attribute with a file or folder.
+pub fn validate_path(config: &Value, name: &str) -> Option<Diagnostic> {
+    let text = match config.get(name).as_str()? {
+        "" => "It is empty.".to_owned(),
+        path if Location::is_meant(path) => format!("It names no place in a bucket: {}.", Location::parse(path).err()?),
+        _ => return None,
+    };
+    Some(Diagnostic::error(format!("Invalid {name}"), text).at(Path::of(name)))
+}
+
+/// Checks `max_age` and `age_recipients` of an object. `at` gives the path of one of its attributes.
+pub fn validate_age_and_recipients(object: &Value, at: impl Fn(&'static str) -> Path) -> Diagnostics {
+    let age = object.get("max_age").as_str();
+    let age = age.and_then(|text| SNAPSHOT_AGE.read(text, "Invalid max_age", at("max_age")).err());
+    let good = |one: &Value| one.is_unknown() || one.as_str().is_some_and(is_recipient);
+    let invalid = object
+        .get("age_recipients")
+        .as_list()
+        .filter(|all| all.is_empty() || !all.iter().all(good));
+    // The value is not repeated: it may be the private key.
+    let text = "It needs one or more public keys that begin with age1. `age-keygen -y KEY_FILE` prints the public key.";
+    let recipients = invalid.map(|_| Diagnostic::error("Invalid age_recipients", text).at(at("age_recipients")));
+    age.into_iter().chain(recipients).collect()
+}
+
 /// Checks where it is to go.
 pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
+    diagnostics.append(
+        ["path", "directory"]
+            .iter()
+            .filter_map(|name| validate_path(config, name))
+            .collect(),
+    );
+    diagnostics.append(validate_age_and_recipients(config, Path::of));
     let (path, directory, keep) = (config.get("path"), config.get("directory"), config.get("keep"));
     let mut wrong = |attribute: &str, text: &str| {
         diagnostics.push(Diagnostic::error(format!("Invalid {attribute}"), text).at(Path::of(attribute)));
@@ -128,12 +190,23 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
         (false, false) => wrong("directory", "Only one of path and directory can be set."),
         _ => {}
     }
-    for (name, value) in [("path", path), ("directory", directory)] {
-        if value.as_str().is_some_and(str::is_empty) {
-            wrong(name, "It is empty.");
-        }
+    if !path.is_null() && !config.get("max_age").is_null() {
+        wrong("max_age", "It is for the snapshots in a directory; a path has one.");
     }
-    if path.as_str().is_some_and(|path| path.ends_with('/')) {
+    let is_local = path
+        .as_str()
+        .or(directory.as_str())
+        .is_some_and(|path| !Location::is_meant(path));
+    if is_local && config.get("age_recipients").as_list().is_some() {
+        wrong(
+            "age_recipients",
+            "Only snapshots for a bucket are encrypted. Use a path that begins with s3://.",
+        );
+    }
+    if path
+        .as_str()
+        .is_some_and(|path| path.ends_with('/') || Location::parse(path).is_ok_and(|at| at.is_whole_bucket()))
+    {
         wrong("path", "It is a folder. Use directory for one.");
     }
     if keep.is_null() || keep.is_unknown() {
@@ -176,7 +249,9 @@ pub fn validate(config: &Value) -> Diagnostics {
 pub fn needs_another(prior: &Value, planned: &Value, config: &Value) -> bool {
     let differs = |names: &[&str]| prior.at(names) != planned.at(names);
     let other_member = !config.get("member").is_null() && differs(&["member"]);
-    ["path", "directory", "triggers"].iter().any(|name| differs(&[name]))
+    ["path", "directory", "triggers", "age_recipients"]
+        .iter()
+        .any(|name| differs(&[name]))
         || differs(&["cluster", "name"])
         || differs(&["cluster", "token"])
         || other_member
@@ -232,5 +307,23 @@ mod tests {
         assert!(wrong(&[("directory", "b".into()), ("keep", 0.into())]));
         assert!(!wrong(&[("directory", "b".into()), ("keep", 1.into())]));
         assert!(!wrong(&[("path", Value::Unknown)]));
+        assert!(wrong(&[("path", "s3://backups".into())]));
+        assert!(wrong(&[("directory", "gs://backups".into())]));
+        let bucket = ("directory", Value::from("s3://backups"));
+        assert!(wrong(&[bucket.clone(), ("max_age", "1m".into())]));
+        assert!(wrong(&[bucket.clone(), ("age_recipients", vec![].into())]));
+        assert!(wrong(&[
+            bucket.clone(),
+            ("age_recipients", vec!["age1; id".into()].into())
+        ]));
+        assert!(wrong(&[
+            ("directory", "b".into()),
+            ("age_recipients", vec![Value::Unknown].into())
+        ]));
+        assert!(!wrong(&[
+            bucket,
+            ("max_age", "30d".into()),
+            ("age_recipients", vec![Value::Unknown].into())
+        ]));
     }
 }

@@ -1,6 +1,5 @@
 //! Taking a snapshot: ask all members, choose one, and write what it sends to a file, checked on the way.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -8,11 +7,15 @@ use time::OffsetDateTime;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio_util::sync::CancellationToken;
 
-use super::file::{Draft, path_in, prune};
+use super::file::Draft;
 use super::model::Place;
+use super::store::join;
 use crate::etcd::api::{Api, ApiError, Status};
+use crate::etcd::snapshot::encryption::encrypt;
+use crate::etcd::snapshot::name::Name;
 use crate::etcd::snapshot::{self, Checking, Facts, SnapshotError};
-use crate::membership::snapshot::{Candidate, SnapshotRefusal, choose};
+use crate::membership::incarnation::Incarnation;
+use crate::membership::snapshot::{Candidate, Retention, SnapshotRefusal, choose};
 use crate::platform::free_space;
 use crate::shared::members::borrowing::borrow;
 use crate::shared::members::etcd_client::EtcdClient;
@@ -39,8 +42,10 @@ pub struct Taking<'a> {
     pub member: Option<&'a str>,
     /// Where it goes.
     pub place: &'a Place,
-    /// How many stay there.
-    pub keep: Option<usize>,
+    /// Which earlier ones stay there.
+    pub retention: Retention,
+    /// The public keys that it is encrypted for.
+    pub recipients: Option<Vec<String>>,
     /// Cancelled when Terraform asks to stop.
     pub stop: &'a CancellationToken,
     /// Hears how far it has come.
@@ -57,10 +62,12 @@ pub enum Progress<'a> {
 }
 
 /// A snapshot that was taken.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Taken {
     /// Its file.
-    pub file: PathBuf,
+    pub file: String,
+    /// Tells it from other snapshots of the same path.
+    pub written: Option<Incarnation>,
     /// What it is.
     pub facts: Facts,
     /// The server whose member sent it.
@@ -72,7 +79,7 @@ pub struct Taken {
     /// When it was asked for.
     pub taken_at: OffsetDateTime,
     /// Earlier ones that were deleted.
-    pub pruned: Vec<PathBuf>,
+    pub pruned: std::io::Result<Vec<String>>,
     /// Whether the member knew no leader: what it has may be old.
     pub without_leader: bool,
 }
@@ -162,28 +169,43 @@ impl Taking<'_> {
         let (member, api, status) = found.ok_or(TakeError::Refused(SnapshotRefusal::Nobody))?;
         (self.progress)(Progress::From(member));
         let taken_at = OffsetDateTime::now_utc();
-        let unwritable = |path: &Path, source| TakeError::File {
-            path: path.display().to_string(),
+        let unwritable = |path: &str, source| TakeError::File {
+            path: path.to_owned(),
             source,
         };
-        let (Place::File(goal) | Place::Folder(goal)) = self.place;
-        let draft = Draft::begin(self.place, &self.cluster.name).map_err(|source| unwritable(goal, source))?;
+        let goal = self.place.path();
+        let store = self.connections.stores().of(goal);
+        let mut draft = store
+            .draft(self.place, &self.cluster.name)
+            .map_err(|source| unwritable(goal, source))?;
         let (size, sha256) = self.write(&draft, member, api).await?;
         let useless = |source| TakeError::Useless {
             member: member.clone(),
             source,
         };
         let inside = snapshot::look(draft.path()).map_err(useless)?;
-        let file = path_in(self.place, &self.cluster.name, taken_at, inside.revision);
-        draft.keep(&file).map_err(|source| unwritable(&file, source))?;
-        let pruned = match (self.place, self.keep) {
-            (Place::Folder(folder), Some(keep)) => {
-                prune(folder, &self.cluster.name, keep).map_err(|source| unwritable(folder, source))?
-            }
-            _ => Vec::new(),
+        let name = Name {
+            taken_at,
+            revision: inside.revision,
+            cluster: self.cluster.name.clone(),
+            encrypted: self.recipients.is_some(),
         };
+        let file = match self.place {
+            Place::File(file) => file.clone(),
+            Place::Folder(folder) => join(folder, &name.to_string()),
+        };
+        if let Some(recipients) = self.recipients.clone() {
+            let encrypted = Draft::made_of(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
+            draft = encrypted.map_err(|source| unwritable(&file, source))?;
+        }
+        let written = store
+            .put(draft, &file)
+            .await
+            .map_err(|source| unwritable(&file, source))?;
+        let pruned = store.prune(self.place, &self.cluster.name, self.retention, &file).await;
         Ok(Taken {
             file,
+            written,
             facts: Facts {
                 size,
                 sha256,
@@ -313,6 +335,6 @@ mod tests {
         assert_eq!(fits(20_513, 20_480, 1 << 30), Fits::Endless);
         assert_eq!(fits(32_768, 2 << 30, 1 << 30), Fits::NoRoom);
         assert_eq!(fits(32_768, u64::MAX, 1 << 30), Fits::NoRoom);
-        assert!(free_space(Path::new("/")).is_ok_and(|free| free > 0));
+        assert!(free_space("/".as_ref()).is_ok_and(|free| free > 0));
     }
 }

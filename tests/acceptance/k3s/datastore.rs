@@ -154,3 +154,39 @@ fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn k3s_with_all_endpoints_needs_no_member_of_its_own() -> Result<()> {
+    const THREE: [&str; 3] = ["a1", "b1", "c1"];
+    let lab = lab("k3s-all", &THREE)?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let example = include_str!("../../../examples/k3s-external-etcd/main.tf");
+    let datastore = example
+        .split_once("datastore = ")
+        .and_then(|(_, rest)| rest.split_once("\n}"));
+    let datastore = datastore
+        .context("no datastore")?
+        .0
+        .replace("${local.pki}", "/etc/etcd/main/pki");
+    let apply = |hosts: &[&str]| {
+        let mut k3s = K3s::new(&lab, hosts)?
+            .cluster("datastore", &datastore)
+            .server("depends_on", "[etcd_member.this]");
+        k3s.base.only_servers = false;
+        terraform.configure(&k3s.render())?;
+        terraform.apply()?;
+        terraform.nothing_to_do()
+    };
+    apply(&THREE[..2])?;
+    apply(&THREE)?;
+    // k3s reports that it is ready only after a write.
+    crate::outside::on(
+        &lab,
+        "a1",
+        "systemctl stop etcd-main && systemctl restart k3s && systemctl start etcd-main",
+    )?;
+    crate::outside::one_cluster(&lab, &THREE)?;
+    apply(&THREE[1..])?;
+    terraform.destroy().map(drop)
+}

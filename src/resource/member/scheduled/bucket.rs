@@ -9,16 +9,18 @@ use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, Part, authority_file, se
 use crate::host::{Host, RunError, Script, Secret};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
-use crate::plugin::schema::Attribute;
+use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
 use crate::resource::member::wanted::WantedFile;
+use crate::shared::model::durations::SNAPSHOT_AGE;
+use crate::shared::snapshot::model::validate_age_and_recipients;
 
 const REGION: &str = "us-east-1";
 const FOLDER: &str = "etcd";
 /// The script reads one answer of the store, and that lists up to 1000 objects.
 const MOST: i64 = 900;
 /// How long the server may take to write the first object.
-const TRIAL: Duration = Duration::from_secs(60);
+const TRIAL: Duration = Duration::from_secs(180);
 
 /// The attribute.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -34,7 +36,14 @@ pub struct BucketModel {
     #[serde(default)]
     pub folder: Option<String>,
     /// The ID of the key.
-    pub access_key: String,
+    #[serde(default)]
+    pub access_key: Option<String>,
+    /// The public keys that copies are encrypted for.
+    #[serde(default)]
+    pub age_recipients: Option<Vec<String>>,
+    /// How long snapshots stay there.
+    #[serde(default)]
+    pub max_age: Option<String>,
     /// How many snapshots of each server stay there.
     #[serde(default)]
     pub keep: Option<u32>,
@@ -58,7 +67,7 @@ pub(super) fn attribute() -> Attribute {
         text("folder").default(FOLDER).describe(
             "The folder in the bucket. Each server writes to a folder of its own name in there. Default: `etcd`.",
         ),
-        text("access_key").required().describe("The ID of the key."),
+        text("access_key").describe("The ID of the key. Default: the instance profile of a server on Amazon EC2."),
         text("secret_key_wo").sensitive().write_only().describe(
             "The key itself. Neither plan nor state has it. On the servers only root can read it.",
         ),
@@ -67,6 +76,12 @@ pub(super) fn attribute() -> Attribute {
         ),
         Attribute::number("keep").describe(
             "How many snapshots of each server stay in the bucket, 1 to 900. The key has to be allowed to list and to delete then. Default: all.",
+        ),
+        text("max_age").describe(
+            "Older snapshots of this server are deleted in the bucket after a new one is stored. A duration such as `30d`. Default: no limit.",
+        ),
+        Attribute::list("age_recipients", Type::String).describe(
+            "Public keys of age (`age1…`). The server encrypts each copy for them, and needs the program `age`. Default: not encrypted.",
         ),
         text("ca_certificate").describe(
             "The authority that signed the store's certificate, in PEM. Default: the authorities that the server knows.",
@@ -80,6 +95,7 @@ pub(super) fn validate(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
     if s3.is_null() || s3.is_unknown() {
         return;
     }
+    diagnostics.append(validate_age_and_recipients(s3, |name| at.clone().attribute(name)));
     let mut wrong = |name: &'static str, text: String| {
         diagnostics.push(Diagnostic::error("Invalid bucket for snapshots", text).at(at.clone().attribute(name)));
     };
@@ -97,7 +113,13 @@ pub(super) fn validate(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
         }
     }
     let secret = s3.get("secret_key_wo");
-    if secret.is_null()
+    if s3.get("access_key").is_null() && secret.as_str().is_some() {
+        wrong(
+            "access_key",
+            "A key needs its ID. For the instance profile, leave out `secret_key_wo` too.".into(),
+        );
+    }
+    if (secret.is_null() && s3.get("access_key").as_str().is_some())
         || secret
             .as_str()
             .is_some_and(|text| text.is_empty() || text.contains(char::is_control))
@@ -123,6 +145,8 @@ impl BucketModel {
             folder: format!("{}/{server}", self.folder.as_deref().unwrap_or(FOLDER)),
             access_key: self.access_key.clone(),
             keep: self.keep,
+            recipients: self.age_recipients.clone().unwrap_or_default(),
+            max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
             own_authority: self.ca_certificate.is_some(),
         }
     }
@@ -191,6 +215,9 @@ mod tests {
             ("folder", "/etcd".into()),
             ("secret_key_wo", Value::Null),
             ("secret_key_wo", "a\nb".into()),
+            ("access_key", Value::Null),
+            ("max_age", "1m".into()),
+            ("age_recipients", vec!["$(id)".into()].into()),
             ("keep", 0.into()),
             ("keep", 901.into()),
         ] {

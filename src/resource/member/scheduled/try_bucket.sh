@@ -11,4 +11,10 @@ if [ -n "$authority" ]; then
   printf '%s\n' "$authority" >"$s3_authority"
 fi
 printf 'Server %s of the etcd cluster %s can write here.\n' "$server" "$cluster" >"$object"
-if ! put_object "$object" "$cluster.txt" 10; then tell s3 "it can't write to the bucket $s3_bucket: $(why_not)"; fi
+if [ -n "$s3_recipients" ] && ! encrypted "$object" >/dev/null; then
+  tell s3 "the server can't run age, which encrypts the copies ($(head -n 1 "$errors")). Install the package age"
+  exit 0
+fi
+if put_object "$object" "$cluster.txt" 20; then exit 0; fi
+if may_pass && sleep 2 && put_object "$object" "$cluster.txt" 20; then exit 0; fi
+tell s3 "it can't write to the bucket $s3_bucket: $(why_not)"

@@ -1,0 +1,36 @@
+resource "etcd_client_certificate" "patroni" {
+  cluster     = etcd_cluster.main
+  common_name = "patroni"
+  depends_on  = [etcd_member.this]
+}
+
+locals {
+  folder = "/etc/patroni"
+}
+
+output "files" {
+  description = "The files that each database server needs, by path. Only the user postgres may read the key."
+  sensitive   = true
+  value = {
+    "${local.folder}/etcd-ca.crt" = etcd_client_certificate.patroni.ca_pem
+    "${local.folder}/etcd.crt"    = etcd_client_certificate.patroni.certificate_pem
+    "${local.folder}/etcd.key"    = etcd_client_certificate.patroni.private_key_pem
+  }
+}
+
+output "etcd3" {
+  description = "The section etcd3 of Patroni's configuration, by the network of the database server."
+  value = { for network in distinct(values(etcd_cluster.main.servers)[*].network) : network => {
+    hosts = [
+      for server in etcd_cluster.main.servers :
+      "${server.network == network ? server.private_address : server.public_address}:${server.client_port}"
+      if server.network == network || server.public_address != null
+    ]
+    # Otherwise Patroni changes to the members' names, which only the cluster's own servers know.
+    use_proxies = true
+    protocol    = "https"
+    cacert      = "${local.folder}/etcd-ca.crt"
+    cert        = "${local.folder}/etcd.crt"
+    key         = "${local.folder}/etcd.key"
+  } }
+}

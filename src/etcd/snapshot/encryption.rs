@@ -1,0 +1,136 @@
+//! Snapshots that are encrypted with age (<https://age-encryption.org/v1>). Writers need only public keys.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read as _, Write};
+use std::path::Path;
+
+use age::{DecryptError, Decryptor, Encryptor, IdentityFile, Recipient};
+
+use crate::host::Secret;
+
+const MAGIC: &[u8] = b"age-encryption.org/";
+/// In bytes: room for forty post-quantum recipients. The library would read a header of any length into memory.
+const LONGEST_HEADER: u64 = 64 * 1024;
+
+/// Why a file can't be decrypted.
+#[derive(Debug, thiserror::Error)]
+pub enum DecryptionError {
+    /// The provider has no key.
+    #[error("it is encrypted. Give the provider its key, in `age_identity` or in ETCD_AGE_IDENTITY")]
+    NoKey,
+    /// The provider's key is malformed.
+    #[error(
+        "`age_identity` is no key of age. It needs lines that begin with AGE-SECRET-KEY-, as age-keygen writes them"
+    )]
+    InvalidKey,
+    /// No key fits.
+    #[error("it is encrypted for other keys than those in `age_identity`")]
+    OtherKey,
+    /// It was changed or cut off.
+    #[error("it is damaged or cut off, so it can't be decrypted. Use an earlier snapshot")]
+    Damaged,
+    /// A local file failed.
+    #[error(transparent)]
+    File(#[from] io::Error),
+}
+
+#[expect(
+    deprecated,
+    reason = "age before 1.3, as distributions have it, knows no post-quantum keys"
+)]
+fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
+    match text.parse::<age::pq::Recipient>() {
+        Ok(key) => Some(Box::new(key)),
+        Err(_) => Some(Box::new(text.parse::<age::x25519::Recipient>().ok()?)),
+    }
+}
+
+/// Whether a text is a public key of age. It has only letters and digits then.
+#[must_use]
+pub fn is_recipient(text: &str) -> bool {
+    text.starts_with("age1") && recipient(text).is_some()
+}
+
+fn head(path: &Path) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    File::open(path)?.take(LONGEST_HEADER).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+/// Whether the file begins as those of age do.
+#[must_use]
+pub fn is_encrypted(path: &Path) -> bool {
+    path.is_file() && head(path).is_ok_and(|head| head.starts_with(MAGIC))
+}
+
+/// Encrypts a file, so that each of the recipients can read it.
+///
+/// # Errors
+/// If a recipient is invalid, or a file fails.
+pub fn encrypt(from: &Path, into: impl Write, recipients: &[String]) -> io::Result<()> {
+    let recipients = recipients
+        .iter()
+        .map(|text| recipient(text).ok_or(io::ErrorKind::InvalidInput.into()));
+    let recipients = recipients.collect::<io::Result<Vec<_>>>()?;
+    let encryptor = Encryptor::with_recipients(recipients.iter().map(|one| &**one)).map_err(io::Error::other)?;
+    let mut writer = encryptor.wrap_output(into)?;
+    io::copy(&mut File::open(from)?, &mut writer)?;
+    writer.finish().map(drop)
+}
+
+/// Decrypts a file with one of the keys in `identity`, the text of a key file.
+///
+/// # Errors
+/// [`DecryptionError`]. `into` may have a part of the contents then.
+pub fn decrypt(from: &Path, mut into: impl Write, identity: Option<&Secret>) -> Result<(), DecryptionError> {
+    let keys = IdentityFile::from_buffer(identity.ok_or(DecryptionError::NoKey)?.expose().trim().as_bytes());
+    let keys = keys.ok().and_then(|file| file.into_identities().ok());
+    let keys = keys.ok_or(DecryptionError::InvalidKey)?;
+    Decryptor::new_buffered(head(from)?.as_slice()).map_err(|_| DecryptionError::Damaged)?;
+    let decryptor = Decryptor::new_buffered(BufReader::new(File::open(from)?));
+    let reader = decryptor.and_then(|decryptor| decryptor.decrypt(keys.iter().map(|key| &**key as _)));
+    let mut reader = reader.map_err(|error| match error {
+        DecryptError::NoMatchingKeys => DecryptionError::OtherKey,
+        _ => DecryptionError::Damaged,
+    })?;
+    io::copy(&mut reader, &mut into)
+        .map(drop)
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => DecryptionError::Damaged,
+            _ => error.into(),
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use age::pq::Identity;
+    use age::secrecy::ExposeSecret as _;
+
+    use super::*;
+
+    #[test]
+    fn only_a_recipient_reads_it_and_only_if_it_is_whole() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let plain = vec![7; 70_000];
+        std::fs::write(&file, &plain).unwrap();
+        assert!(!is_encrypted(file.path()));
+        let (key, other) = (Identity::generate(), Identity::generate());
+        let mut sealed = Vec::new();
+        encrypt(file.path(), &mut sealed, &[key.to_public().to_string()]).unwrap();
+        let open = |bytes: &[u8], key: &Identity| {
+            std::fs::write(&file, bytes).unwrap();
+            let (mut opened, key) = (Vec::new(), Secret::new(key.to_string().expose_secret()));
+            decrypt(file.path(), &mut opened, Some(&key)).map(|()| opened)
+        };
+        assert_eq!(open(&sealed, &key).unwrap(), plain);
+        assert!(is_encrypted(file.path()));
+        assert!(matches!(open(&sealed, &other), Err(DecryptionError::OtherKey)));
+        for length in [30, 1000, sealed.len() - 1] {
+            assert!(
+                matches!(open(&sealed[..length], &key), Err(DecryptionError::Damaged)),
+                "{length}"
+            );
+        }
+        assert!(!is_recipient(key.to_string().expose_secret()));
+    }
+}

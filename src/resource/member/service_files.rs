@@ -1,0 +1,51 @@
+//! The files with which systemd runs a member.
+
+use super::binary;
+use super::errors::BringUpError;
+use super::model::MemberModel;
+use super::observe::Seen;
+use super::wanted::WantedFile;
+use crate::etcd::layout::Layout;
+use crate::etcd::names;
+use crate::etcd::unit::{self, UnitSpec};
+use crate::etcd::version::Version;
+use crate::topology::Topology;
+
+/// The guard and the service unit, and the units that keep the cluster's names.
+///
+/// # Errors
+/// If etcd is not built for the server's processor, or the executable's path can't stand in a unit.
+pub(super) fn service_files(
+    member: &MemberModel,
+    topology: &Topology,
+    layout: &Layout,
+    version: &Version,
+    seen: &Seen,
+) -> Result<[WantedFile; 4], BringUpError> {
+    let (_, server) = topology.find(&member.server)?;
+    let spec = UnitSpec {
+        binary: binary::executable(member, version, seen)?,
+        version: version.clone(),
+        arch: binary::arch(&member.server, seen)?,
+        lowest_port: server.peer_port.min(server.client_port),
+    };
+    let unit = WantedFile {
+        path: layout.unit_file().to_string(),
+        mode: 0o644,
+        contents: unit::render(layout, &spec).into(),
+    };
+    let [service, path] = names::units(layout).map(|(path, contents)| WantedFile {
+        path,
+        mode: 0o644,
+        contents: contents.into(),
+    });
+    Ok([guard_file(layout), unit, service, path])
+}
+
+pub(super) fn guard_file(layout: &Layout) -> WantedFile {
+    WantedFile {
+        path: layout.guard_file().to_string(),
+        mode: 0o755,
+        contents: unit::guard(layout).into(),
+    }
+}

@@ -1,0 +1,148 @@
+//! HTTP for `object_store`, with bounds on the size and the time of each answer.
+
+use std::error::Error;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use object_store::{ClientConfigKey, ClientOptions};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::PART;
+
+/// The time of a request grows by a second for so many bytes.
+const SLOWEST: usize = 20_000;
+const ANSWER: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+pub(super) struct Connector {
+    pub authorities: Option<String>,
+    pub stop: CancellationToken,
+}
+
+#[derive(Debug)]
+struct Client {
+    client: reqwest::Client,
+    /// Whether it asks this machine's metadata service for a key.
+    for_key: bool,
+    stop: CancellationToken,
+}
+
+impl Connector {
+    fn client(&self, for_key: bool) -> reqwest::Result<reqwest::Client> {
+        // It fails if there is one already.
+        rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
+        let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+        let mut builder = match for_key {
+            true => builder.no_proxy().connect_timeout(Duration::from_secs(1)),
+            false => builder.https_only(true).connect_timeout(Duration::from_secs(10)),
+        };
+        if let Some(authorities) = &self.authorities {
+            let authorities = reqwest::Certificate::from_pem_bundle(authorities.as_bytes())?;
+            builder = { authorities.into_iter() }.fold(
+                builder.tls_built_in_root_certs(false),
+                reqwest::ClientBuilder::add_root_certificate,
+            );
+        }
+        builder.build()
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let for_key = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
+        let client = self.client(for_key).map_err(|error| object_store::Error::Generic {
+            store: "S3",
+            source: error.into(),
+        })?;
+        let stop = self.stop.clone();
+        Ok(HttpClient::new(Client { client, for_key, stop }))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("{}", cause(.0))]
+    Connection(#[from] reqwest::Error),
+    #[error("it answers too slowly")]
+    Slow(#[from] tokio::time::error::Elapsed),
+    #[error("its answer is too long")]
+    Endless,
+    #[error("stopped on request")]
+    Stopped,
+}
+
+impl Client {
+    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
+        let (head, body) = request.into_parts();
+        let (began, sent) = (tokio::time::Instant::now(), body.content_length());
+        let left =
+            |bytes: usize| (ANSWER + Duration::from_secs((bytes / SLOWEST) as u64)).saturating_sub(began.elapsed());
+        let request = self.client.request(head.method, head.uri.to_string());
+        let request = request.headers(head.headers).body(reqwest::Body::wrap(body));
+        let mut answer = timeout(left(sent), request.send()).await??;
+        let mut body = Vec::new();
+        while let Some(piece) = timeout(left(sent + body.len()), answer.chunk()).await?? {
+            body.extend_from_slice(&piece);
+            if body.len() as u64 > PART {
+                return Err(Failure::Endless);
+            }
+        }
+        if !answer.status().is_success() {
+            body = error_code(&body).into();
+        }
+        let mut response = HttpResponse::new(body.into());
+        *response.status_mut() = answer.status();
+        *response.headers_mut() = std::mem::take(answer.headers_mut());
+        Ok(response)
+    }
+}
+
+#[async_trait]
+impl HttpService for Client {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let host = request.uri().host().unwrap_or_default().to_owned();
+        let outcome = self.stop.run_until_cancelled(self.exchange(request)).await;
+        let failure = match outcome.unwrap_or(Err(Failure::Stopped)) {
+            Ok(response) => return Ok(response),
+            Err(failure) => failure,
+        };
+        // The kind decides whether `object_store` repeats the request.
+        let kind = match &failure {
+            Failure::Connection(error) if error.is_connect() => HttpErrorKind::Connect,
+            Failure::Connection(_) => HttpErrorKind::Interrupted,
+            Failure::Slow(_) => HttpErrorKind::Timeout,
+            Failure::Endless | Failure::Stopped => HttpErrorKind::Decode,
+        };
+        let text = match self.for_key {
+            true => format!(
+                "no key is set, and this machine has no instance profile ({failure}). Set the key in the provider's `s3`"
+            ),
+            false => format!("the request to {host} failed: {failure}"),
+        };
+        Err(HttpError::new_boxed(kind, text.into()))
+    }
+}
+
+/// The rest of an error's body may repeat the request, with its session token.
+fn error_code(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body);
+    let code = text.split_once("<Code>").map_or("", |(_, code)| code);
+    code.chars().take_while(char::is_ascii_alphanumeric).take(60).collect()
+}
+
+/// The innermost error. The outer ones repeat it, with URLs that may have a token.
+pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
+    match error.source() {
+        Some(source) => cause(source),
+        None => {
+            let text = error
+                .to_string()
+                .replace("Server returned non-2xx status code:", "the store answers");
+            text.trim_end_matches([':', ' ']).to_owned()
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! `s3://bucket/key`. PURE.
+
+use object_store::path::Path;
+
+/// An object or a folder in a bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Location {
+    pub(super) bucket: String,
+    pub(super) key: Path,
+}
+
+impl Location {
+    /// Whether a path is meant for a bucket, valid or not.
+    #[must_use]
+    pub fn is_meant(path: &str) -> bool {
+        path.contains("://")
+    }
+
+    /// Reads `s3://bucket/key`. The key may be missing.
+    ///
+    /// # Errors
+    /// The rule that the text breaks.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let rest = text.strip_prefix("s3://").ok_or("a URL has to begin with s3://")?;
+        let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
+        let plain = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
+        if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(plain) {
+            return Err("the bucket's name can have letters, digits, dots, hyphens and underscores");
+        }
+        Ok(Self {
+            bucket: bucket.to_owned(),
+            key: Path::parse(key)
+                .map_err(|_| "a part between two slashes is empty, or only dots, or has a control character")?,
+        })
+    }
+
+    /// Whether it names no object.
+    #[must_use]
+    pub fn is_whole_bucket(&self) -> bool {
+        self.key.as_ref().is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_stays_in_its_bucket() {
+        assert_eq!(
+            Location::parse("s3://backups/etcd/"),
+            Location::parse("s3://backups/etcd")
+        );
+        assert!(Location::parse("s3://backups").unwrap().is_whole_bucket());
+        for bad in [
+            "s3://",
+            "s3://../a",
+            "s3://a/../b",
+            "s3://a/b//c",
+            "s3://id:key@a/b",
+            "gs://a/b",
+        ] {
+            assert!(Location::is_meant(bad) && Location::parse(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Objects in a store that speaks S3, as the machine that runs Terraform reaches it. Knows nothing of etcd or Terraform.
+
+mod http;
+mod location;
+
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::{
+    Attribute, Attributes, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
+};
+use tokio::fs::File;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio_util::sync::CancellationToken;
+
+use crate::host::{Secret, said};
+pub use location::Location;
+
+/// Bytes of one request. S3 takes 10,000 parts of 5 MiB or more.
+const PART: u64 = 8 << 20;
+/// The most objects of a listing, and the longest key that S3 allows, in bytes.
+const MOST_OBJECTS: usize = 50_000;
+const LONGEST_KEY: usize = 1024;
+/// A store could send empty pages without end.
+const LISTING: Duration = Duration::from_secs(300);
+const MARK: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
+
+/// How the store is reached. Amazon's environment variables fill the gaps.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// Its URL, without a bucket.
+    pub endpoint: Option<String>,
+    /// The region for signatures.
+    pub region: Option<String>,
+    /// The ID of the key.
+    pub access_key: Option<String>,
+    /// The key itself.
+    pub secret_key: Option<Secret>,
+    /// The token of a temporary key.
+    pub session_token: Option<Secret>,
+    /// The only authorities that may sign the store's certificate, in PEM.
+    pub ca_certificate: Option<String>,
+}
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum S3Error {
+    /// The store refused, or was not reached.
+    #[error("{0}")]
+    Request(String),
+    /// The store's answers contradict each other.
+    #[error("the store accepted the object, and does not have all of it")]
+    NotStored,
+    /// The listing has no end.
+    #[error(
+        "the store lists more than {MOST_OBJECTS} objects there, or for too long. Name a folder with fewer objects"
+    )]
+    TooMany,
+    /// The local file failed.
+    #[error("its temporary copy on this machine failed: {0}")]
+    File(#[from] std::io::Error),
+}
+
+impl From<object_store::Error> for S3Error {
+    fn from(error: object_store::Error) -> Self {
+        Self::Request(said::one_line(&http::cause(&error)))
+    }
+}
+
+/// An object, without its contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Head {
+    /// In bytes.
+    pub size: u64,
+    /// The text that [`Object::put`] got.
+    pub mark: Option<String>,
+}
+
+/// An object or a folder, with a client for its bucket.
+pub struct Object {
+    client: AmazonS3,
+    location: Location,
+}
+
+impl Settings {
+    fn builder(&self, environment: impl Iterator<Item = (String, String)>) -> AmazonS3Builder {
+        let inherited = environment.filter_map(|(name, value)| {
+            let key = name.to_ascii_lowercase().parse::<Key>().ok()?;
+            // The token of another key would make the configured one invalid.
+            let foreign = key == Key::Token && self.access_key.is_some();
+            (name.starts_with("AWS_") && !value.is_empty() && !foreign).then_some((key, value))
+        });
+        let given = [
+            (Key::S3Endpoint, self.endpoint.as_deref()),
+            (Key::Region, self.region.as_deref()),
+            (Key::AccessKeyId, self.access_key.as_deref()),
+            (Key::SecretAccessKey, self.secret_key.as_ref().map(Secret::expose)),
+            (Key::Token, self.session_token.as_ref().map(Secret::expose)),
+        ];
+        let given = given
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?.to_owned())));
+        let all = inherited.chain(given);
+        all.fold(AmazonS3Builder::new(), |builder, (key, value)| {
+            builder.with_config(key, value.trim())
+        })
+    }
+
+    /// Prepares requests, and sends none. They fail as soon as `stop` is cancelled.
+    ///
+    /// # Errors
+    /// If the settings are incomplete.
+    pub fn open(&self, location: Location, stop: &CancellationToken) -> Result<Object, S3Error> {
+        let environment = std::env::vars_os();
+        let environment = environment.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let connector = http::Connector {
+            authorities: self.ca_certificate.clone(),
+            stop: stop.clone(),
+        };
+        let retry = RetryConfig {
+            max_retries: 3,
+            retry_timeout: Duration::from_secs(600),
+            ..RetryConfig::default()
+        };
+        let client = self
+            .builder(environment)
+            .with_bucket_name(&location.bucket)
+            .with_allow_http(false)
+            // The store compares each part with its signed checksum.
+            .with_unsigned_payload(false)
+            .with_disable_bulk_delete(true)
+            .with_retry(retry)
+            .with_http_connector(connector)
+            .build()?;
+        Ok(Object { client, location })
+    }
+}
+
+impl Object {
+    /// `None` if the store does not have it.
+    ///
+    /// # Errors
+    /// If the store does not tell.
+    pub async fn head(&self) -> Result<Option<Head>, S3Error> {
+        let options = GetOptions::new().with_head(true);
+        match self.client.get_opts(&self.location.key, options).await {
+            Ok(found) => Ok(Some(Head {
+                size: found.meta.size,
+                mark: found.attributes.get(&MARK).map(|mark| mark.to_string()),
+            })),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Uploads a file, and checks that the store has it. The object appears whole or not at all. `mark` tells this upload from others.
+    ///
+    /// # Errors
+    /// If the store refuses it or loses it.
+    pub async fn put(&self, mut file: File, mark: &str) -> Result<(), S3Error> {
+        let (key, size) = (&self.location.key, file.metadata().await?.len());
+        let attributes = Attributes::from_iter([(MARK, mark.to_owned())]);
+        if size <= PART {
+            let whole = next_part(&mut file).await?;
+            self.client.put_opts(key, whole.into(), attributes.into()).await?;
+        } else {
+            let mut upload = self.client.put_multipart_opts(key, attributes.into()).await?;
+            if let Err(error) = put_parts(&mut *upload, &mut file).await {
+                upload.abort().await.ok();
+                return Err(error);
+            }
+        }
+        let mark = Some(mark.to_owned());
+        match self.head().await? == Some(Head { size, mark }) {
+            true => Ok(()),
+            false => Err(S3Error::NotStored),
+        }
+    }
+
+    /// Downloads `size` bytes. A lost connection costs one part.
+    ///
+    /// # Errors
+    /// If a part does not come.
+    pub async fn get(&self, size: u64, mut into: File) -> Result<(), S3Error> {
+        for part in 0..size.div_ceil(PART) {
+            let range = part * PART..size.min((part + 1) * PART);
+            into.write_all(&self.client.get_range(&self.location.key, range).await?)
+                .await?;
+        }
+        Ok(into.flush().await?)
+    }
+
+    /// The objects below this folder: their paths from there, and their sizes in bytes.
+    ///
+    /// # Errors
+    /// If the store does not tell, or has too many.
+    pub async fn list(&self) -> Result<Vec<(String, u64)>, S3Error> {
+        let folder = &self.location.key;
+        let listed = self.client.list(Some(folder)).take(MOST_OBJECTS + 1).map_ok(|object| {
+            let below = object.location.prefix_match(folder)?;
+            let path = below.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/");
+            (path.len() <= LONGEST_KEY).then_some((path, object.size))
+        });
+        let listed = tokio::time::timeout(LISTING, listed.try_collect::<Vec<_>>()).await;
+        let listed = listed.map_err(|_| S3Error::TooMany)??;
+        match listed.len() > MOST_OBJECTS {
+            true => Err(S3Error::TooMany),
+            false => Ok(listed.into_iter().flatten().collect()),
+        }
+    }
+
+    /// Succeeds also if it is gone already.
+    ///
+    /// # Errors
+    /// If the store refuses.
+    pub async fn delete(&self) -> Result<(), S3Error> {
+        match self.client.delete(&self.location.key).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+async fn next_part(file: &mut File) -> std::io::Result<Vec<u8>> {
+    let mut part = Vec::new();
+    file.take(PART).read_to_end(&mut part).await?;
+    Ok(part)
+}
+
+async fn put_parts(upload: &mut dyn MultipartUpload, file: &mut File) -> Result<(), S3Error> {
+    loop {
+        let part = next_part(file).await?;
+        if part.is_empty() {
+            return Ok(upload.complete().await.map(drop)?);
+        }
+        upload.put_part(part.into()).await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_configured_key_is_not_mixed_with_the_environment() {
+        let of = |settings: &Settings, key| {
+            let environment = [
+                ("AWS_ACCESS_KEY_ID", "inherited"),
+                ("AWS_SESSION_TOKEN", "token"),
+                ("AWS_REGION", "eu-west-1"),
+                ("ENDPOINT", "https://another.program"),
+            ];
+            let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            settings.builder(environment.into_iter()).get_config_value(&key)
+        };
+        let mut settings = Settings::default();
+        assert_eq!(of(&settings, Key::Token).as_deref(), Some("token"));
+        assert_eq!(of(&settings, Key::Endpoint), None);
+        settings.access_key = Some("own".into());
+        assert_eq!(of(&settings, Key::AccessKeyId).as_deref(), Some("own"));
+        assert_eq!(of(&settings, Key::Token), None);
+        assert_eq!(of(&settings, Key::Region).as_deref(), Some("eu-west-1"));
+    }
+}

@@ -1,0 +1,118 @@
+//! A place that keeps snapshots. Each kind is one file in `store/`, and one line in `Stores::of`.
+
+pub(super) mod bucket;
+pub(super) mod disk;
+
+use std::io;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use time::OffsetDateTime;
+
+use super::file::Draft;
+use super::model::Place;
+use crate::etcd::snapshot::name::Name;
+use crate::membership::incarnation::Incarnation;
+use crate::membership::snapshot::Retention;
+
+/// How far the clock of a snapshot's writer may be ahead. S3 refuses requests beyond that.
+const AHEAD: Duration = Duration::from_secs(15 * 60);
+
+/// A file in a store.
+pub struct Stored {
+    /// In bytes.
+    pub size: u64,
+    /// Differs between two files of one path, even if their contents are equal.
+    pub written: Option<Incarnation>,
+}
+
+/// A snapshot in a folder.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Listed {
+    /// The facts in its name.
+    pub name: Name,
+    /// Its whole path.
+    pub file: String,
+    /// In bytes.
+    pub size: u64,
+    /// Whether it is in a folder below.
+    nested: bool,
+}
+
+/// Paths are whole, as users write them.
+#[async_trait]
+pub trait Store: Send + Sync {
+    /// Begins the local file that [`Self::put`] takes.
+    fn draft(&self, place: &Place, cluster: &str) -> io::Result<Draft>;
+
+    /// The file appears whole or not at all. Returns [`Stored::written`].
+    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>>;
+
+    /// `None` if it is not there.
+    async fn look(&self, file: &str) -> io::Result<Option<Stored>>;
+
+    /// A temporary copy, unless the file is on this machine.
+    async fn fetch(&self, file: &str) -> io::Result<Option<Draft>>;
+
+    /// Paths from that folder, with their sizes in bytes.
+    async fn files(&self, folder: &str) -> io::Result<Vec<(String, u64)>>;
+
+    /// Succeeds also if it is gone already.
+    async fn delete(&self, file: &str) -> io::Result<()>;
+
+    /// Protects the last snapshot of a resource from the retention of others, if the store can.
+    fn protect(&self, _file: &str, _protected: bool) {}
+
+    /// See [`Self::protect`].
+    fn is_protected(&self, _file: &str) -> bool {
+        false
+    }
+}
+
+/// The path of a file in a folder.
+pub fn join(folder: &str, name: &str) -> String {
+    format!("{}/{name}", folder.strip_suffix('/').unwrap_or(folder))
+}
+
+impl dyn Store {
+    /// The snapshots of a cluster, the oldest first. One with a future date is left out: it would be the newest for ever.
+    pub async fn list(&self, folder: &str, cluster: &str, now: OffsetDateTime) -> io::Result<Vec<Listed>> {
+        let listed = self.files(folder).await?.into_iter().filter_map(|(path, size)| {
+            Some(Listed {
+                name: Name::parse(cluster, path.rsplit('/').next()?).filter(|name| name.taken_at <= now + AHEAD)?,
+                file: join(folder, &path),
+                size,
+                nested: path.contains('/'),
+            })
+        });
+        let mut listed: Vec<Listed> = listed.collect();
+        listed.sort();
+        Ok(listed)
+    }
+
+    /// Deletes old snapshots of a cluster in the folder itself, but never `own`. Returns their paths.
+    pub async fn prune(
+        &self,
+        place: &Place,
+        cluster: &str,
+        retention: Retention,
+        own: &str,
+    ) -> io::Result<Vec<String>> {
+        let (Place::Folder(folder), true) = (place, retention != Retention::default()) else {
+            return Ok(Vec::new());
+        };
+        let now = OffsetDateTime::now_utc();
+        let listed = self
+            .list(folder, cluster, now)
+            .await?
+            .into_iter()
+            .filter(|one| !one.nested);
+        let aged = listed.map(|one| ((now - one.name.taken_at).try_into().unwrap_or_default(), one.file));
+        let mut gone = retention.superfluous(aged.collect());
+        gone.retain(|file| file != own && !self.is_protected(file));
+        for file in &gone {
+            self.delete(file).await?;
+        }
+        Ok(gone)
+    }
+}

@@ -1,0 +1,71 @@
+//! Snapshots in a bucket. They pass through a temporary file, in which they are checked.
+
+use std::io::{self, Error};
+
+use async_trait::async_trait;
+use time::OffsetDateTime;
+use tokio_util::sync::CancellationToken;
+
+use super::{Draft, Incarnation, Place, Store, Stored};
+use crate::platform::free_space;
+use crate::s3::{Location, Object, Settings};
+
+pub(crate) struct Bucket {
+    /// `None` while the provider's configuration is not known.
+    pub settings: Option<Settings>,
+    pub stop: CancellationToken,
+}
+
+impl Bucket {
+    fn open(&self, path: &str) -> io::Result<Object> {
+        let unknown = || Error::other("the provider's `s3` is not known yet");
+        let settings = self.settings.as_ref().ok_or_else(unknown)?;
+        let location = Location::parse(path).map_err(Error::other)?;
+        settings.open(location, &self.stop).map_err(Error::other)
+    }
+}
+
+#[async_trait]
+impl Store for Bucket {
+    fn draft(&self, _place: &Place, _cluster: &str) -> io::Result<Draft> {
+        Draft::temporary()
+    }
+
+    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>> {
+        let mark = OffsetDateTime::now_utc().unix_timestamp_nanos().to_string();
+        let contents = tokio::fs::File::open(draft.path()).await?;
+        self.open(file)?.put(contents, &mark).await.map_err(Error::other)?;
+        Ok(Incarnation::parse(&mark))
+    }
+
+    async fn look(&self, file: &str) -> io::Result<Option<Stored>> {
+        let head = self.open(file)?.head().await.map_err(Error::other)?;
+        Ok(head.map(|head| Stored {
+            size: head.size,
+            written: head.mark.as_deref().and_then(Incarnation::parse),
+        }))
+    }
+
+    async fn fetch(&self, file: &str) -> io::Result<Option<Draft>> {
+        let object = self.open(file)?;
+        let head = object.head().await.map_err(Error::other)?;
+        let size = head.ok_or_else(|| Error::other("the store has no such object"))?.size;
+        let copy = Draft::temporary()?;
+        let free = free_space(copy.path())?;
+        if size > free {
+            return Err(Error::other(format!(
+                "it has {size} bytes, and {free} are free for temporary files. Set TMPDIR to a larger disk"
+            )));
+        }
+        object.get(size, copy.writer()?.into()).await.map_err(Error::other)?;
+        Ok(Some(copy))
+    }
+
+    async fn files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        self.open(folder)?.list().await.map_err(Error::other)
+    }
+
+    async fn delete(&self, file: &str) -> io::Result<()> {
+        self.open(file)?.delete().await.map_err(Error::other)
+    }
+}
