@@ -53,8 +53,20 @@ resource "etcd_cluster" "main" {
 resource "etcd_member" "this" {
   for_each = etcd_server.this
 
-  cluster   = etcd_cluster.main
-  server    = each.key
-  version   = "3.6.16"
-  snapshots = { schedule = "hourly" }
+  cluster = etcd_cluster.main
+  server  = each.key
+  version = "3.6.16"
+  snapshots = {
+    schedule = "hourly"
+    s3 = {
+      endpoint      = "https://storage.googleapis.com"
+      region        = "auto"
+      bucket        = google_storage_bucket.snapshots.name
+      access_key    = google_storage_hmac_key.snapshots.access_id
+      secret_key_wo = google_storage_hmac_key.snapshots.secret
+      max_age       = "30d"
+    }
+  }
+
+  depends_on = [google_storage_bucket_iam_member.snapshots]
 }

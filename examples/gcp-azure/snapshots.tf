@@ -1,0 +1,27 @@
+# Google Cloud Storage speaks S3 to holders of an HMAC key.
+
+resource "google_service_account" "snapshots" {
+  account_id = "etcd-snapshots"
+}
+
+resource "google_storage_hmac_key" "snapshots" {
+  service_account_email = google_service_account.snapshots.email
+}
+
+resource "google_storage_bucket" "snapshots" {
+  name                        = "etcd-snapshots-${google_service_account.snapshots.unique_id}"
+  location                    = "EU"
+  uniform_bucket_level_access = true
+  public_access_prevention    = "enforced"
+
+  # A stolen server could delete snapshots. They can be brought back for 30 days.
+  soft_delete_policy {
+    retention_duration_seconds = 30 * 86400
+  }
+}
+
+resource "google_storage_bucket_iam_member" "snapshots" {
+  bucket = google_storage_bucket.snapshots.name
+  role   = "roles/storage.objectUser"
+  member = google_service_account.snapshots.member
+}
