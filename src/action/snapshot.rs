@@ -47,7 +47,6 @@ impl Snapshot {
             topology: &site.topology,
             member: config.get("member").as_str(),
             place: &place,
-            retention: wanted.retention(),
             recipients: wanted.age_recipients.clone(),
             stop: &context.stop,
             progress: &|step| match step {
@@ -71,10 +70,14 @@ impl Snapshot {
             taken.facts.revision,
             taken.facts.sha256
         ));
-        for file in taken.pruned.iter().flatten() {
+        let store = self.connections.stores().of(&taken.file);
+        let pruned = store
+            .prune(&place, &site.model.name, wanted.retention(), &taken.file)
+            .await;
+        for file in pruned.iter().flatten() {
             progress.say(format!("{file} is old and is deleted"));
         }
-        Ok(warnings(&taken))
+        Ok(warnings(&taken, pruned.as_ref().err()))
     }
 }
 

@@ -14,6 +14,9 @@ use crate::shared::servers::connections::Connections;
 use crate::shared::snapshot::model::validate_path;
 use crate::shared::snapshot::store::Listed;
 
+/// The state holds each one.
+const SHOWN: usize = 1000;
+
 /// The block.
 pub struct Snapshots {
     connections: Arc<Connections>,
@@ -75,7 +78,7 @@ impl DataSource for Snapshots {
                     .describe("The name of the cluster that the snapshots were taken from."),
                 Attribute::list_of("snapshots", attributes())
                     .computed()
-                    .describe("The snapshots, the newest first."),
+                    .describe("Up to 1000 snapshots, the newest first."),
                 Attribute::object("newest", attributes())
                     .computed()
                     .describe("The first of `snapshots`. Null if there is none."),
@@ -94,7 +97,10 @@ impl DataSource for Snapshots {
         match store.list(folder, cluster, OffsetDateTime::now_utc()).await {
             Ok(listed) => {
                 state.set("newest", listed.last().map(value));
-                state.set("snapshots", listed.iter().rev().map(value).collect::<Vec<_>>());
+                state.set(
+                    "snapshots",
+                    listed.iter().rev().take(SHOWN).map(value).collect::<Vec<_>>(),
+                );
             }
             Err(error) => {
                 let detail = format!("{folder} can't be read: {error}.");

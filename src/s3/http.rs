@@ -16,6 +16,8 @@ use super::PART;
 /// The time of a request grows by a second for so many bytes.
 const SLOWEST: usize = 20_000;
 const ANSWER: Duration = Duration::from_secs(20);
+/// Amazon may take minutes to join the parts of an upload (CompleteMultipartUpload in its API reference).
+const JOINING: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(super) struct Connector {
@@ -42,10 +44,7 @@ impl Connector {
         };
         if let Some(authorities) = &self.authorities {
             let authorities = reqwest::Certificate::from_pem_bundle(authorities.as_bytes())?;
-            builder = { authorities.into_iter() }.fold(
-                builder.tls_built_in_root_certs(false),
-                reqwest::ClientBuilder::add_root_certificate,
-            );
+            builder = { authorities.into_iter() }.fold(builder, reqwest::ClientBuilder::add_root_certificate);
         }
         builder.build()
     }
@@ -78,9 +77,13 @@ enum Failure {
 impl Client {
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (head, body) = request.into_parts();
+        let query = head.uri.query().unwrap_or_default();
+        let lists = query.contains("list-type=");
+        let joins = head.method == http::Method::POST && query.contains("uploadId=");
+        let patience = if joins { JOINING } else { ANSWER };
         let (began, sent) = (tokio::time::Instant::now(), body.content_length());
         let left =
-            |bytes: usize| (ANSWER + Duration::from_secs((bytes / SLOWEST) as u64)).saturating_sub(began.elapsed());
+            |bytes: usize| (patience + Duration::from_secs((bytes / SLOWEST) as u64)).saturating_sub(began.elapsed());
         let request = self.client.request(head.method, head.uri.to_string());
         let request = request.headers(head.headers).body(reqwest::Body::wrap(body));
         let mut answer = timeout(left(sent), request.send()).await??;
@@ -93,6 +96,8 @@ impl Client {
         }
         if !answer.status().is_success() {
             body = error_code(&body).into();
+        } else if lists {
+            body = without_odd_keys(&String::from_utf8_lossy(&body)).into();
         }
         let mut response = HttpResponse::new(body.into());
         *response.status_mut() = answer.status();
@@ -125,6 +130,25 @@ impl HttpService for Client {
         };
         Err(HttpError::new_boxed(kind, text.into()))
     }
+}
+
+/// `object_store` refuses a whole listing for one key such as `a//b`. A stolen server could write that key, and so block a restore.
+fn without_odd_keys(listing: &str) -> String {
+    let is_usual = |entry: &str| {
+        let key = entry
+            .split_once("<Key>")
+            .and_then(|(_, rest)| rest.split_once("</Key>"));
+        key.is_some_and(|(key, _)| {
+            !key.contains("&#") && object_store::path::Path::parse(key).is_ok_and(|path| path.as_ref() == key)
+        })
+    };
+    let pieces = listing
+        .split_inclusive("</Contents>")
+        .map(|piece| match piece.split_once("<Contents>") {
+            Some((before, entry)) if !is_usual(entry) => before,
+            _ => piece,
+        });
+    pieces.collect()
 }
 
 /// The rest of an error's body may repeat the request, with its session token.

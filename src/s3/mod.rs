@@ -19,9 +19,9 @@ pub use location::Location;
 
 /// Bytes of one request. S3 takes 10,000 parts of 5 MiB or more.
 const PART: u64 = 8 << 20;
-/// The most objects of a listing, and the longest key that S3 allows, in bytes.
-const MOST_OBJECTS: usize = 50_000;
-const LONGEST_KEY: usize = 1024;
+/// The most objects of a listing, and the longest path in it that is kept, in bytes.
+const MOST_OBJECTS: usize = 200_000;
+const LONGEST_KEY: usize = 200;
 /// A store could send empty pages without end.
 const LISTING: Duration = Duration::from_secs(300);
 const MARK: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
@@ -39,7 +39,7 @@ pub struct Settings {
     pub secret_key: Option<Secret>,
     /// The token of a temporary key.
     pub session_token: Option<Secret>,
-    /// The only authorities that may sign the store's certificate, in PEM.
+    /// Further authorities that may sign the store's certificate, in PEM.
     pub ca_certificate: Option<String>,
 }
 
@@ -49,6 +49,9 @@ pub enum S3Error {
     /// The store refused, or was not reached.
     #[error("{0}")]
     Request(String),
+    /// A setting can't be part of a request.
+    #[error("the store's {0}, in the provider's `s3` or in Amazon's environment variables")]
+    Setting(&'static str),
     /// The store's answers contradict each other.
     #[error("the store accepted the object, and does not have all of it")]
     NotStored,
@@ -123,8 +126,7 @@ impl Settings {
             retry_timeout: Duration::from_secs(600),
             ..RetryConfig::default()
         };
-        let client = self
-            .builder(environment)
+        let client = checked(self.builder(environment))?
             .with_bucket_name(&location.bucket)
             .with_allow_http(false)
             // The store compares each part with its signed checksum.
@@ -134,6 +136,28 @@ impl Settings {
             .with_http_connector(connector)
             .build()?;
         Ok(Object { client, location })
+    }
+}
+
+/// `object_store` panics if it can't make a request of its settings.
+fn checked(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Error> {
+    let of = |key| builder.get_config_value(&key);
+    let is_url = |text: String| {
+        text.starts_with("https://") && text.parse::<::http::Uri>().is_ok() && reqwest::Url::parse(&text).is_ok()
+    };
+    let is_name = |text: String| {
+        text.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    };
+    let is_word = |key| of(key).is_none_or(|text| text.bytes().all(|byte| byte.is_ascii_graphic()));
+    if !of(Key::S3Endpoint).or(of(Key::Endpoint)).is_none_or(is_url) {
+        Err(S3Error::Setting("endpoint is no URL with https://"))
+    } else if !of(Key::Region).is_none_or(is_name) {
+        Err(S3Error::Setting("region is no plain name"))
+    } else if !is_word(Key::AccessKeyId) || !is_word(Key::Token) {
+        Err(S3Error::Setting("key or token has a space or a line break"))
+    } else {
+        Ok(builder)
     }
 }
 
@@ -241,6 +265,19 @@ async fn put_parts(upload: &mut dyn MultipartUpload, file: &mut File) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_malformed_environment_is_an_error() {
+        for (name, value) in [
+            ("AWS_ENDPOINT_URL", "minio:9000"),
+            ("AWS_ENDPOINT_URL_S3", "http://minio"),
+            ("AWS_REGION", "eu west"),
+            ("AWS_SESSION_TOKEN", "a\nb"),
+        ] {
+            let builder = Settings::default().builder([(name.to_owned(), value.to_owned())].into_iter());
+            assert!(checked(builder).is_err(), "{name}");
+        }
+    }
 
     #[test]
     fn a_configured_key_is_not_mixed_with_the_environment() {

@@ -96,6 +96,11 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
     ensure!(terraform.apply_fails()?.contains("SignatureDoesNotMatch"));
     take_and_copy(&lab)?;
 
+    apply(&format!("{key}, folder = \"elsewhere\""))?;
+    eventually("another place gets the newest snapshot at once", || {
+        Ok(store.names("elsewhere/a1").len() == 1)
+    })?;
+
     // The instance profile. The server's own rules keep these packets in the lab.
     let metadata = |rule: &str| {
         let chain = format!(
@@ -194,6 +199,9 @@ fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
     );
     store.fault("hangs")?;
     take(&lab)?;
+    // The outage blocks no repair.
+    on(&lab, "a1", "systemctl stop etcd-main etcd-snapshot@main.timer")?;
+    terraform.apply()?;
     terraform.destroy()?;
     assert_eq!(leftovers(&lab, "a1")?, "");
     Ok(())

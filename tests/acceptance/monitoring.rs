@@ -208,8 +208,6 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
         lab.wan("B", "C", Delay::ms(25.0))
     })?;
     to_lead(&lab, &THREE, "a1")?;
-    lab.cut("B", "C")?;
-    fault(&["PeerLost b1 c1", "PeerLost c1 b1"], &|| lab.heal("B", "C"))?;
     lab.limit_disk("c1", "/var/lib/etcd", 3)?;
     eventually("the disk is slow", || {
         ctl(&lab, "a1", "put key 1")?;
@@ -225,6 +223,9 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
         })?;
     }
 
+    // After a cut, etcd counts its whole length as one round trip. So this one is not repaired.
+    lab.cut("B", "C")?;
+    fire(&lab, &["PeerLost b1 c1", "PeerLost c1 b1"])?;
     // A network is lost with its agent.
     lab.power_off("c1")?;
     let lost = ["MemberDown c1", "PeerLost a1 c1"];

@@ -144,6 +144,13 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
             max_age   = "1d"
           }}
         }}
+        action "etcd_snapshot" "beside" {{
+          config {{
+            cluster   = etcd_cluster.main
+            directory = "s3://backups/daily"
+            keep      = 1
+          }}
+        }}
         "#
     );
     let configuration =
@@ -180,6 +187,12 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
         .ok()?;
     let before = store.names("daily");
     ensure!(store.names("").len() == 2 && !store.file(old).exists() && before.len() == 2);
+    // It spares the last snapshot of a resource.
+    terraform
+        .run(&["apply", "-auto-approve", "-invoke=action.etcd_snapshot.beside"])?
+        .ok()?;
+    assert_eq!(store.names("daily")[0], before[1]);
+    let before = store.names("daily");
 
     store.fault("swallows")?;
     fails_with(&terraform, &AGAIN, "does not have all of it")?;
@@ -199,6 +212,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     store.fault("denies")?;
     ensure!(terraform.apply()?.contains("The snapshot was not checked"));
     store.fault("")?;
+    terraform.set_environment("AWS_CHECKSUM_ALGORITHM", "sha256");
     terraform.run(&["apply", "-auto-approve", AGAIN[0]])?.ok()?;
     let daily = terraform.attributes("etcd_snapshot.daily")?;
     let name = daily["file"]

@@ -70,6 +70,10 @@ class Store(Handler):
         behind.request(self.command, self.path, flipped(body) if now == "flips" and writes else body, headers)
         answer = behind.getresponse()
         body = answer.read()
+        if b"<Contents>" in body:
+            # Amazon stores such a key. The server behind can't.
+            odd = b"<Contents><Key>etcd//odd</Key><Size>1</Size><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>"
+            return self.answer(answer.status, body.replace(b"<Contents>", odd + b"<Contents>", 1))
         if answer.status == 206 and now == "flips":
             body = flipped(body)
         if answer.status == 206 and now == "cuts-once":

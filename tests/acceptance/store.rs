@@ -104,7 +104,9 @@ impl Store {
     pub(crate) fn names(&self, folder: &str) -> Vec<String> {
         let entries = fs::read_dir(self.file(folder)).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let mut names: Vec<String> = names.filter(|name| name.contains(".db")).collect();
+        let mut names: Vec<String> = names
+            .filter(|name| name.contains(".db") && !name.ends_with(".kept"))
+            .collect();
         names.sort();
         names
     }

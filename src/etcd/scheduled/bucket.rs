@@ -260,7 +260,7 @@ mod tests {
     fn a_request_is_signed_as_amazons_example() {
         let example = "s3_endpoint=https://examplebucket.s3.amazonaws.com s3_region=us-east-1
             s3_secret_key=wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY
-            s3_token= now=20130524T000000Z body=$(digest </dev/null)
+            s3_token= md5= now=20130524T000000Z body=$(digest </dev/null)
             signature GET / 'max-keys=2&prefix=J'";
         assert_eq!(
             runs(example).trim(),

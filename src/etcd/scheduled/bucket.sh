@@ -25,13 +25,13 @@ hmac() { # KEY
   { printf "$(bytes_of "$key" 92 64)" && printf "$(bytes_of "$within" 0 32)"; } | digest
 }
 
-signed_headers() { printf 'host;x-amz-content-sha256;x-amz-date%s' "${s3_token:+;x-amz-security-token}"; }
+signed_headers() { printf '%shost;x-amz-content-sha256;x-amz-date%s' "${md5:+content-md5;}" "${s3_token:+;x-amz-security-token}"; }
 
 # The signature of a request at $now with the body's checksum $body.
 signature() { # METHOD PATH QUERY
   today=${now%T*}
   asked=$({
-    printf '%s\n' "$1" "$2" "$3" "host:${s3_endpoint#https://}" "x-amz-content-sha256:$body" "x-amz-date:$now" ${s3_token:+"x-amz-security-token:$s3_token"}
+    printf '%s\n' "$1" "$2" "$3" ${md5:+"content-md5:$md5"} "host:${s3_endpoint#https://}" "x-amz-content-sha256:$body" "x-amz-date:$now" ${s3_token:+"x-amz-security-token:$s3_token"}
     printf '\n%s\n%s' "$(signed_headers)" "$body"
   } | digest)
   key=$(printf 'AWS4%s' "$s3_secret_key" | hexadecimal)
@@ -70,6 +70,10 @@ encrypted() { # FILE
 # Sends a request with FILE as its body, or none. The answer is in $answer, the status in $status: 000 if there is none, and why is in $errors.
 request() { # METHOD PATH QUERY FILE SECONDS
   body=$(cat "${4:-/dev/null}" | digest)
+  # Amazon needs this checksum for a bucket with Object Lock. A system in FIPS mode has none.
+  md5=${4:+$(md5sum <"$4" 2>/dev/null | cut -d ' ' -f 1)}
+  # shellcheck disable=SC2059 # the format is the bytes
+  if [ -n "$md5" ]; then md5=$(printf "$(bytes_of "$md5" 0 16)" | base64); fi
   now=$(date -u +%Y%m%dT%H%M%SZ) status=keyless
   : >"$answer"
   load_key || return 0
@@ -77,7 +81,7 @@ request() { # METHOD PATH QUERY FILE SECONDS
   status=$(
     {
       printf 'request = "%s"\nurl = "%s%s%s"\n' "$1" "$s3_endpoint" "$2" "${3:+?$3}"
-      printf 'header = "%s"\n' "x-amz-date: $now" "x-amz-content-sha256: $body" ${s3_token:+"x-amz-security-token: $s3_token"} \
+      printf 'header = "%s"\n' "x-amz-date: $now" ${md5:+"content-md5: $md5"} "x-amz-content-sha256: $body" ${s3_token:+"x-amz-security-token: $s3_token"} \
         "Authorization: AWS4-HMAC-SHA256 Credential=$s3_access_key/${now%T*}/$s3_region/s3/aws4_request, SignedHeaders=$(signed_headers), Signature=$signed"
       if [ -n "$4" ]; then printf 'upload-file = "%s"\n' "$4"; fi
       if [ -n "$s3_authority" ]; then printf 'cacert = "%s"\n' "$s3_authority"; fi

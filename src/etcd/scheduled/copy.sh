@@ -35,6 +35,12 @@ fi
 errors=$(mktemp) answer=$(mktemp)
 trap 'rm -f "$errors" "$answer" "$sealed"' EXIT
 trap 'exit 0' TERM INT
+# A copy in another place, or for other keys, does not count.
+goal="$s3_endpoint/$s3_bucket/$s3_folder $s3_recipients"
+if [ "$(noted goal)" != "$goal" ]; then
+  rm -f "$marks.copied" "$marks.uncopied" "$marks.undeleted" "/var/lib/etcd-metrics/$cluster.bucket.prom"
+  note goal "$goal" || exit 1
+fi
 pause=2
 while true; do
   rm -f "$sealed"

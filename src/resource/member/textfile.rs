@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::model::MemberModel;
 use super::observe::Seen;
+use super::revoked::FILES;
 use super::wanted::WantedFile;
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::Layout;
@@ -17,8 +18,9 @@ pub(super) fn wanted(
     certificates: &BTreeMap<String, String>,
 ) -> Option<WantedFile> {
     member.metrics?;
-    let kinds = [("peer", "peer"), ("peer_client", "peer-client"), ("client", "server")].into_iter();
-    let ends = kinds.filter_map(|(kind, file)| Some((kind, parse(certificates.get(file)?).ok()?.not_after)));
+    let ends = FILES
+        .into_iter()
+        .filter_map(|(kind, file)| Some((kind, parse(certificates.get(file)?).ok()?.not_after)));
     let places: &[&str] = match &member.snapshots {
         None => &[],
         Some(snapshots) if snapshots.s3.is_some() => &["server", "bucket"],

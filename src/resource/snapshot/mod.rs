@@ -63,14 +63,15 @@ impl SnapshotResource {
             let detail = format!("{file} was written by something else since. Delete it if you don't need it.");
             return Ok(Diagnostic::warning("The file of a snapshot stays", detail).into());
         }
-        store.protect(file, false);
+        self.protect(&request.prior, false).await?;
         store.delete(file).await.map(|()| Diagnostics::new())
     }
 
     /// Protects the file of a state from the retention of others, or no longer. Only files in a folder need that.
-    fn protect(&self, state: &Value, protected: bool) {
-        if let (Some(file), Some(_)) = (state.get("file").as_str(), state.get("directory").as_str()) {
-            self.connections.stores().of(file).protect(file, protected);
+    async fn protect(&self, state: &Value, protected: bool) -> std::io::Result<()> {
+        match (state.get("file").as_str(), state.get("directory").as_str()) {
+            (Some(file), Some(_)) => self.connections.stores().of(file).protect(file, protected).await,
+            _ => Ok(()),
         }
     }
 
@@ -102,22 +103,28 @@ impl SnapshotResource {
             topology: &topology,
             member: request.config.get("member").as_str(),
             place: &place,
-            retention: model.retention(),
             recipients: model.age_recipients.clone(),
             stop: &context.stop,
             progress: &|_| {},
         };
-        self.protect(&request.prior, false);
-        let outcome = tokio::time::timeout(within, taking.take()).await;
-        if !matches!(outcome, Ok(Ok(_))) {
-            self.protect(&request.prior, true);
-        }
-        match outcome {
+        match tokio::time::timeout(within, taking.take()).await {
             Ok(Ok(taken)) => {
                 let state = state_of(request.planned, &taken);
-                self.protect(&state, true);
+                let released = self.protect(&request.prior, false).await;
+                if let Err(error) = self.protect(&state, true).await {
+                    let text = format!(
+                        "{} is stored, and could not be marked: {error}. The retention of other blocks may delete it.",
+                        taken.file
+                    );
+                    diagnostics.push(Diagnostic::warning("The snapshot is not protected", text));
+                }
+                let store = self.connections.stores().of(&taken.file);
+                let pruned = store
+                    .prune(&place, &model.cluster.name, model.retention(), &taken.file)
+                    .await;
+                diagnostics.append(warnings(&taken, released.and(pruned).err().as_ref()));
                 ApplyResponse {
-                    diagnostics: warnings(&taken),
+                    diagnostics,
                     private: self.written(&taken),
                     state,
                 }
@@ -125,7 +132,7 @@ impl SnapshotResource {
             Ok(Err(error)) => keep(explain(&error, &model.cluster.name, &place).into()),
             Err(_) => {
                 let text = format!(
-                    "It was not complete within {}. Nothing was changed. Raise timeouts.create and timeouts.update.",
+                    "It was not complete within {}. Nothing was deleted. Raise timeouts.create and timeouts.update.",
                     humantime::format_duration(within)
                 );
                 keep(Diagnostic::error("The snapshot took too long", text).into())
@@ -269,7 +276,8 @@ impl Resource for SnapshotResource {
                     .into()
             })
         } else {
-            self.protect(&request.prior, false);
+            // If this fails, the snapshot only stays longer.
+            self.protect(&request.prior, false).await.ok();
             Diagnostics::new()
         };
         ApplyResponse::deleted(request.prior, request.private, diagnostics)

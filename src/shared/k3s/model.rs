@@ -52,7 +52,7 @@ pub struct Datastore {
 }
 
 /// Whether two values of `datastore` are the same etcd, as far as they tell. Either only ports and files differ. Or members come and go, while
-/// one stays and the authority stays: the members of another cluster have no certificates of it.
+/// one stays and the authority stays. The members of one cluster have names in one domain.
 pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
     let hosts = |datastore: &Value| -> BTreeSet<String> {
         let endpoints = datastore.get("endpoint").as_str().unwrap_or_default();
@@ -64,7 +64,12 @@ pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
     };
     let (old, new) = (hosts(before), hosts(after));
     let same_authority = before.get("ca_file").as_str().is_some() && before.get("ca_file") == after.get("ca_file");
-    let overlap = !old.is_disjoint(&new) && new.iter().all(|host| host.starts_with("https://"));
+    let members = old.union(&new).filter(|host| *host != "https://127.0.0.1");
+    let domains: BTreeSet<Option<&str>> = members
+        .map(|host| Some(host.strip_prefix("https://")?.split_once('.')?.1))
+        .collect();
+    let named = |domain: &Option<&str>| domain.is_some_and(|domain| domain.contains(char::is_alphabetic));
+    let overlap = !old.is_disjoint(&new) && domains.len() == 1 && domains.iter().all(named);
     // The endpoints of new servers may be unknown. Terraform plans again when it knows them.
     let members_change = same_authority && (overlap || after.get("endpoint").is_unknown());
     before.is_null() == after.is_null() && (old == new || members_change)
@@ -248,6 +253,7 @@ mod tests {
         let before = at("https://a1.main:2379,https://b1.main:2379".into(), "ca");
         for (same, after) in [
             (true, at("https://a1.main:2379,https://c1.main:2379".into(), "ca")),
+            (false, at("https://a1.main:2379,https://x1.other:2379".into(), "ca")),
             (true, at(Value::Unknown, "ca")),
             (false, at("https://a1.main:2379,https://c1.main:2379".into(), "other")),
             (false, at("https://a1.main:2379,http://c1.main:2379".into(), "ca")),

@@ -47,7 +47,7 @@ remove_snapshots() {
   for place in $places; do
     if ! has_folder "$1" "$place"; then continue; fi
     rm -f "$place/.$1.scheduled.partial"* "$place/.$1.server" "$place/.$1.newest" "$place/.$1.copying"* "$place/.$1.copied" "$place/.$1.uncopied" \
-      "$place/.$1.undeleted"
+      "$place/.$1.undeleted" "$place/.$1.goal"
     if [ "$2" = delete_data ]; then
       for taken in "$place/$1"-[0-9][0-9][0-9][0-9][0-9][0-9][0-9][0-9]T[0-9][0-9][0-9][0-9][0-9][0-9]Z-r*.db; do
         rest=${taken##*Z-r}

@@ -4,6 +4,7 @@ use super::model::Place;
 use super::take::{TakeError, Taken};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
+use crate::s3::Location;
 
 /// The error for a block that has the place in `path` or `directory`.
 pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
@@ -12,7 +13,11 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
         (TakeError::File { .. }, Place::Folder(_)) => Path::of("directory"),
         _ => Path::of("cluster"),
     };
-    let detail = format!("{error}. Nothing was changed: earlier snapshots are as they were.");
+    let detail = match place {
+        // The store may have taken the upload, and then failed to say so.
+        Place::File(file) if Location::is_meant(file) => format!("{error}. Nothing was deleted."),
+        _ => format!("{error}. Nothing was changed: earlier snapshots are as they were."),
+    };
     Diagnostic::error(
         format!("There is no snapshot of the cluster {cluster}"),
         // A path keeps its spelling.
@@ -32,9 +37,9 @@ fn capital(text: &str) -> String {
     })
 }
 
-/// The warnings about a snapshot that is stored.
-pub fn warnings(taken: &Taken) -> Diagnostics {
-    let stay = taken.pruned.as_ref().err().map(|error| {
+/// The warnings about a snapshot that is stored. `pruned` is the error of the retention.
+pub fn warnings(taken: &Taken, pruned: Option<&std::io::Error>) -> Diagnostics {
+    let stay = pruned.map(|error| {
         let text = format!(
             "{} is stored. Older snapshots next to it could not be deleted: {error}. The next snapshot tries again.",
             taken.file

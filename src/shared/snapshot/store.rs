@@ -60,13 +60,11 @@ pub trait Store: Send + Sync {
     /// Succeeds also if it is gone already.
     async fn delete(&self, file: &str) -> io::Result<()>;
 
-    /// Protects the last snapshot of a resource from the retention of others, if the store can.
-    fn protect(&self, _file: &str, _protected: bool) {}
+    /// Protects the last snapshot of a resource from the retention of others, or no longer.
+    async fn protect(&self, file: &str, protected: bool) -> io::Result<()>;
 
     /// See [`Self::protect`].
-    fn is_protected(&self, _file: &str) -> bool {
-        false
-    }
+    async fn is_protected(&self, file: &str) -> io::Result<bool>;
 }
 
 /// The path of a file in a folder.
@@ -108,10 +106,12 @@ impl dyn Store {
             .into_iter()
             .filter(|one| !one.nested);
         let aged = listed.map(|one| ((now - one.name.taken_at).try_into().unwrap_or_default(), one.file));
-        let mut gone = retention.superfluous(aged.collect());
-        gone.retain(|file| file != own && !self.is_protected(file));
-        for file in &gone {
-            self.delete(file).await?;
+        let mut gone = Vec::new();
+        for file in retention.superfluous(aged.collect()) {
+            if file != own && !self.is_protected(&file).await? {
+                self.delete(&file).await?;
+                gone.push(file);
+            }
         }
         Ok(gone)
     }

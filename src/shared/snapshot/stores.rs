@@ -46,7 +46,7 @@ pub fn attributes() -> [Attribute; 2] {
             text("access_key").describe("The ID of the key. Also from `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or instance profile of this machine."),
             text("secret_key").sensitive().describe("The key itself. Also from `AWS_SECRET_ACCESS_KEY`."),
             text("session_token").sensitive().describe("The token of a temporary key. Also from `AWS_SESSION_TOKEN`."),
-            text("ca_certificate").describe("The authority that signed the store's certificate, in PEM. Default: Mozilla's list, which comes with the provider."),
+            text("ca_certificate").describe("The authority that signed the store's certificate, in PEM. Mozilla's list of authorities is trusted too."),
         ])
         .describe("How this machine reaches snapshots whose paths begin with `s3://`."),
         text("age_identity").sensitive().describe(

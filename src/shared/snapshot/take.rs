@@ -15,7 +15,7 @@ use crate::etcd::snapshot::encryption::encrypt;
 use crate::etcd::snapshot::name::Name;
 use crate::etcd::snapshot::{self, Checking, Facts, SnapshotError};
 use crate::membership::incarnation::Incarnation;
-use crate::membership::snapshot::{Candidate, Retention, SnapshotRefusal, choose};
+use crate::membership::snapshot::{Candidate, SnapshotRefusal, choose};
 use crate::platform::free_space;
 use crate::shared::members::borrowing::borrow;
 use crate::shared::members::etcd_client::EtcdClient;
@@ -42,8 +42,6 @@ pub struct Taking<'a> {
     pub member: Option<&'a str>,
     /// Where it goes.
     pub place: &'a Place,
-    /// Which earlier ones stay there.
-    pub retention: Retention,
     /// The public keys that it is encrypted for.
     pub recipients: Option<Vec<String>>,
     /// Cancelled when Terraform asks to stop.
@@ -78,8 +76,6 @@ pub struct Taken {
     pub cluster_id: u64,
     /// When it was asked for.
     pub taken_at: OffsetDateTime,
-    /// Earlier ones that were deleted.
-    pub pruned: std::io::Result<Vec<String>>,
     /// Whether the member knew no leader: what it has may be old.
     pub without_leader: bool,
 }
@@ -202,7 +198,6 @@ impl Taking<'_> {
             .put(draft, &file)
             .await
             .map_err(|source| unwritable(&file, source))?;
-        let pruned = store.prune(self.place, &self.cluster.name, self.retention, &file).await;
         Ok(Taken {
             file,
             written,
@@ -217,7 +212,6 @@ impl Taking<'_> {
             etcd_version: status.version.clone(),
             cluster_id: status.cluster_id,
             taken_at,
-            pruned,
             without_leader: !status.has_leader(),
         })
     }

@@ -17,4 +17,4 @@ if [ -n "$s3_recipients" ] && ! encrypted "$object" >/dev/null; then
 fi
 if put_object "$object" "$cluster.txt" 20; then exit 0; fi
 if may_pass && sleep 2 && put_object "$object" "$cluster.txt" 20; then exit 0; fi
-tell s3 "it can't write to the bucket $s3_bucket: $(why_not)"
+tell s3 "it can't write to the bucket $s3_bucket: $(why_not). If the member can't wait for the store, remove s3 for now"

@@ -1,6 +1,6 @@
 //! Snapshots in a bucket. They pass through a temporary file, in which they are checked.
 
-use std::io::{self, Error};
+use std::io::{self, Error, Write as _};
 
 use async_trait::async_trait;
 use time::OffsetDateTime;
@@ -68,4 +68,23 @@ impl Store for Bucket {
     async fn delete(&self, file: &str) -> io::Result<()> {
         self.open(file)?.delete().await.map_err(Error::other)
     }
+
+    async fn protect(&self, file: &str, protected: bool) -> io::Result<()> {
+        if !protected {
+            return self.delete(&marker(file)).await;
+        }
+        let note = Draft::temporary()?;
+        note.writer()?
+            .write_all(b"This snapshot belongs to a resource of Terraform.\n")?;
+        self.put(note, &marker(file)).await.map(drop)
+    }
+
+    async fn is_protected(&self, file: &str) -> io::Result<bool> {
+        Ok(self.look(&marker(file)).await?.is_some())
+    }
+}
+
+/// An object can't be changed, and some stores have no tags. So another object marks it.
+fn marker(file: &str) -> String {
+    format!("{file}.kept")
 }

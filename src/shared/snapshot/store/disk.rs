@@ -58,14 +58,16 @@ impl Store for Disk {
         if_there(fs::remove_file(file)).map(drop)
     }
 
-    fn protect(&self, file: &str, protected: bool) {
+    async fn protect(&self, file: &str, protected: bool) -> io::Result<()> {
+        // Some file systems have no modes.
         if let Err(error) = set_read_only(Path::new(file), protected) {
             tracing::debug!(file, %error, "whether the snapshot is read-only was not changed");
         }
+        Ok(())
     }
 
-    fn is_protected(&self, file: &str) -> bool {
-        fs::metadata(file).is_ok_and(|found| found.permissions().readonly())
+    async fn is_protected(&self, file: &str) -> io::Result<bool> {
+        Ok(fs::metadata(file).is_ok_and(|found| found.permissions().readonly()))
     }
 }
 
@@ -93,10 +95,10 @@ mod tests {
         let store: &(dyn Store + 'static) = &Disk;
         let prune = |keep, max_age| store.prune(&place, "main", Retention { keep, max_age }, &files[3]);
         // The last one of another resource.
-        store.protect(&files[1], true);
+        store.protect(&files[1], true).await.unwrap();
         assert_eq!(prune(Some(2), None).await.unwrap(), files[..1]);
         assert_eq!(prune(Some(2), None).await.unwrap(), files[..0]);
-        store.protect(&files[1], false);
+        store.protect(&files[1], false).await.unwrap();
         assert_eq!(prune(Some(2), None).await.unwrap(), files[1..2]);
         assert_eq!(
             prune(None, Some(std::time::Duration::from_secs(3600))).await.unwrap(),
