@@ -1,6 +1,6 @@
 //! The arrows between the rooms of the crate: who may use whom. See the code map in `src/lib.rs`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each room, and the other rooms that it may use.
@@ -236,4 +236,79 @@ fn no_decision_reads_a_sentence() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// All paths with `::` in code, with groups such as `a::{b, c}` spelt out.
+fn paths(code: &str) -> Vec<String> {
+    let (mut found, mut groups, mut word) = (Vec::new(), Vec::<String>::new(), String::new());
+    let lines = code.lines().map(|line| line.split("//").next().unwrap_or_default());
+    for letter in lines.flat_map(|line| line.chars().chain(['\n'])) {
+        if letter.is_alphanumeric() || "_:".contains(letter) {
+            word.push(letter);
+        } else if letter == '{' && word.ends_with("::") {
+            groups.push(std::mem::take(&mut word));
+        } else {
+            if !word.is_empty() {
+                found.push(groups.concat() + &std::mem::take(&mut word));
+            }
+            if letter == '}' {
+                groups.pop();
+            }
+        }
+    }
+    found.retain(|path| path.contains("::"));
+    found
+}
+
+/// The modules that are part of a circle of imports, or lead to one. `code` is by the module's path from `src`.
+fn circles(code: &BTreeMap<PathBuf, String>) -> BTreeMap<&Path, BTreeSet<PathBuf>> {
+    let resolve = |from: &Path, path: &str| {
+        let mut at = from.to_owned();
+        for part in path.split("::") {
+            match part {
+                "crate" => at.clear(),
+                "super" => drop(at.pop()),
+                name => at.push(name),
+            }
+        }
+        let module = at.ancestors().find(|module| code.contains_key(*module))?;
+        (!from.starts_with(module)).then(|| module.to_owned())
+    };
+    let imports = code.iter().map(|(from, text)| {
+        (
+            from.as_path(),
+            paths(text).iter().filter_map(|path| resolve(from, path)).collect(),
+        )
+    });
+    let mut imports: BTreeMap<&Path, BTreeSet<PathBuf>> = imports.collect();
+    while let Some((&leaf, _)) = imports.iter().find(|(_, used)| used.is_empty()) {
+        imports.remove(leaf);
+        for used in imports.values_mut() {
+            used.remove(leaf);
+        }
+    }
+    imports
+}
+
+#[test]
+fn files_import_each_other_in_no_circle() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&src, &mut files);
+    let modules = files.iter().map(|file| {
+        let mut module = file.strip_prefix(&src).unwrap().with_extension("");
+        if module.ends_with("mod") {
+            module.pop();
+        }
+        let text = std::fs::read_to_string(file).unwrap();
+        (module, text.split("mod tests {").next().unwrap().to_owned())
+    });
+    let mut code: BTreeMap<PathBuf, String> = modules.collect();
+    code.retain(|module, _| !module.iter().any(|part| part == "tests" || part == "world"));
+    assert!(circles(&code).is_empty(), "{:#?}", circles(&code));
+    code.insert(
+        "resource/member/model".into(),
+        "use super::{metrics, observe::Seen};".into(),
+    );
+    assert!(!circles(&code).is_empty(), "the test sees no circle");
 }

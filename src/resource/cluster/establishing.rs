@@ -8,9 +8,10 @@ use async_trait::async_trait;
 
 use super::clearing::{Before, Former};
 use super::linking::{Down, Linking, linked, note};
+use super::observation::Observation;
 use super::preflight::Preflight;
 use super::restoring::Restoring;
-use super::servers::{Observation, observe_and_borrow, prepare};
+use super::servers::{observe_and_borrow, prepare};
 use crate::etcd::lock::Lock;
 use crate::membership::preflight::{Findings, Verdict, judge};
 use crate::membership::whereabouts::Misplaced;

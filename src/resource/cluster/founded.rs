@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::servers::{Observation, observe, seen};
+use super::observation::Observation;
+use super::servers::{observe, seen};
 use super::{ClusterResource, READ, to_model};
 use crate::membership::founding::known;
 use crate::plugin::diagnostics::Diagnostics;

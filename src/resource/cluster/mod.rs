@@ -10,6 +10,7 @@ mod founded;
 mod import;
 mod linking;
 mod measured;
+mod observation;
 pub mod plan;
 pub mod preflight;
 mod recovering;
@@ -80,7 +81,7 @@ impl ClusterResource {
         let before = from_value::<ClusterModel>(&prior.unknown_as_null());
         match (before, topology) {
             (Ok(before), Some(topology)) => {
-                let recovering = recovering::Recovering {
+                let recovering = survivor::Recovering {
                     connections: &self.connections,
                     before: &before,
                     topology: &topology,
@@ -415,7 +416,7 @@ impl Resource for ClusterResource {
             plan::note_founded(&request.prior, &mut planned, founded);
         }
         PlanResponse {
-            requires_replace: another_cluster(&request.prior, &planned, &request.config, recovery.is_some()),
+            requires_replace: plan::another_cluster(&request.prior, &planned, &request.config, recovery.is_some()),
             planned,
             private: request.private,
             diagnostics,
@@ -487,21 +488,4 @@ impl Resource for ClusterResource {
         }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)
     }
-}
-
-/// What makes it another cluster. Peer URLs carry the scheme and are the members' identity, so TLS can't be switched on one that exists.
-/// Another token is a recovery's to give.
-fn another_cluster(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
-    let enabled = |block: &Value| block.at(&["tls", "enabled"]).as_bool().unwrap_or(true);
-    let mut paths = Vec::new();
-    if prior.is_null() {
-        return paths;
-    }
-    if enabled(prior) != enabled(config) {
-        paths.push(Path::of("tls").attribute("enabled"));
-    }
-    if prior.get("token") != planned.get("token") && !recovers {
-        paths.push(Path::of("token"));
-    }
-    paths
 }

@@ -12,7 +12,7 @@ pub use crate::shared::model::preflight::{PreflightModel, at_another_port, attri
 pub use reading::disk;
 use reading::{only_dialled, probed};
 
-use super::servers::Observation;
+use super::observation::Observation;
 use crate::host::{Output, PRIVILEGE, RunError, Script};
 use crate::membership::preflight::{Findings, Outcome, Pair, PreflightRefusal, Server, Verdict, table};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};

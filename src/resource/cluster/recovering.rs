@@ -3,14 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::time::Duration;
 
 use futures::future::join_all;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use super::servers::observe;
-use super::survivor;
+use super::survivor::{self, QUESTION, Recovering};
 use crate::etcd::layout::{Layout, unit_name};
 use crate::etcd::put_away::{self, Further};
 use crate::host::{Host, PRIVILEGE, RunError, Script};
@@ -20,14 +19,9 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::members::borrowing::borrow;
-use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::founding::FOUNDED;
-use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{StepError, on_each, root_file, stamp};
-use crate::topology::{ClusterName, Topology};
-
-/// How long a member may take to answer: without a quorum it may not answer at all.
-pub(super) const QUESTION: Duration = Duration::from_secs(5);
+use crate::topology::ClusterName;
 
 /// The attribute `recovery`.
 #[derive(Clone, Debug, Deserialize)]
@@ -64,7 +58,7 @@ pub(super) fn attribute() -> Attribute {
     )
 }
 
-pub(super) fn at() -> Path {
+fn at() -> Path {
     Path::of("recovery")
 }
 
@@ -223,18 +217,6 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
     // The state may be from before its members came. Whether the survivor has data to go on from its server says.
     planned.set("founding", FOUNDED);
     (Some(recovery), diagnostics)
-}
-
-/// What a recovery is made with.
-pub(super) struct Recovering<'a> {
-    /// The connections to the servers.
-    pub connections: &'a Connections,
-    /// The cluster as it was.
-    pub before: &'a ClusterModel,
-    /// Its topology.
-    pub topology: &'a Topology,
-    /// How long a server may take to be reached.
-    pub within: Duration,
 }
 
 impl Recovering<'_> {

@@ -5,58 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use super::linking;
+use super::observation::Observation;
 use super::preflight::Preflight;
 use crate::etcd::restoring::Order;
 use crate::etcd::wal::HAS_LOG;
 use crate::etcd::{look_up, names};
 use crate::host::{ClockOffset, FileSpec, Host, MOUNTS, Output, PRIVILEGE, RunError, Script, said};
 use crate::membership::founding::{Holding, Seen};
-use crate::membership::preflight::Disk;
-use crate::membership::whereabouts::Machine;
 use crate::reconcile::clear::{Cleared, Members};
-use crate::reconcile::establish::{Observed, Permit};
+use crate::reconcile::establish::Permit;
 use crate::shared::members::etcd_client::Lent;
 use crate::shared::servers::each::{Each, root_file, stamp};
 use crate::shared::servers::{mounted, ports, whereabouts};
 use crate::topology::{ServerName, Topology, hosts_block};
-
-/// What one server holds, with the view that is in its hosts file.
-#[derive(Clone, Debug, Default)]
-pub struct Observation {
-    /// For the decision on founding.
-    pub holding: Holding,
-    /// Data of a former member of a cluster of this name, which was set aside.
-    pub aside: Vec<String>,
-    /// Whether a process of its member runs.
-    pub runs: bool,
-    /// Its clock against ours.
-    pub clock: Option<ClockOffset>,
-    /// Whether it answers a preflight: what kind of machine it is, or why it does not. `None` where it was not to.
-    pub listening: Option<Result<String, String>>,
-    /// How its disk is, if that was measured.
-    pub disk: Option<Disk>,
-    /// The machine that answered.
-    pub machine: Machine,
-    /// A certificate to talk to the members with, if it was asked for one.
-    pub lent: Option<Lent>,
-    /// The addresses that the names of the servers have on this one. What else is in its block is under the name that it
-    /// has there.
-    pub addresses: BTreeMap<String, String>,
-    /// Services by which members find each other, and which are stopped.
-    pub stopped: Vec<String>,
-}
-
-impl Observation {
-    /// What the decisions need of it.
-    pub fn observed(&self) -> Observed {
-        Observed {
-            holding: self.holding.clone(),
-            runs: self.runs,
-            machine: self.machine.clone(),
-            aside: self.aside.clone(),
-        }
-    }
-}
 
 /// Observes one server. Changes nothing; with a preflight, it listens for that from now on.
 ///

@@ -5,18 +5,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::recovering::{QUESTION, Recovering, at};
 use crate::etcd::api::{ApiTarget, Pages};
 use crate::etcd::metrics::Metrics;
 use crate::etcd::{program, restoring};
 use crate::host::{Host, Output, PRIVILEGE, Script};
 use crate::membership::recovery::{Log, Wanted};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
 use crate::shared::members::borrowing::borrow;
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{root_file, stamp};
 use crate::shared::servers::ports;
+use crate::topology::Topology;
 
 /// How long the survivor may take to read its log, and how long until its data is made anew: it is read and written once.
 const REMAKE: Duration = Duration::from_secs(1800);
@@ -24,6 +26,21 @@ const REMAKE: Duration = Duration::from_secs(1800);
 const LEADS: Duration = Duration::from_secs(60);
 /// From one look to the next.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a member may take to answer: without a quorum it may not answer at all.
+pub(super) const QUESTION: Duration = Duration::from_secs(5);
+
+/// What a recovery is made with.
+pub(super) struct Recovering<'a> {
+    /// The connections to the servers.
+    pub connections: &'a Connections,
+    /// The cluster as it was.
+    pub before: &'a ClusterModel,
+    /// Its topology.
+    pub topology: &'a Topology,
+    /// How long a server may take to be reached.
+    pub within: Duration,
+}
 
 /// Has the survivor go on. Safe to repeat.
 pub(super) async fn go_on(recovering: &Recovering<'_>, wanted: &Wanted) -> Diagnostics {
@@ -36,7 +53,9 @@ pub(super) async fn go_on(recovering: &Recovering<'_>, wanted: &Wanted) -> Diagn
                 "The cluster {} is not recovered from server {name} yet",
                 recovering.before.name
             );
-            Diagnostic::error(summary, text).at(at().attribute("survivor")).into()
+            Diagnostic::error(summary, text)
+                .at(Path::of("recovery").attribute("survivor"))
+                .into()
         }
     }
 }

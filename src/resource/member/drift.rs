@@ -1,7 +1,7 @@
 //! What differs on a server from what the last apply left there, beyond what has an attribute of its own: the attribute
 //! `drift`, which a plan shows and an apply empties.
 
-mod difference;
+pub(super) mod difference;
 
 pub(super) use difference::{Difference, Drift, Kind, add};
 use difference::{has, kinds};
@@ -13,7 +13,7 @@ use super::revoked;
 use super::scheduled;
 use super::service_files::service_files;
 use super::textfile;
-use super::wanted::{self, WantedFile};
+use super::wanted;
 use crate::membership::damage::Damage;
 use crate::membership::member::{Data, Service};
 use crate::plugin::value::Value;
@@ -77,12 +77,12 @@ pub(super) fn drift(whole: &WholeResource, seen: &Seen, awaits_adoption: bool) -
     let files = service_files(&whole.member, &whole.topology, &whole.layout, &whole.version, seen);
     let textfile = textfile::wanted(&whole.member, &whole.layout, &seen.certificates);
     for file in files.iter().flatten().chain(&textfile) {
-        if let Some(kind) = of_file(file, seen) {
+        if let Some(kind) = file.difference(seen) {
             found.note(&file.path, kind);
         }
     }
     if let Ok(Some(list)) = revoked::wanted(&whole.member, &whole.layout)
-        && let Some(kind) = of_file(&list, seen)
+        && let Some(kind) = list.difference(seen)
     {
         let text = match kind {
             Kind::Missing => "is missing",
@@ -194,15 +194,4 @@ fn is_other_program(whole: &WholeResource, seen: &Seen) -> bool {
     let left = whole.member.binary_sha256.as_ref();
     left.zip(seen.binary_sum.as_ref())
         .is_some_and(|(left, there)| left != there)
-}
-
-/// How a file differs from the wanted one.
-pub(super) fn of_file(file: &WantedFile, seen: &Seen) -> Option<Kind> {
-    if file.is_there(seen) {
-        None
-    } else if seen.files.contains_key(&file.path) {
-        Some(Kind::Differs)
-    } else {
-        Some(Kind::Missing)
-    }
 }

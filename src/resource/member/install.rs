@@ -6,12 +6,13 @@ use std::time::Duration;
 use super::binary::{self, BinaryError};
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
+use super::file::WantedFile;
 use super::observe::{self, Look, Seen};
 use super::revoked;
 use super::scheduled;
 use super::service_files::{guard_file, service_files};
 use super::textfile;
-use super::wanted::{self, Certificates, WantedFile, certificates, configurations};
+use super::wanted::{self, Certificates, certificates, configurations};
 use crate::etcd::config::{check, restarting};
 use crate::etcd::names;
 use crate::etcd::restoring::{self, Order, snapshot_folder};
@@ -106,7 +107,7 @@ impl BringUp<'_> {
         }
         files.extend(certificates.files.iter().cloned());
         // Connections that were accepted before are closed by a restart alone.
-        let revoked = revoked::wanted(member, layout)?;
+        let revoked = revoked::wanted(member, layout).map_err(wanted::WantedError::from)?;
         let other_list = revoked.as_ref().is_some_and(|list| !list.is_there(seen));
         files.extend(revoked);
         let scheduled = scheduled::wanted(member, topology, layout, self.version, seen)?;

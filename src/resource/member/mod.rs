@@ -1,6 +1,7 @@
 //! `etcd_member`: the etcd that runs on one server.
 
 mod adopt;
+mod backend;
 mod binary;
 mod bring_up;
 mod close_stale_connections;
@@ -10,12 +11,14 @@ mod diagnostics;
 mod drift;
 mod errors;
 mod etcd_3_4;
+mod file;
 mod import;
 mod install;
 pub(super) mod leave;
 pub(super) mod membership_changes;
 mod metrics;
 pub mod model;
+mod moved;
 mod object;
 mod observe;
 mod plan;
@@ -96,7 +99,7 @@ impl MemberResource {
     }
 
     async fn bring_up(&self, mut request: ApplyRequest, within: Duration) -> ApplyResponse {
-        scheduled::refine(&request.config, &mut request.planned);
+        scheduled::model::refine(&request.config, &mut request.planned);
         let deadline = Instant::now() + within;
         let prior = request.prior.clone();
         let claim = match Claim::new(prior.is_null(), &request.private) {
@@ -132,7 +135,7 @@ impl MemberResource {
             existed: !prior.is_null(),
             suspect: drift::is_copied(&prior),
             program: Known::new(&prior, &request.planned),
-            moved: redial::moved(&whole.member, &whole.topology, &prior),
+            moved: moved::moved(&whole.member, &whole.topology, &prior),
             deadline,
             claim: &claim,
             etcd_client: OnceLock::new(),
@@ -303,7 +306,7 @@ impl Resource for MemberResource {
             diagnostics.push(warning);
         }
         diagnostics.append(plan::wrong_keys(&planned, &request.config));
-        scheduled::refine(&request.config, &mut planned);
+        scheduled::model::refine(&request.config, &mut planned);
         if PrivateState::read(&request.private).has(Note::Unverified) {
             // The last apply was stopped before it had seen the member at work: this one shall.
             planned.set("service", Value::Unknown);

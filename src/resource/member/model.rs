@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 
 use super::metrics::{self, MetricsModel};
-use super::scheduled::{self, ScheduledModel};
+use super::scheduled::model::{self as scheduled, ScheduledModel};
 use crate::etcd::config::{OptionError, check_option, owned_option};
 use crate::etcd::layout::hidden_above;
 use crate::etcd::release::{Arch, Sha256Sum, carried_sum};

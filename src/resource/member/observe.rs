@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::model::MemberModel;
-use super::scheduled::{self, SeenScheduled};
 use crate::etcd::layout::Layout;
 use crate::etcd::program;
 use crate::etcd::release::Sha256Sum;
 use crate::etcd::restoring::Order;
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_LOG};
+use crate::etcd::{restoring, scheduled};
 use crate::host::{Host, Output, PRIVILEGE, RunError, Script};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::member::{Data, Service};
@@ -209,7 +209,7 @@ pub(super) fn append(script: Script, member: &MemberModel, layout: &Layout, look
             None => ports,
         })
         .unwrap_or_default();
-    scheduled::given(script, member, layout, look)
+    for_snapshots(script, member, layout, look)
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
         .set("unit", layout.unit_name())
@@ -227,6 +227,47 @@ pub(super) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .line(program::SCRIPT)
         .line(include_str!("../../shared/scripts/lend.sh"))
         .line(include_str!("observe.sh"))
+}
+
+/// The timer for snapshots, as the server has it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SeenScheduled {
+    /// Whether the timer waits for its time.
+    pub active: bool,
+    /// Whether it starts at boot.
+    pub enabled: bool,
+    /// Whether the folder is there.
+    pub directory: bool,
+    /// What is in the way on this server: on which attribute, and what.
+    pub wrong: Option<(&'static str, String)>,
+}
+
+impl SeenScheduled {
+    /// What an observing script found.
+    pub fn of(output: &Output) -> Self {
+        let wrong = ["schedule", "directory", "tools"]
+            .into_iter()
+            .find_map(|what| Some((what, output.value(&format!("snapshots.{what}"))?.to_owned())));
+        Self {
+            active: output.value("timer.ActiveState") == Some("active"),
+            enabled: output.value("timer.UnitFileState") == Some("enabled"),
+            directory: output.value("snapshots") == Some("there"),
+            wrong,
+        }
+    }
+}
+
+/// What an observing script needs to know. Whether something on the server is in the way is looked at where it is asked for.
+fn for_snapshots(script: Script, member: &MemberModel, layout: &Layout, look: Look<'_>) -> Script {
+    let model = member.snapshots.as_ref();
+    let schedule = model.filter(|_| look.obstacles).map(|model| model.schedule.as_str());
+    let directory = model.map(|model| model.directory(layout)).unwrap_or_default();
+    let version = Version::parse(&member.version).ok();
+    script
+        .set("timer", scheduled::timer_name(layout.cluster()))
+        .set("schedule", schedule.unwrap_or_default())
+        .set("snapshot_directory", directory)
+        .set("reader", version.as_ref().map_or("etcdctl", restoring::tool))
 }
 
 fn number(output: &Output, key: &str) -> Option<f64> {

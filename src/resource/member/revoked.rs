@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::file::WantedFile;
 use super::model::MemberModel;
-use super::wanted::{WantedError, WantedFile};
-use crate::etcd::certificates::{parse, revocation_list};
+use crate::etcd::certificates::{CertificateError, parse, revocation_list};
 use crate::etcd::layout::Layout;
 use crate::plugin::value::Value;
 
@@ -25,7 +25,7 @@ pub(super) fn is_wanted(member: &MemberModel) -> bool {
 ///
 /// # Errors
 /// If it can't be made.
-pub(super) fn wanted(member: &MemberModel, layout: &Layout) -> Result<Option<WantedFile>, WantedError> {
+pub(super) fn wanted(member: &MemberModel, layout: &Layout) -> Result<Option<WantedFile>, CertificateError> {
     if !is_wanted(member) {
         return Ok(None);
     }

@@ -1,161 +1,25 @@
-//! The attribute `snapshots`: snapshots that the server takes of its member by itself.
+//! Installs the timer and the scripts for the attribute `snapshots`.
 
 mod bucket;
-
-use serde::Deserialize;
+pub(super) mod model;
 
 use super::binary;
-use super::drift::{self, Drift, Kind};
+use super::drift::difference::{Drift, Kind};
 use super::errors::BringUpError;
-use super::model::{MemberModel, default_data_dir};
-use super::observe::{Look, Seen};
-use super::wanted::WantedFile;
+use super::file::WantedFile;
+use super::model::MemberModel;
+use super::observe::Seen;
 use crate::etcd::layout::Layout;
-use crate::etcd::restoring;
 use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
-use crate::etcd::scheduled::{self, Scheduled, calendar};
+use crate::etcd::scheduled::{self, Scheduled};
 use crate::etcd::version::Version;
-use crate::host::{Host, Output, PRIVILEGE, Script, Secret};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::Attribute;
+use crate::host::{Host, PRIVILEGE, Script, Secret};
 use crate::plugin::value::Value;
-use crate::topology::{ClusterName, Topology};
-use bucket::BucketModel;
+use crate::topology::Topology;
+use model::{KEEP, paths};
 
-/// How many stay unless the configuration says otherwise.
-const KEEP: u32 = 24;
 /// The key of a timer that does nothing, in `drift`.
 const TIMER: &str = "snapshot timer";
-
-/// The attribute.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct ScheduledModel {
-    /// When.
-    pub schedule: String,
-    /// How many stay.
-    #[serde(default)]
-    pub keep: Option<u32>,
-    /// Where they go.
-    #[serde(default)]
-    pub directory: Option<String>,
-    /// Where copies of them go.
-    #[serde(default)]
-    pub s3: Option<BucketModel>,
-}
-
-/// What was seen of it on the server.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SeenScheduled {
-    /// Whether the timer waits for its time.
-    pub active: bool,
-    /// Whether it starts at boot.
-    pub enabled: bool,
-    /// Whether the folder is there.
-    pub directory: bool,
-    /// What is in the way on this server: on which attribute, and what.
-    pub wrong: Option<(&'static str, String)>,
-}
-
-impl SeenScheduled {
-    /// What an observing script found.
-    pub fn of(output: &Output) -> Self {
-        let wrong = ["schedule", "directory", "tools"]
-            .into_iter()
-            .find_map(|what| Some((what, output.value(&format!("snapshots.{what}"))?.to_owned())));
-        Self {
-            active: output.value("timer.ActiveState") == Some("active"),
-            enabled: output.value("timer.UnitFileState") == Some("enabled"),
-            directory: output.value("snapshots") == Some("there"),
-            wrong,
-        }
-    }
-}
-
-/// The attribute's schema.
-pub(crate) fn attribute() -> Attribute {
-    Attribute::object("snapshots", vec![
-        Attribute::string("schedule").required().describe(
-            "The times, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. They are in the server's time zone, unless \
-             the expression ends with one. A snapshot begins up to a minute later at random, so that the members don't all do it at once.",
-        ),
-        Attribute::number("keep").default(i64::from(KEEP)).describe(
-            "How many stay on the server. The oldest are deleted when another one is in place. Default: 24.",
-        ),
-        Attribute::string("directory").or_computed().describe(
-            "The folder on the server that they go to, root's alone. Default: `/var/lib/etcd-snapshots/<cluster>`.",
-        ),
-        bucket::attribute(),
-    ])
-    .describe(
-        "Snapshots that the server takes of its own member by a systemd timer. They don't need the machine that runs Terraform. Default: none.",
-    )
-}
-
-/// Checks what the configuration alone tells.
-pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
-    let snapshots = config.get("snapshots");
-    let at = |attribute: &'static str| Path::of("snapshots").attribute(attribute);
-    if let Some(schedule) = snapshots.get("schedule").as_str()
-        && let Err(why) = calendar::check(schedule)
-    {
-        let text = format!(
-            "{schedule:?} is no calendar expression of systemd's: {why}. Examples: \"hourly\", \"*-*-* 03:30\" (every day), \
-             \"Sun 04:00\", \"*:0/15\" (every quarter of an hour)."
-        );
-        diagnostics.push(Diagnostic::error("Invalid schedule", text).at(at("schedule")));
-    }
-    let keep = snapshots.get("keep");
-    let whole = keep.as_i64().and_then(|keep| u32::try_from(keep).ok());
-    if !keep.is_null() && !keep.is_unknown() && whole.is_none_or(|keep| keep == 0) {
-        let text = "It has to be a whole number, 1 at least.";
-        diagnostics.push(Diagnostic::error("Invalid keep", text).at(at("keep")));
-    }
-    bucket::validate(snapshots.get("s3"), &at("s3"), diagnostics);
-    // The default of the data directory hangs on the name.
-    let name = config.at(&["cluster", "name"]).as_str();
-    let cluster = name.and_then(|name| ClusterName::parse(name).ok());
-    let data = config.get("data_dir");
-    let data = match data.as_str() {
-        Some(data) => Some(data.to_owned()),
-        None => name.filter(|_| data.is_null()).map(default_data_dir),
-    };
-    let layout = cluster
-        .zip(data)
-        .and_then(|(cluster, data)| Layout::new(&cluster, Some(&data)).ok());
-    if let (Some(layout), Some(directory)) = (layout, snapshots.get("directory").as_str())
-        && let Err(error) = scheduled::directory(&layout, directory)
-    {
-        diagnostics.push(Diagnostic::error("Invalid directory for snapshots", error.to_string()).at(at("directory")));
-    }
-}
-
-/// Says where they go, where the configuration does not.
-pub(crate) fn refine(config: &Value, planned: &mut Value) {
-    let cluster = planned.at(&["cluster", "name"]).as_str();
-    let cluster = cluster.and_then(|name| ClusterName::parse(name).ok());
-    let mut snapshots = planned.get("snapshots").clone();
-    if let (Some(cluster), Value::Map(_), true) =
-        (cluster, &snapshots, config.at(&["snapshots", "directory"]).is_null())
-    {
-        snapshots.set("directory", scheduled::default_directory(&cluster));
-        planned.set("snapshots", snapshots);
-    }
-}
-
-/// The files by path, wanted or not.
-pub(crate) fn paths(layout: &Layout) -> [String; 7] {
-    let cluster = layout.cluster();
-    [
-        scheduled::script_file(layout),
-        scheduled::service_file(cluster),
-        scheduled::timer_file(cluster),
-        secret_file(layout),
-        authority_file(layout),
-        copying::script_file(layout),
-        copying::service_file(cluster),
-    ]
-}
 
 /// What is to be on the server.
 pub(crate) struct Wanted {
@@ -211,7 +75,15 @@ pub(crate) fn wanted(
     };
     // The key is there before the script that needs it.
     let s3 = model.s3.as_ref();
-    let mut files = s3.map(|s3| s3.files(layout)).unwrap_or_default();
+    let secret = s3.and_then(|s3| {
+        Some(file(
+            secret_file(layout),
+            0o600,
+            s3.secret_key.as_ref()?.expose().into(),
+        ))
+    });
+    let authority = s3.and_then(|s3| Some(file(authority_file(layout), 0o600, s3.ca_certificate.clone()?)));
+    let mut files: Vec<WantedFile> = secret.into_iter().chain(authority).collect();
     if let Some(bucket) = &what.bucket {
         files.push(file(copy_script, 0o700, bucket.script(layout, &what)));
         files.push(file(copy_service, 0o644, copying::service(layout, &what)));
@@ -283,14 +155,6 @@ pub(crate) async fn try_bucket(
     }
 }
 
-impl ScheduledModel {
-    /// Where they go.
-    pub fn directory(&self, layout: &Layout) -> String {
-        let default = || scheduled::default_directory(layout.cluster());
-        self.directory.clone().unwrap_or_else(default)
-    }
-}
-
 /// Whether it is all there as it is wanted, or nothing where nothing is.
 pub(crate) fn in_place(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen) -> bool {
     differences(wanted, layout, seen).is_empty()
@@ -306,7 +170,7 @@ pub(crate) fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen)
     }
     let Some(wanted) = wanted else { return found };
     for file in &wanted.files {
-        if let Some(kind) = drift::of_file(file, seen) {
+        if let Some(kind) = file.difference(seen) {
             found.note(&file.path, kind);
         }
     }
@@ -364,19 +228,6 @@ pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
             .line("systemctl start --no-block \"$copier\""),
         false => script,
     }
-}
-
-/// What an observing script needs to know. Whether something on the server is in the way is looked at where it is asked for.
-pub(crate) fn given(script: Script, member: &MemberModel, layout: &Layout, look: Look<'_>) -> Script {
-    let model = member.snapshots.as_ref();
-    let schedule = model.filter(|_| look.obstacles).map(|model| model.schedule.as_str());
-    let directory = model.map(|model| model.directory(layout)).unwrap_or_default();
-    let version = Version::parse(&member.version).ok();
-    script
-        .set("timer", scheduled::timer_name(layout.cluster()))
-        .set("schedule", schedule.unwrap_or_default())
-        .set("snapshot_directory", directory)
-        .set("reader", version.as_ref().map_or("etcdctl", restoring::tool))
 }
 
 #[cfg(test)]

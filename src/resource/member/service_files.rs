@@ -2,9 +2,9 @@
 
 use super::binary;
 use super::errors::BringUpError;
+use super::file::WantedFile;
 use super::model::MemberModel;
 use super::observe::Seen;
-use super::wanted::WantedFile;
 use crate::etcd::layout::Layout;
 use crate::etcd::names;
 use crate::etcd::unit::{self, UnitSpec};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::file::WantedFile;
 use super::model::MemberModel;
 use super::observe::Seen;
 use super::revoked::FILES;
-use super::wanted::WantedFile;
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile::{FOLDER, member_file, of_member};

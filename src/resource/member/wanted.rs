@@ -1,16 +1,13 @@
 //! What is to be on the server for a member: configuration, certificates, unit.
 
-mod file;
-
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use time::{Duration, OffsetDateTime};
 
-pub use file::WantedFile;
-
-use super::drift::{Difference, Drift, Kind};
+use super::drift::difference::{Difference, Drift, Kind};
+use super::file::WantedFile;
 use super::model::MemberModel;
 use super::observe::Seen;
 use super::{metrics, revoked};
@@ -401,7 +398,7 @@ pub fn compared_files(layout: &Layout) -> Vec<String> {
     files.push(layout.founding_file().to_string());
     files.push(layout.revoked_file().to_string());
     files.push(textfile::member_file(layout.cluster()));
-    files.extend(super::scheduled::paths(layout));
+    files.extend(super::scheduled::model::paths(layout));
     let certificates = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
     files.extend(certificates.iter().map(|name| pki(layout, &format!("{name}.crt"))));
     files.extend(

@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::etcd::layout::Layout;
-use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, Part, authority_file, secret_file};
+use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, Part};
 use crate::host::{Host, RunError, Script, Secret};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
-use crate::resource::member::wanted::WantedFile;
 use crate::shared::model::durations::SNAPSHOT_AGE;
 use crate::shared::snapshot::model::validate_age_and_recipients;
 
@@ -149,23 +147,6 @@ impl BucketModel {
             max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
             own_authority: self.ca_certificate.is_some(),
         }
-    }
-
-    /// The files beside the script, as far as their contents are known.
-    pub fn files(&self, layout: &Layout) -> Vec<WantedFile> {
-        let secret = self.secret_key.as_ref().map(|key| (secret_file(layout), key.expose()));
-        let authority = self
-            .ca_certificate
-            .as_ref()
-            .map(|pem| (authority_file(layout), pem.as_str()));
-        let files = secret.into_iter().chain(authority);
-        files
-            .map(|(path, contents)| WantedFile {
-                path,
-                mode: 0o600,
-                contents: contents.into(),
-            })
-            .collect()
     }
 
     /// Has the server write a small object. Says why it can't.

@@ -1,4 +1,6 @@
-use super::*;
+use super::model::{refine, validate};
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
 
 fn complaints(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<String> {
     let snapshots = { snapshots.iter() }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::openssh::{Agent, HostSettings};
+use super::openssh::{Agent, HostSettings, certificate_beside};
 use super::{ConfigError, SshConfig};
 use crate::host::{Credential, Identity, Secret};
 use crate::platform::{has_agent, with_home};
@@ -12,11 +12,6 @@ struct GivenKey {
     /// From the file of the same name that ends in `.pub`.
     public_beside: Option<Identity>,
     certificate: Option<String>,
-}
-
-/// Where OpenSSH looks for the certificate of a key.
-pub(super) fn certificate_beside(key: &Path) -> PathBuf {
-    PathBuf::from(format!("{}-cert.pub", key.display()))
 }
 
 /// Whether a certificate is one for this key. Its text ends in the key's own comment, so only the key's algorithm and wire form tell.

@@ -180,7 +180,7 @@ impl HostSettings {
 
     /// The certificate for a key: the one beside it, or one of `CertificateFile`.
     pub(super) fn certificates_of<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
-        std::iter::once(super::credentials::certificate_beside(key)).chain(self.certificate_files.iter().cloned())
+        std::iter::once(certificate_beside(key)).chain(self.certificate_files.iter().cloned())
     }
 }
 
@@ -205,6 +205,11 @@ impl Jump {
             port: port.and_then(|port| port.parse().ok()),
         }
     }
+}
+
+/// Where OpenSSH looks for the certificate of a key.
+pub(super) fn certificate_beside(key: &Path) -> PathBuf {
+    PathBuf::from(format!("{}-cert.pub", key.display()))
 }
 
 #[cfg(test)]

@@ -2,9 +2,10 @@
 
 use sha2::{Digest as _, Sha256};
 
+use super::drift::difference::Kind;
+use super::observe::Seen;
 use crate::etcd::layout::Layout;
 use crate::host::{FileSpec, Script};
-use crate::resource::member::observe::Seen;
 
 /// A file that is to be on the server, owned by root and readable by the member.
 #[derive(Clone)]
@@ -23,6 +24,16 @@ impl WantedFile {
         seen.files
             .get(&self.path)
             .is_some_and(|sum| *sum == sha256(&self.contents))
+    }
+
+    /// How the server's file differs.
+    pub fn difference(&self, seen: &Seen) -> Option<Kind> {
+        let kind = if seen.files.contains_key(&self.path) {
+            Kind::Differs
+        } else {
+            Kind::Missing
+        };
+        (!self.is_there(seen)).then_some(kind)
     }
 
     /// Writes it, if it differs.

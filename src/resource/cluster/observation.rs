@@ -1,0 +1,48 @@
+//! The observed state of one server.
+
+use std::collections::BTreeMap;
+
+use crate::host::ClockOffset;
+use crate::membership::founding::Holding;
+use crate::membership::preflight::Disk;
+use crate::membership::whereabouts::Machine;
+use crate::reconcile::establish::Observed;
+use crate::shared::members::etcd_client::Lent;
+
+/// What one server holds, with the view that is in its hosts file.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// For the decision on founding.
+    pub holding: Holding,
+    /// Data of a former member of a cluster of this name, which was set aside.
+    pub aside: Vec<String>,
+    /// Whether a process of its member runs.
+    pub runs: bool,
+    /// Its clock against ours.
+    pub clock: Option<ClockOffset>,
+    /// Whether it answers a preflight: what kind of machine it is, or why it does not. `None` where it was not to.
+    pub listening: Option<Result<String, String>>,
+    /// How its disk is, if that was measured.
+    pub disk: Option<Disk>,
+    /// The machine that answered.
+    pub machine: Machine,
+    /// A certificate to talk to the members with, if it was asked for one.
+    pub lent: Option<Lent>,
+    /// The addresses that the names of the servers have on this one. What else is in its block is under the name that it
+    /// has there.
+    pub addresses: BTreeMap<String, String>,
+    /// Services by which members find each other, and which are stopped.
+    pub stopped: Vec<String>,
+}
+
+impl Observation {
+    /// What the decisions need of it.
+    pub fn observed(&self) -> Observed {
+        Observed {
+            holding: self.holding.clone(),
+            runs: self.runs,
+            machine: self.machine.clone(),
+            aside: self.aside.clone(),
+        }
+    }
+}
