@@ -1,5 +1,6 @@
 //! What a preflight found, to what stands in the way of the servers that are to form a cluster or to join one.
 
+mod firewall;
 mod round_trips;
 mod table;
 
@@ -7,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
+pub use firewall::{Filtered, Firewall};
 pub use table::table;
 
 /// etcd itself warns from here on (`rafthttp/probing_status.go`).
@@ -38,6 +40,8 @@ pub struct Findings {
     pub servers: BTreeMap<String, Server>,
     /// The directed pairs that were dialled.
     pub pairs: Vec<Pair>,
+    /// Of the servers that others did not reach.
+    pub firewalls: BTreeMap<String, Firewall>,
 }
 
 /// What was found on one server.
@@ -142,6 +146,8 @@ pub struct Bulk {
 pub struct Verdict {
     /// What keeps the servers from forming a cluster that works.
     pub refusals: Vec<PreflightRefusal>,
+    /// Firewalls that may be the cause.
+    pub filtered: Vec<Filtered>,
     /// What makes it slow, or could not be looked at.
     pub warnings: Vec<Warning>,
     /// The longest round trip between two servers, in ms.
@@ -226,6 +232,7 @@ pub fn judge(findings: &Findings) -> Verdict {
             }
             all
         });
+    verdict.filtered = firewall::filtered(findings);
     verdict.sources = unexpected;
     verdict
 }

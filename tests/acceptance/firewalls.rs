@@ -5,7 +5,7 @@ use etcd_lab::{Builder, Lab};
 use serde_json::{Map, Value, json};
 
 use crate::configuration::{Configuration, STATUS};
-use crate::outside::{on, one_cluster};
+use crate::outside::{on, one_cluster, with_stand_in};
 use crate::prefix;
 use crate::terraform::Terraform;
 
@@ -118,4 +118,42 @@ fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Resul
     terraform.write("terraform.tfstate", &state)?;
     assert_eq!(change(&lab, &terraform, &FOUR)?, cluster);
     Ok(())
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
+    const TWO: [&str; 2] = ["a1", "b1"];
+    let lab = Builder::standard(&prefix("opens")).only(&TWO).up()?;
+    let mut fewer = flows(&lab, "peer_flows", &TWO)?;
+    fewer.remove("b1 peer from a1");
+    allow_only(&lab, &fewer)?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    terraform.configure(&Configuration::new(&lab, &TWO, "3.6.16")?.render())?;
+    for (program, answer, words) in [
+        ("firewall-cmd", "running", "source address=203.0.113.11 port port=2380"),
+        (
+            "ufw",
+            "Status: active",
+            "ufw allow proto tcp from 203.0.113.11 to any port 2380",
+        ),
+        (
+            "iptables",
+            "-A INPUT -j REJECT --reject-with icmp-host-prohibited",
+            "iptables -I INPUT -s 203.0.113.11",
+        ),
+    ] {
+        let said = with_stand_in(&lab, "b1", program, answer, || terraform.apply_fails())?;
+        ensure!(said.contains(words) && !said.contains("Server a1"), "{said}");
+    }
+    let said = terraform.complaints()?.remove(0).text;
+    on(
+        &lab,
+        "b1",
+        said.lines()
+            .find(|line| line.starts_with("  nft "))
+            .context(said.clone())?,
+    )?;
+    terraform.apply()?;
+    one_cluster(&lab, &TWO).map(drop)
 }

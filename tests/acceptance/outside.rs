@@ -270,6 +270,22 @@ pub(crate) fn on(lab: &Lab, host: &str, script: &str) -> Result<String> {
     output.ok().with_context(|| format!("on {host}: {script}"))
 }
 
+/// Runs `act` while a program of the host only prints this answer.
+pub(crate) fn with_stand_in<T>(
+    lab: &Lab,
+    host: &str,
+    program: &str,
+    answer: &str,
+    act: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let file = format!("/usr/local/sbin/{program}");
+    lab.write_file(host, &file, format!("#!/bin/sh\necho '{answer}'\n").as_bytes())?;
+    on(lab, host, &format!("chmod 755 {file}"))?;
+    let outcome = act();
+    on(lab, host, &format!("rm {file}"))?;
+    outcome
+}
+
 /// What a destroy must not leave: units, users, a block in the hosts file, configuration, listening ports, processes. Nothing
 /// is an empty text.
 pub(crate) fn leftovers(lab: &Lab, host: &str) -> Result<String> {

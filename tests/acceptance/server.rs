@@ -5,6 +5,7 @@ use etcd_lab::{Builder, HostSpec, Lab, PASSWORD, Site};
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::outside::with_stand_in;
 use crate::prefix;
 use crate::terraform::{Terraform, VERSIONS};
 
@@ -195,4 +196,17 @@ fn a_cluster_on_hardened_machines() -> Result<()> {
     terraform.nothing_to_do()?;
     crate::outside::one_cluster(&lab, &hosts)?;
     terraform.destroy().map(drop)
+}
+
+#[test]
+fn an_old_systemd_is_refused() -> Result<()> {
+    let lab = Builder::standard(&prefix("old-init")).only(&["a1"]).up()?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    terraform.configure(&Configuration::new(&lab, &["a1"], "3.6.16")?.only_servers().render())?;
+    let said = with_stand_in(&lab, "a1", "systemctl", "systemd 219", || terraform.apply_fails())?;
+    ensure!(said.contains("It has version 219"), "{said}");
+    with_stand_in(&lab, "a1", "systemctl", "systemd 239 (239-82.el8)", || {
+        terraform.apply()
+    })
+    .map(drop)
 }

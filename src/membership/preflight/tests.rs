@@ -32,6 +32,7 @@ fn findings(pairs: Vec<Pair>) -> Findings {
     Findings {
         servers: servers.map(|(name, network)| (name.to_owned(), server(network))).into(),
         pairs,
+        ..Findings::default()
     }
 }
 

@@ -14,7 +14,7 @@ use reading::{only_dialled, probed};
 
 use super::observation::Observation;
 use crate::host::{Output, PRIVILEGE, RunError, Script};
-use crate::membership::preflight::{Findings, Outcome, Pair, PreflightRefusal, Server, Verdict, table};
+use crate::membership::preflight::{Findings, Firewall, Outcome, Pair, PreflightRefusal, Server, Verdict, table};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::shared::model::cluster::ClusterModel;
@@ -174,7 +174,29 @@ impl<'a> Preflight<'a> {
             }
         }
         findings.settle_round_trips();
+        findings.firewalls = self.firewalls(&findings.pairs, within).await;
         findings
+    }
+
+    /// Asks only servers that others did not reach. So a good preflight has no further round trip.
+    async fn firewalls(&self, pairs: &[Pair], within: Duration) -> BTreeMap<String, Firewall> {
+        let mut servers = self.cluster.servers.clone();
+        servers.retain(|name, _| {
+            pairs
+                .iter()
+                .any(|pair| pair.to == *name && matches!(pair.outcome, Outcome::Closed(_)))
+        });
+        let script = &Script::new("looking for a firewall")
+            .timeout(ENDING)
+            .line(include_str!("preflight/firewall.sh"));
+        let answers = on_each(self.connections, &servers, within, false, |_, host| async move {
+            host.run_checked(script).await
+        })
+        .await;
+        answers
+            .into_iter()
+            .filter_map(|(name, output)| Some((name, Firewall::parse(output.ok()?.value("firewall")?)?)))
+            .collect()
     }
 
     /// Whom a server dials, and whether the preflight answers there: where members run already, their etcd does. What can't be tried is
@@ -318,7 +340,7 @@ pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     let at = Path::of("servers");
     if !verdict.refusals.is_empty() {
         let summary = format!("The servers of cluster {cluster} are not ready");
-        diagnostics.push(Diagnostic::error(summary, explain(&verdict.refusals)).at(at.clone()));
+        diagnostics.push(Diagnostic::error(summary, explain(verdict)).at(at.clone()));
     }
     if !verdict.warnings.is_empty() {
         // One for all: Terraform shows only the first of several with the same summary.
@@ -329,7 +351,8 @@ pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     diagnostics
 }
 
-fn explain(refusals: &[PreflightRefusal]) -> String {
+fn explain(verdict: &Verdict) -> String {
+    let refusals = &verdict.refusals;
     let mut text = String::from("Nothing was changed on any server.\n");
     let pairs = table(refusals);
     if !pairs.is_empty() {
@@ -339,6 +362,9 @@ fn explain(refusals: &[PreflightRefusal]) -> String {
              Open it in the firewall or security group of the server in column \"to\". If that server is behind NAT, forward the port to its private \
              address. Servers connect to the private_address within their network, and to the public_address from other networks.\n"
         );
+    }
+    for firewall in &verdict.filtered {
+        let _ = write!(text, "\n{firewall}");
     }
     for refusal in refusals
         .iter()

@@ -31,6 +31,9 @@ const KNOWN: Duration = Duration::from_secs(60);
 /// How long a refresh waits for a machine that does not answer.
 const READ: Duration = Duration::from_secs(20);
 
+/// `systemd-run --collect` came with this version (systemd's NEWS).
+const OLDEST_SYSTEMD: u32 = 236;
+
 /// The block.
 pub struct ServerResource {
     connections: Arc<Connections>,
@@ -246,6 +249,15 @@ fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
             )
             .at(Path::of("private_address")),
         );
+    }
+    if let InitSystem::Systemd {
+        version: version @ 1..OLDEST_SYSTEMD,
+    } = facts.init_system
+    {
+        diagnostics.push(Diagnostic::error(
+            format!("The systemd of server {} is too old", server.name),
+            format!("It has version {version}, and the provider needs {OLDEST_SYSTEMD} or later. Nothing was changed. Use a newer system, such as RHEL 8, Amazon Linux 2023 or Debian 12."),
+        ));
     }
     if !facts.has_systemd() {
         diagnostics.push(Diagnostic::error(

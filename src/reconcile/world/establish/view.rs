@@ -126,7 +126,7 @@ impl Backend for View<'_> {
         });
         Findings {
             servers: servers.collect(),
-            pairs: Vec::new(),
+            ..Findings::default()
         }
     }
 

@@ -105,7 +105,10 @@ fn the_error_is_a_table_and_words() {
         },
         PreflightRefusal::Clock("c1".to_owned(), 20_000),
     ];
-    insta::assert_snapshot!(explain(&refusals));
+    insta::assert_snapshot!(explain(&Verdict {
+        refusals: refusals.to_vec(),
+        ..Verdict::default()
+    }));
 }
 
 /// Answers one connection as a server does, or as a stranger; the port.

@@ -1,0 +1,121 @@
+//! The firewall on a server that others can't reach, and the commands that open it.
+
+use std::net::IpAddr;
+
+use super::{Findings, Outcome};
+
+/// A program that filters a server's incoming connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Firewall {
+    /// The default of Fedora and RHEL.
+    Firewalld,
+    /// The default of Ubuntu.
+    Ufw,
+    /// Plain rules, as in the images of Oracle Cloud.
+    Iptables,
+    /// Family, table and name of a chain that drops by default.
+    Nftables(String),
+}
+
+impl Firewall {
+    /// Reads a server's answer. A user may paste the chain's name into a root shell, so it has to be plain.
+    pub fn parse(answer: &str) -> Option<Self> {
+        let is_plain = |word: &&str| {
+            word.starts_with(char::is_alphabetic)
+                && word.len() <= 64
+                && word
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
+        };
+        match answer.splitn(4, ' ').collect::<Vec<_>>().as_slice() {
+            ["firewalld"] => Some(Self::Firewalld),
+            ["ufw"] => Some(Self::Ufw),
+            ["iptables"] => Some(Self::Iptables),
+            ["nftables", chain @ ..] if chain.len() == 3 && chain.iter().all(is_plain) => {
+                Some(Self::Nftables(chain.join(" ")))
+            }
+            _ => None,
+        }
+    }
+
+    fn command(&self, source: IpAddr, port: u16) -> String {
+        let (version, ip) = if source.is_ipv4() { (4, "ip") } else { (6, "ip6") };
+        match self {
+            Self::Firewalld => format!(
+                "firewall-cmd --permanent --add-rich-rule='rule family=ipv{version} source address={source} port port={port} protocol=tcp accept' \
+                 && firewall-cmd --reload"
+            ),
+            Self::Ufw => format!("ufw allow proto tcp from {source} to any port {port}"),
+            Self::Iptables => format!("{ip}tables -I INPUT -s {source} -p tcp --dport {port} -j ACCEPT"),
+            Self::Nftables(chain) => format!("nft insert rule {chain} {ip} saddr {source} tcp dport {port} accept"),
+        }
+    }
+}
+
+/// The connections that a server's firewall may have stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Filtered {
+    server: String,
+    firewall: Firewall,
+    flows: Vec<(IpAddr, u16)>,
+}
+
+pub(super) fn filtered(findings: &Findings) -> Vec<Filtered> {
+    let each = findings.firewalls.iter().map(|(server, firewall)| {
+        let closed = findings
+            .pairs
+            .iter()
+            .filter(|pair| pair.to == *server && !pair.linked && matches!(pair.outcome, Outcome::Closed(_)));
+        // A single source is the private address of a server in another network, whose public address changes.
+        let known = closed.filter(|pair| pair.expected_sources.len() > 1);
+        Filtered {
+            server: server.clone(),
+            firewall: firewall.clone(),
+            flows: known
+                .filter_map(|pair| Some((*pair.expected_sources.first()?, pair.port)))
+                .collect(),
+        }
+    });
+    each.filter(|one| !one.flows.is_empty()).collect()
+}
+
+impl std::fmt::Display for Filtered {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (name, lasts) = match self.firewall {
+            Firewall::Firewalld => ("firewalld", true),
+            Firewall::Ufw => ("ufw", true),
+            Firewall::Iptables => ("iptables", false),
+            Firewall::Nftables(_) => ("nftables", false),
+        };
+        writeln!(
+            f,
+            "Server {} filters connections with {name}. To open the port there, run as root:\n",
+            self.server
+        )?;
+        for (source, port) in &self.flows {
+            writeln!(f, "  {}", self.firewall.command(*source, *port))?;
+        }
+        if !lasts {
+            writeln!(f, "\nAlso add this to the rules that the server loads at boot.")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_adds_no_command_of_its_own() {
+        assert!(Firewall::parse("nftables inet filter input").is_some());
+        for hostile in [
+            "nftables inet filter input;id",
+            "nftables inet filter input accept",
+            "nftables -f a b",
+            "ufw; id",
+        ] {
+            assert_eq!(Firewall::parse(hostile), None, "{hostile}");
+        }
+    }
+}
