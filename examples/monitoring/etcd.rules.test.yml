@@ -128,7 +128,7 @@ tests:
       - series: 'etcd_network_peer_round_trip_time_seconds_sum{job="etcd", cluster="main", instance="a1", To="c"}'
         values: "0+1x90"
       - series: 'etcd_network_peer_round_trip_time_seconds_count{job="etcd", cluster="main", instance="a1", To="c"}'
-        values: "0+2x90"
+        values: "0+1x90"
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", cluster="main", instance="a1", le="0.128"}'
         values: "0x90"
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", cluster="main", instance="a1", le="0.256"}'
@@ -148,7 +148,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, cluster: main, instance: a1, peer: c1 }
             exp_annotations:
-              summary: "A round trip from a1 to c1 takes 500ms"
+              summary: "etcd's probe from a1 to c1 takes 1s"
               description: "Writes wait for it if the leader needs this member for its quorum."
       - eval_time: 80m
         alertname: EtcdSlowDisk

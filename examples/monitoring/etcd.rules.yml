@@ -87,13 +87,14 @@ groups:
           summary: "The etcd cluster {{ $labels.cluster }} changes its leader again and again"
           description: "Compare the round trips with `election_timeout` of `etcd_cluster`."
 
+      # etcd's probes measure about twice the round trip of the line.
       - alert: EtcdFarPeer
-        expr: etcd:pair_round_trip_seconds > 0.3
+        expr: etcd:pair_round_trip_seconds > 0.6
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "A round trip from {{ $labels.instance }} to {{ $labels.peer }} takes {{ $value | humanizeDuration }}"
+          summary: "etcd's probe from {{ $labels.instance }} to {{ $labels.peer }} takes {{ $value | humanizeDuration }}"
           description: "Writes wait for it if the leader needs this member for its quorum."
 
       - alert: EtcdSlowDisk
