@@ -9,7 +9,7 @@ use crate::membership::whereabouts::Machine;
 use crate::reconcile::establish::Observed;
 use crate::shared::members::etcd_client::Lent;
 
-/// What one server holds, with the view that is in its hosts file.
+/// The cluster's files on one server, and the view in its hosts file.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     /// For the decision on founding.
@@ -36,7 +36,7 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// What the decisions need of it.
+    /// The facts that decisions need.
     pub fn observed(&self) -> Observed {
         Observed {
             holding: self.holding.clone(),

@@ -257,7 +257,7 @@ fn not_whole(attribute: &str, longest: i64) -> Diagnostic {
     Diagnostic::error(format!("Invalid {attribute}"), text).at(Path::of(attribute))
 }
 
-/// What makes it another cluster. Peer URLs carry the scheme and are the members' identity, so TLS can't be switched on one that exists.
+/// The changed attributes that need a new cluster. Peer URLs carry the scheme and are the members' identity, so TLS can't be switched on one that exists.
 /// Another token is a recovery's to give.
 pub(super) fn another_cluster(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
     let enabled = |block: &Value| block.at(&["tls", "enabled"]).as_bool().unwrap_or(true);

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// How long a member may take to answer: without a quorum it may not answer at all.
 pub(super) const QUESTION: Duration = Duration::from_secs(5);
 
-/// What a recovery is made with.
+/// The context of one recovery.
 pub(super) struct Recovering<'a> {
     /// The connections to the servers.
     pub connections: &'a Connections,

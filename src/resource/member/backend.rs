@@ -31,7 +31,7 @@ use crate::shared::members::hand_over::hand_over;
 use crate::shared::members::survey::Survey;
 use crate::shared::members::turn::{TurnError, take_lock};
 
-/// What was seen on the member's server, compared with what is to be there.
+/// The server's observed state, compared with the desired state.
 pub(super) struct Sight {
     seen: Seen,
     plan: Plan,
@@ -41,7 +41,7 @@ pub(super) struct Sight {
 struct Reached<'a, 'b> {
     member: &'a BringUp<'b>,
     host: &'a Host,
-    /// What was left undone about peers that moved, in words.
+    /// Warnings about moved peers that the member did not connect to.
     left: Mutex<Vec<String>>,
 }
 
@@ -108,8 +108,8 @@ impl BringUp<'_> {
         }
     }
 
-    /// Where nobody gave the key of the authority that issues, as after an import or in the middle of a rotation, the member's own
-    /// certificate does to talk to the others.
+    /// The authority's key may be missing, as after an import or during a rotation. Then the member's own
+    /// certificate is used to connect to the others.
     async fn borrow_certificate(&self, host: &Host) -> Result<(), BringUpError> {
         let Some(authorities) = &self.member.cluster.certificate_authorities else {
             return Ok(());
@@ -134,7 +134,7 @@ impl BringUp<'_> {
         Ok(Sight { seen, plan })
     }
 
-    /// What the state is to say. Before the member answers, its IDs are those that its founding gives it.
+    /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
     fn up(&self, up: bring_up::Up<Reached<'_, '_>>, left: Vec<String>) -> Up {
         let (member_id, cluster_id) = match up.status {
             Some(status) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),

@@ -7,7 +7,7 @@ use super::model::MemberModel;
 use crate::plugin::value::Value;
 use crate::topology::{Endpoint, Topology};
 
-/// What a member has to dial anew.
+/// The connections that a member has to open again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Moved {
     /// The peers that it dials at another address than before, by name, and where.

@@ -238,7 +238,7 @@ pub struct SeenScheduled {
     pub enabled: bool,
     /// Whether the folder is there.
     pub directory: bool,
-    /// What is in the way on this server: on which attribute, and what.
+    /// An obstacle on this server: its attribute, and the reason.
     pub wrong: Option<(&'static str, String)>,
 }
 
