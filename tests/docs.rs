@@ -266,7 +266,7 @@ fn pages_of_the_registry_have_front_matter() {
         }
         // The provider's own page has none.
         assert_eq!(
-            front.contains("subcategory: \""),
+            front.contains("subcategory: \"") && !front.contains("subcategory: \"\""),
             name != "docs/index.md",
             "{name}: subcategory"
         );

@@ -101,6 +101,29 @@ fn programs_are_asked_for_their_version_by_no_root() {
     });
 }
 
+/// The others ask for systemd's version, or tell a user what to run.
+#[test]
+fn only_one_module_runs_the_programs_of_an_init_system() {
+    let allowed = [
+        "host/init.rs",
+        "host/init/systemd.sh",
+        "host/init/sandbox.sh",
+        "host/init/openrc.sh",
+        "host/facts.rs",
+        "etcd/put_away.rs",
+        "shared/k3s/unit.rs",
+        "shared/k3s/guard.sh",
+        "resource/member/diagnostics.rs",
+        "membership/member/refusal.rs",
+    ];
+    only_in("use the functions of host/init.rs", &allowed, |line| {
+        !line.contains('`')
+            && ["systemctl ", "journalctl ", "systemd-run ", "rc-service ", "rc-update "]
+                .iter()
+                .any(|program| line.contains(program))
+    });
+}
+
 #[test]
 fn locks_are_roots() {
     only_in("a lock is taken", &["host/privilege.sh"], |line| {

@@ -366,6 +366,12 @@ pub fn binaries_dir(version: &Version) -> ServerPath {
     ServerPath(format!("/usr/local/lib/etcd/{version}"))
 }
 
+/// The same on a server whose `/usr/local/lib` is read-only, closed, or mounted with `noexec`.
+#[must_use]
+pub fn other_binaries_dir(version: &Version) -> ServerPath {
+    ServerPath(format!("/opt/etcd-releases/{version}"))
+}
+
 fn visible(path: &ServerPath) -> Result<(), PathError> {
     if HIDDEN.iter().any(|hidden| path.is_within(hidden)) {
         return Err(PathError {

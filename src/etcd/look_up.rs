@@ -78,7 +78,7 @@ pub fn begin(script: Script, cluster: &ClusterName) -> Script {
     script
         .set("look_up", timer_name(cluster))
         .write_file(&FileSpec::of_root(program_file(cluster), 0o755, program))
-        .line("changed=0")
+        .line("services_prepare; changed=0")
         .write_file(&FileSpec::of_root(service, 0o644, self::service(cluster)))
         .write_file(&FileSpec::of_root(timer, 0o644, timer_text))
         .line(include_str!("look_up/begin.sh"))

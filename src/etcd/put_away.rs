@@ -2,6 +2,7 @@
 
 use super::layout::Layout;
 use super::{look_up, names, scheduled};
+use crate::host::retire_by_hand;
 use crate::topology::hosts_block;
 
 /// Timers that a server can have in addition to its member.
@@ -30,9 +31,9 @@ pub fn command(layout: &Layout, further: Further) -> String {
     // Within the data directory, which may be a disk of its own.
     let data = format!("{}/member", layout.data_dir());
     format!(
-        "systemctl disable --now {}; mv -T {data} {data}.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; systemctl daemon-reload; \
-         userdel {}; sed -i '/^{}$/,/^{}$/d' /etc/hosts",
-        units.join(" "),
+        "{}; mv -T {data} {data}.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; systemctl daemon-reload 2>/dev/null; \
+         userdel {}; sed -i '/^{}$/,/^{}$/d' /etc/hosts $(grep -ls '^# BEGIN etcd' /etc/cloud/templates/hosts.*)",
+        retire_by_hand(&units),
         files.join(" "),
         layout.user(),
         hosts_block::begin_mark(cluster),

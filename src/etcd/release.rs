@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::layout::binaries_dir;
+use super::layout::ServerPath;
 use super::version::{Minor, Version};
 
 /// Where the etcd project publishes its releases.
@@ -130,9 +130,9 @@ pub const FETCH: &str = include_str!("release/fetch.sh");
 
 /// The arguments of `fetch_etcd` for an archive of this version, not yet quoted for a shell.
 #[must_use]
-pub fn fetch_arguments(archive: &Archive, version: &Version) -> Vec<String> {
+pub fn fetch_arguments(archive: &Archive, version: &Version, folder: &ServerPath) -> Vec<String> {
     let sum = archive.sha256.as_ref().map(Sha256Sum::as_str).unwrap_or_default();
-    let own = [binaries_dir(version).as_str(), &archive.url, sum].map(str::to_owned);
+    let own = [folder.as_str(), &archive.url, sum].map(str::to_owned);
     let programs = programs(version).iter().map(|program| (*program).to_owned());
     own.into_iter().chain(programs).collect()
 }

@@ -13,17 +13,18 @@ use super::restoring;
 use super::textfile;
 use super::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, WRITABLE};
 use super::version::Version;
-use crate::host::PRIVILEGE;
+use crate::host::{PRIVILEGE, SERVICE_STATE};
 use crate::topology::ClusterName;
 use bucket::Bucket;
 
 /// How many mebibytes are left free on the disk.
 const RESERVE_MIB: u32 = 512;
 /// Folders with files of ours, which go with the member.
-const OURS: [&str; 4] = [
+const OURS: [&str; 5] = [
     textfile::FOLDER,
     "/etc/etcd",
     "/usr/local/lib/etcd",
+    "/opt/etcd-releases",
     "/var/lib/etcd-restore",
 ];
 
@@ -221,7 +222,7 @@ endpoint={}
 pki={pki}
 tools={tools}
 reader={}
-{PRIVILEGE}{}{}{after}",
+{PRIVILEGE}{SERVICE_STATE}{}{}{after}",
         layout.cluster(),
         layout.unit_name(),
         what.directory,

@@ -8,7 +8,7 @@ use super::{servers_parameter, topology, wrong};
 use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
-use crate::shared::model::flows::{ACCESS, Flow, K3S, PEER, Service, between, flows_type, is_outbound_only};
+use crate::shared::model::flows::{ACCESS, Flow, K3S, LINK, PEER, Service, between, flows_type, is_outbound_only};
 
 /// `peer_flows(servers)`.
 pub struct PeerFlows;
@@ -42,7 +42,7 @@ impl Function for PeerFlows {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        of_servers(arguments, &[PEER])
+        of_servers(arguments, &[PEER, LINK])
     }
 }
 

@@ -1,8 +1,9 @@
 //! From a fresh socket to an authenticated session: handshake, host key, credentials. Blocks; it runs on a thread of its own.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::errors::ConnectError;
+use super::host_certificate::HostCertificate;
 use super::known_hosts::{self, HostKey, Known, Verdict};
 use super::link::{Attempt, Fault, Methods, Session, Transport};
 use super::methods;
@@ -58,7 +59,9 @@ pub(super) fn establish(
         disagrees: matches!(fault, Fault::NoAgreement(_)),
         error: broken("shaking hands", fault),
     })?;
-    let Some(key) = session.host_key().and_then(HostKey::from_blob) else {
+    let certificate = session.host_key().and_then(HostCertificate::parse);
+    let certified = certificate.as_ref().map(|certificate| certificate.key.clone());
+    let Some(key) = certified.or_else(|| HostKey::from_blob(session.host_key()?)) else {
         return Err(broken(
             "shaking hands",
             Fault::Broken("the host key can't be understood".to_owned()),
@@ -66,7 +69,10 @@ pub(super) fn establish(
         .into());
     };
     // Before this, nothing that is secret is sent.
-    let unused = judge(target, &known, &key)?;
+    let unused = match known.authorities() {
+        [] => judge(target, &known, &key)?,
+        _ => judge_with_authorities(target, &known, &key, certificate.as_ref()).map(|()| Vec::new())?,
+    };
     fits_pin(target, &key)?;
     authenticate(&session, target, |fault| broken("authenticating", fault))?;
     Ok((session, Shown { key, unused }))
@@ -118,7 +124,12 @@ fn host_key_preference(known: &Known) -> Vec<&'static str> {
             .any(|known| known == method || (*known == "ssh-rsa" && method.starts_with("rsa-")))
     };
     let (first, then): (Vec<&str>, Vec<&str>) = methods::HOST_KEYS.iter().copied().partition(is_known);
-    [first, then].concat()
+    let certificates = if known.authorities().is_empty() {
+        &[]
+    } else {
+        methods::HOST_CERTIFICATES
+    };
+    [&first, certificates, &then].concat()
 }
 
 /// Whether the machine may be believed; with the lines that could have said more.
@@ -145,6 +156,49 @@ fn judge(target: &Target, known: &Known, key: &HostKey) -> Result<Vec<String>, C
             seen,
         }),
     }
+}
+
+/// A known key is right without a certificate. An unknown one is refused without one, also with `accept_new`: the user has named an authority.
+fn judge_with_authorities(
+    target: &Target,
+    known: &Known,
+    key: &HostKey,
+    certificate: Option<&HostCertificate>,
+) -> Result<(), ConnectError> {
+    for shown in certificate
+        .map(|certificate| &certificate.authority)
+        .into_iter()
+        .chain([key])
+    {
+        if let Verdict::Revoked { .. } = known.judge(shown) {
+            judge(target, known, shown)?;
+        }
+    }
+    if known.judge(key) == Verdict::Right {
+        return Ok(());
+    }
+    let (host, _) = target.known_place();
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let why = match certificate {
+        None => "it showed no certificate".to_owned(),
+        Some(shown) if known.authorities().iter().all(|(key, _)| *key != shown.authority) => {
+            format!(
+                "its certificate is from another authority, {}",
+                shown.authority.fingerprint()
+            )
+        }
+        Some(shown) => match shown.check(host, now) {
+            Ok(()) => return Ok(()),
+            Err(flaw) => format!("its certificate {flaw}"),
+        },
+    };
+    let lines: Vec<&str> = known.authorities().iter().map(|(_, origin)| origin.as_str()).collect();
+    Err(ConnectError::NotCertified {
+        server: target.to_string(),
+        known_from: lines.join(", "),
+        why,
+        seen: Box::new(key.clone()),
+    })
 }
 
 /// Tries the credentials in order. What the server accepts is only asked for when all failed: it costs a round trip.

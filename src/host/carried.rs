@@ -20,9 +20,28 @@ pub(super) fn forwards_none(refusal: &str) -> bool {
     refusal.contains("administratively prohibited")
 }
 
+/// How many connections to one member are open at most: for its API, its metrics, and one that is being closed.
+const AT_ONCE: usize = 3;
+
+/// Whether the machine can make connections in either way. It costs some round trips.
+pub(super) async fn is_possible(link: &Link) -> bool {
+    let Ok((_tunnel, opened)) = link.tcp("127.0.0.1", 1) else {
+        return true;
+    };
+    if !matches!(timeout(DIAL, opened).await, Ok(Ok(Err(refusal))) if forwards_none(&refusal)) {
+        return true;
+    }
+    let sessions = (0..AT_ONCE).map(|_| start(link, "exec bash -c 'printf connected:; read -r'".to_owned()));
+    futures::future::join_all(sessions).await.iter().all(Result::is_ok)
+}
+
 /// Opens one. An error says what the shell said.
 pub(super) async fn open(link: &Link, address: &str, port: u16) -> Result<Near, String> {
     let command = format!("exec bash -c {} {} {port}", quote(SCRIPT), quote(address));
+    start(link, command).await
+}
+
+async fn start(link: &Link, command: String) -> Result<Near, String> {
     let mut running = link.execute(command).map_err(|error| error.to_string())?;
     let mut said = Vec::new();
     let connecting = async {

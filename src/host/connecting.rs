@@ -28,6 +28,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 /// Pause after the server has refused the credentials. OpenSSH 9.8 and later adds 5 s of penalty for each such login, and takes no more
 /// connections from 15 s on (`PerSourcePenalties` in sshd_config(5)).
 const REFUSED_PAUSE: Duration = Duration::from_secs(6);
+/// A cloud's agent may add the key some seconds after the SSH server starts. fail2ban bans at the fifth refusal (`maxretry`).
+const MOST_REFUSALS: u32 = 4;
 /// How long a name without an address is looked up again, as of a machine that is only being created.
 const NAME: Duration = Duration::from_secs(30);
 /// From one address of a name to the next when the first doesn't answer (RFC 8305 suggests 250 ms).
@@ -61,7 +63,7 @@ where
 {
     let started = Instant::now();
     let mut pause = FIRST_PAUSE;
-    let mut attempts = 0;
+    let (mut attempts, mut refusals) = (0, 0);
     let mut before: Option<ConnectError> = None;
     let mut refused: Option<ConnectError> = None;
     loop {
@@ -90,10 +92,11 @@ where
             tracing::debug!(server, attempts, %error, "not connected yet");
         }
         if error.is_refusal() {
-            refused = Some(error.clone());
-            pause = REFUSED_PAUSE;
+            refused.get_or_insert_with(|| error.clone());
+            pause = REFUSED_PAUSE * (1 << refusals);
+            refusals += 1;
         }
-        if Instant::now() + pause >= deadline {
+        if Instant::now() + pause >= deadline || refusals == MOST_REFUSALS {
             // An attempt that the end of all patience cut off says less than the one before it.
             let cut_off = until == deadline && matches!(error, ConnectError::TimedOut { .. });
             // A server that has refused us too often ends further connections without a reason.
@@ -364,8 +367,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_new_machine_is_not_asked_so_often_that_it_shuts_us_out() {
-        let (outcome, ignored) = with_penalties(Duration::from_secs(5), Duration::from_secs(100)).await;
+        let (outcome, ignored) = with_penalties(Duration::from_secs(5), Duration::from_secs(40)).await;
         assert!(outcome.is_ok() && ignored == 0, "{outcome:?}, {ignored}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wrong_key_is_offered_too_seldom_for_fail2ban() {
+        let (outcome, _) = with_penalties(Duration::ZERO, Duration::MAX).await;
+        assert!(
+            matches!(outcome, Err(ConnectError::GaveUp { attempts: 4, waited, .. }) if waited.as_secs() == 42),
+            "{outcome:?}"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -65,6 +65,22 @@ pub enum ConnectError {
         /// Lines about it in known_hosts files that can't be used, each with the reason.
         unused: Vec<String>,
     },
+    /// A known_hosts file has an authority for the machine, and that does not vouch for it.
+    #[error(
+        "{server}: {known_from} names a certificate authority for it, but {why}. Nothing was sent. Sign its host key for this name. Or compare {} on \
+         the machine, and write this into its `ssh`:\n  host_key = \"{}\"",
+        .seen.fingerprint(), .seen.line()
+    )]
+    NotCertified {
+        /// `user@host:port`.
+        server: String,
+        /// The files and lines of the authorities.
+        known_from: String,
+        /// The flaw of its certificate.
+        why: String,
+        /// The key that it showed.
+        seen: Box<HostKey>,
+    },
     /// Another key than the known one. Never retried.
     #[error(
         "{server}: ITS HOST KEY HAS CHANGED: expected {}, but it showed {}. Either the machine was installed again, or another machine intercepts \
@@ -176,6 +192,7 @@ impl ConnectError {
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::HostKeyUnknown { .. }
+            | Self::NotCertified { .. }
             | Self::HostKeyChanged { .. }
             | Self::HostKeyRevoked { .. }
             | Self::HostKeySource { .. }
@@ -205,6 +222,7 @@ impl ConnectError {
             | Self::BastionRefused { .. } => true,
             Self::Bastion { source, .. } => source.may_pass(),
             Self::HostKeyUnknown { .. }
+            | Self::NotCertified { .. }
             | Self::HostKeyChanged { .. }
             | Self::HostKeyRevoked { .. }
             | Self::HostKeySource { .. }

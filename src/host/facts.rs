@@ -3,10 +3,12 @@
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
+use super::carried;
 use super::clock::ClockOffset;
 use super::errors::RunError;
 use super::hosts::Host;
 use super::output::Output;
+use super::said;
 use super::script::Script;
 
 /// What a machine says about itself.
@@ -24,6 +26,10 @@ pub struct Facts {
     pub kernel: String,
     /// What starts services.
     pub init_system: InitSystem,
+    /// The settings of the sandbox that the machine can't apply. `None` if it could not be tried.
+    pub sandbox_omits: Option<Vec<String>>,
+    /// Whether [`Host::tcp`] works there.
+    pub has_tunnels: bool,
     /// The host name.
     pub hostname: String,
     /// Addresses of all interfaces, loopback included.
@@ -50,6 +56,11 @@ pub enum InitSystem {
         /// The first number that `systemctl --version` prints; 0 when it prints none.
         version: u32,
     },
+    /// OpenRC.
+    OpenRc {
+        /// Packages that the server needs and lacks, by Alpine's names. A server with systemd has them all.
+        lacks: Vec<String>,
+    },
     /// Anything else: the name of process 1.
     Other(String),
 }
@@ -65,13 +76,6 @@ pub enum CloudInit {
     Disabled,
 }
 
-impl Facts {
-    /// Whether systemd starts services.
-    pub fn has_systemd(&self) -> bool {
-        matches!(self.init_system, InitSystem::Systemd { .. })
-    }
-}
-
 impl Host {
     /// Asks the machine about itself: one script.
     ///
@@ -79,7 +83,12 @@ impl Host {
     /// [`RunError`].
     pub async fn facts(&self) -> Result<Facts, RunError> {
         let output = self.run_checked(&script()).await?;
-        Ok(parse(&output, SystemTime::now()))
+        let mut facts = parse(&output, SystemTime::now());
+        // Most machines have bash and ten sessions. They are spared the round trips.
+        if output.value("few_means").is_some() {
+            facts.has_tunnels = carried::is_possible(&self.link_and_sudo().await?.0).await;
+        }
+        Ok(facts)
     }
 }
 
@@ -97,7 +106,20 @@ tell machine "$(uname -m)"
 read -r kernel </proc/sys/kernel/osrelease && tell kernel "$kernel"
 read -r hostname </proc/sys/kernel/hostname && tell hostname "$hostname"
 read -r init </proc/1/comm && tell init "$init"
-if [ -d /run/systemd/system ]; then tell systemd "$(systemctl --version 2>/dev/null | { read -r _ version _; echo "$version"; })"; fi
+if [ -d /run/systemd/system ]; then tell systemd "$(systemctl --version 2>/dev/null | { read -r _ version _; echo "$version"; })"
+elif [ -f /run/openrc/softlevel ]; then
+  tell openrc yes
+  setpriv --reuid=65534 --ambient-caps=-all true 2>/dev/null && flock --help 2>&1 | grep -q timeout || tell_each lacks util-linux
+  command -v useradd >/dev/null || tell_each lacks shadow
+  command -v ss >/dev/null || tell_each lacks iproute2
+fi
+if ! command -v bash >/dev/null || grep -qsiE '^[[:space:]]*MaxSessions[[:space:]=]+[0-3]([^0-9]|$)' /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*; then tell few_means yes; fi
+if sandbox_omits; then
+  for old in /etc/systemd/system/etcd-*.service.d/terraform-sandbox.conf; do
+    if [ -z "$omitted" ] && [ -f "$old" ]; then omitted=$(sed -n 's/=.*//p' "$old" | tr '\n' ' '); fi
+  done
+  tell sandbox_omits "$omitted"
+fi
 "#,
     )
     .line(ADDRESSES)
@@ -128,6 +150,9 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
         Some(version) => InitSystem::Systemd {
             version: version.trim().parse().unwrap_or(0),
         },
+        None if output.value("openrc").is_some() => InitSystem::OpenRc {
+            lacks: output.values("lacks").map(said::name).collect(),
+        },
         None => InitSystem::Other(text("init")),
     };
     let clock = ClockOffset::of(output, received).unwrap_or(ClockOffset {
@@ -141,6 +166,10 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
         arch: architecture(&text("machine")),
         kernel: text("kernel"),
         init_system,
+        sandbox_omits: output
+            .value("sandbox_omits")
+            .map(|all| all.split_whitespace().take(50).map(said::name).collect()),
+        has_tunnels: true,
         hostname: text("hostname"),
         addresses: addresses(output, "address"),
         passing: addresses(output, "passing"),
@@ -253,7 +282,7 @@ mod tests {
             let ran = std::process::Command::new(shell[0])
                 .args(&shell[1..])
                 .arg("-c")
-                .arg(script().render())
+                .arg(script().render(crate::host::init::Init::Systemd))
                 .output()
                 .expect("the shell runs");
             let facts = parse(&answer(&String::from_utf8_lossy(&ran.stdout), 0), SystemTime::now());

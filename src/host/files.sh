@@ -11,6 +11,8 @@ $1
 END-OF-TEXT
   } ;;
 esac
+# relabel PATH...: under SELinux a new file has the label of its folder, and the policy may want another one.
+relabel() { if command -v restorecon >/dev/null 2>&1; then restorecon "$@" >/dev/null 2>&1 || true; fi; }
 rm_stale() { if [ -e "$1" ] || [ -L "$1" ]; then rm -f "$1"; fi; }
 # put_text FILE TEXT. The shell's own printf says "I/O error" where the disk is full, so the text is written again by a program that says why.
 put_text() {
@@ -33,6 +35,7 @@ put_place() {
     rm -f "$2"
   else
     mv -fT "$2" "$1" || return 1
+    relabel "$1"
     changed=1
     put_done="$put_done${put_done:+ }$1"
     tell_each changed-file "$1"

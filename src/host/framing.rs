@@ -19,7 +19,7 @@ use super::target::Sudo;
 
 const MAGIC: &str = "terraform-provider-etcd-frame";
 /// From this length on scripts are compressed, in bytes.
-const LONG: usize = 4 * 1024;
+const LONG: usize = 10 * 1024;
 /// The shell writes this if it can't unpack a script, because gzip is missing. The script does not run.
 const NOT_UNPACKED: &str = "tpe:not-unpacked";
 

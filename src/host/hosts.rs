@@ -295,9 +295,7 @@ impl Host {
         tracing::info!(server = %self.target, "{}", script.title());
         #[cfg(feature = "acceptance")]
         super::recorded::keep(&self.target, script);
-        let ran = connection
-            .shell
-            .run(script.title(), script.render(), script.allowed_time());
+        let ran = connection.shell.run(script.clone());
         let output = ran.await.map_err(|error| self.explain(script.title(), error))?;
         match output.fault() {
             None => Ok(output),

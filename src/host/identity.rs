@@ -32,6 +32,11 @@ impl Identity {
         HostKey::from_blob(take(&mut rest)?).map(Self)
     }
 
+    /// Whether a FIDO device holds its private part.
+    pub fn is_of_security_key(&self) -> bool {
+        self.0.is_of_security_key()
+    }
+
     /// Whether it is the key with this wire form.
     pub fn is(&self, blob: &[u8]) -> bool {
         self.0.blob() == blob
@@ -70,7 +75,7 @@ impl fmt::Debug for Identity {
 }
 
 /// The next string of SSH's wire form (RFC 4251, 5).
-fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, after) = rest.split_first_chunk::<4>()?;
     let (taken, next) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;
     *rest = next;

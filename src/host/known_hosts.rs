@@ -42,6 +42,11 @@ impl HostKey {
         &self.algorithm
     }
 
+    /// Whether a FIDO device holds its private part.
+    pub fn is_of_security_key(&self) -> bool {
+        self.algorithm.starts_with("sk-")
+    }
+
     /// The key's wire form.
     pub fn blob(&self) -> &[u8] {
         &self.blob
@@ -87,6 +92,7 @@ enum Names {
 #[derive(Clone, Debug)]
 enum Says {
     Right(HostKey),
+    Authority(HostKey),
     Revoked(HostKey),
     /// It can't be used, and what it says could at most have made a key right.
     Unused(&'static str),
@@ -112,9 +118,8 @@ impl Entry {
         let names = Names::parse(names);
         let unreadable = matches!(names, Names::Unreadable);
         let says = match (marker, HostKey::from_line(key)) {
-            (Some("@cert-authority"), _) => {
-                Says::Unused("it names a certificate authority, and host certificates can't be checked")
-            }
+            (Some("@cert-authority"), Some(key)) if !unreadable => Says::Authority(key),
+            (Some("@cert-authority"), _) => Says::Unused("its authority or its names can't be read"),
             (Some("@revoked"), Some(key)) => Says::Revoked(key),
             (Some("@revoked"), None) => Says::MayRevoke("its key can't be read"),
             (Some(_), _) => Says::MayRevoke("its marker is neither @revoked nor @cert-authority"),
@@ -199,6 +204,7 @@ fn matches(pattern: &str, name: &str) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct Known {
     right: Vec<(HostKey, String)>,
+    authorities: Vec<(HostKey, String)>,
     revoked: Vec<(HostKey, String)>,
     unused: Vec<String>,
 }
@@ -254,13 +260,16 @@ impl Known {
             let about = entry.is_about(&name);
             // A key that was lost is lost at every port.
             let revokes = matches!(entry.says, Says::Revoked(_)) && (about || entry.is_about(&without_port));
+            // OpenSSH falls back to the name without its port.
+            let elsewhere = matches!(entry.says, Says::Authority(_)) && entry.is_about(&without_port);
             let origin = entry.origin;
             match entry.says {
                 Says::MayRevoke(problem) => return Err(UnreadableRevocation { origin, problem }),
                 Says::Revoked(key) if revokes => known.revoked.push((key, origin)),
                 Says::Right(key) if about => known.right.push((key, origin)),
                 Says::Unused(reason) if about => known.unused.push(format!("{origin}: {reason}")),
-                Says::Revoked(_) | Says::Right(_) | Says::Unused(_) => {}
+                Says::Authority(key) if about || elsewhere => known.authorities.push((key, origin)),
+                Says::Authority(_) | Says::Revoked(_) | Says::Right(_) | Says::Unused(_) => {}
             }
         }
         Ok(known)
@@ -271,12 +280,18 @@ impl Known {
     pub fn pinned(mut self, key: HostKey, origin: &str) -> Self {
         self.right = vec![(key, origin.to_owned())];
         self.unused.clear();
+        self.authorities.clear();
         self
     }
 
     /// The algorithms of the right keys, to be preferred in the handshake: else a machine with several keys looks changed.
     pub fn algorithms(&self) -> Vec<&str> {
         self.right.iter().map(|(key, _)| key.algorithm()).collect()
+    }
+
+    /// The authorities that may vouch for the machine, each with its file and line.
+    pub fn authorities(&self) -> &[(HostKey, String)] {
+        &self.authorities
     }
 
     /// Judges the key that the machine showed. Stricter than OpenSSH: a machine of which a key is known, but that now

@@ -10,6 +10,16 @@ pub(super) const HOST_KEYS: &[&str] = &[
     "rsa-sha2-256",
 ];
 
+/// The same with certificates. They are asked for only if a known_hosts file has an authority for the machine.
+pub(super) const HOST_CERTIFICATES: &[&str] = &[
+    "ssh-ed25519-cert-v01@openssh.com",
+    "ecdsa-sha2-nistp256-cert-v01@openssh.com",
+    "ecdsa-sha2-nistp384-cert-v01@openssh.com",
+    "ecdsa-sha2-nistp521-cert-v01@openssh.com",
+    "rsa-sha2-512-cert-v01@openssh.com",
+    "rsa-sha2-256-cert-v01@openssh.com",
+];
+
 /// Key exchanges, the best first; libssh2 leaves out those that it was built without, and adds the mark of a strict exchange itself.
 /// SHA-1 and the group of 1024 bits are left out.
 pub(super) const KEY_EXCHANGES: &[&str] = &[

@@ -25,8 +25,10 @@ mod errors;
 pub mod facts;
 mod files;
 pub mod framing;
+mod host_certificate;
 pub mod hosts;
 mod identity;
+mod init;
 pub mod known_hosts;
 mod link;
 pub mod marks;
@@ -52,6 +54,7 @@ pub use facts::{CloudInit, Facts, InitSystem};
 pub use files::{Contents, FileSpec};
 pub use hosts::{ConnectOptions, Host, Hosts, Tunnel};
 pub use identity::Identity;
+pub use init::{SERVICE_STATE, retire_by_hand};
 pub use known_hosts::HostKey;
 pub use mounts::MOUNTS;
 pub use output::Output;
@@ -65,3 +68,5 @@ pub use upload::{Upload, UploadOutcome};
 
 /// A POSIX shell function: `download URL FILE MIB`.
 pub const DOWNLOAD: &str = include_str!("download.sh");
+/// POSIX shell functions: `closed_to USER PATH`, `is_noexec PATH` and `needs_other_place USUAL OTHER`. They need [`PRIVILEGE`].
+pub const PLACES: &str = include_str!("places.sh");

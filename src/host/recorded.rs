@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::files;
 use super::script::Script;
 use super::target::Target;
 
@@ -13,7 +12,7 @@ pub(super) fn keep(target: &Target, script: &Script) {
     let Some(folder) = std::env::var_os("ACCEPTANCE_SCRIPTS") else {
         return;
     };
-    let text = script.render().replace(files::FUNCTIONS, "# … src/host/files.rs\n");
+    let text = script.own_text();
     // Several processes of the provider write into it, one after the other.
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let name = format!("{now:024} {target} {}", script.title());

@@ -11,10 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::errors::RootError;
 use super::framing::{Frame, Input, password_line, root_command, root_error};
+use super::init::Init;
 use super::link::{Link, Near, RemoteCommand};
 use super::marks::{Excess, MOST_ERRORS, MOST_OUTPUT, Marked};
 use super::output::Output;
 use super::said::{last_lines, text};
+use super::script::Script;
 use super::target::Sudo;
 
 /// What is read at once.
@@ -31,9 +33,7 @@ pub(super) enum ShellError {
 }
 
 struct Job {
-    title: String,
-    script: String,
-    timeout: Duration,
+    script: Script,
     reply: oneshot::Sender<Result<Output, ShellError>>,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct RootShell {
 
 impl std::fmt::Debug for Job {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "Job({})", self.title)
+        write!(formatter, "Job({})", self.script.title())
     }
 }
 
@@ -58,18 +58,13 @@ impl RootShell {
     }
 
     /// Runs a script. Once it has been sent it is seen through to its end, also when the returned future is dropped.
-    pub(super) async fn run(&self, title: &str, script: String, timeout: Duration) -> Result<Output, ShellError> {
+    pub(super) async fn run(&self, script: Script) -> Result<Output, ShellError> {
         let (reply, answer) = oneshot::channel();
         let gone = || ShellError::Lost {
             sent: false,
             detail: "the connection has ended".to_owned(),
         };
-        let job = Job {
-            title: title.to_owned(),
-            script,
-            timeout,
-            reply,
-        };
+        let job = Job { script, reply };
         self.jobs.send(job).await.map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
     }
@@ -79,6 +74,7 @@ async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut qu
     let mut open: Option<Open> = None;
     // Until the machine turns out to have no gzip.
     let mut packs = true;
+    let mut init = Init::default();
     while let Some(job) = queue.recv().await {
         if cancelled.is_cancelled() {
             // Whoever asked may have gone.
@@ -100,17 +96,23 @@ async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut qu
             },
         };
         let (mut result, size) = loop {
-            let frame = Frame::new(rand_nonce());
-            let packed = if packs { frame.pack(&job.script) } else { None };
+            let (frame, text) = (Frame::new(rand_nonce()), job.script.render(init));
+            let packed = if packs { frame.pack(&text) } else { None };
             let is_packed = packed.is_some();
-            let bytes = packed.unwrap_or_else(|| frame.encode(&job.script, Input::Nothing));
+            let bytes = packed.unwrap_or_else(|| frame.encode(&text, Input::Nothing));
             let mut answer = Answer::of(&frame);
-            let result = match timeout(job.timeout, shell.converse(&mut answer, &bytes)).await {
+            let result = match timeout(job.script.allowed_time(), shell.converse(&mut answer, &bytes)).await {
                 Ok(result) => result.map_err(|ended| shell.explain(ended, &answer, &link)),
-                Err(_) => Err(ShellError::TimedOut { waited: job.timeout }),
+                Err(_) => Err(ShellError::TimedOut {
+                    waited: job.script.allowed_time(),
+                }),
             };
             if is_packed && result.as_ref().is_ok_and(Frame::is_not_unpacked) {
                 packs = false;
+                continue;
+            }
+            if let Some(other) = result.as_ref().ok().and_then(|output| init.corrected_by(output)) {
+                init = other;
                 continue;
             }
             break (result, bytes.len());
@@ -121,7 +123,7 @@ async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut qu
             open = Some(shell);
         }
         tracing::debug!(
-            title = job.title,
+            title = job.script.title(),
             bytes = size,
             millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
             ok = result.is_ok(),

@@ -1,11 +1,13 @@
 //! Scripts that run as root on a machine. PURE.
 
 use std::fmt;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::answers;
 use super::files::{FUNCTIONS, FileSpec, put};
-use super::shell::{is_variable_name, quote};
+use super::init::Init;
+use super::shell::{is_variable_name, quote, without_comments};
 
 /// How long a script may take unless it says so itself.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -85,13 +87,19 @@ impl Script {
     }
 
     /// The whole text. It may hold secrets.
-    pub(super) fn render(&self) -> String {
+    pub(super) fn render(&self, init: Init) -> String {
+        static COMMON: LazyLock<String> = LazyLock::new(|| without_comments(&[answers::FUNCTIONS, FUNCTIONS].concat()));
+        format!("set -eu\n{}{}{}", *COMMON, init.functions(), self.own_text())
+    }
+
+    /// The text without the functions that every script has.
+    pub(super) fn own_text(&self) -> String {
         let last = if self.files.is_empty() {
             String::new()
         } else {
             put(&self.files)
         };
-        format!("set -eu\n{}{FUNCTIONS}{}{last}", answers::FUNCTIONS, self.body)
+        format!("{}{last}", self.body)
     }
 
     fn put_files(&mut self) {
@@ -127,7 +135,7 @@ mod tests {
         let output = Command::new(shell[0])
             .args(&shell[1..])
             .arg("-c")
-            .arg(script.render())
+            .arg(script.render(Init::Systemd))
             .output()
             .expect("the shell runs");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -257,7 +265,7 @@ mod tests {
             owner: owner(),
             contents: "it's\na key\n".into(),
         };
-        let text = Script::new("write").write_file(&file).render();
+        let text = Script::new("write").write_file(&file).render(Init::Systemd);
         let text = text.replace("case $(command -v printf) in", "case /usr/bin/printf in");
         let ran = Command::new("sh").arg("-c").arg(text).status().expect("the shell runs");
         assert!(ran.success());

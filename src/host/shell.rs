@@ -21,6 +21,13 @@ pub fn is_variable_name(name: &str) -> bool {
         && bytes.all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
+/// Shell text without its comment lines. It must have no such line within a quoted text.
+pub(super) fn without_comments(text: &str) -> String {
+    text.split_inclusive('\n')
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .collect()
+}
+
 /// The shells of this machine that scripts are tried with.
 #[cfg(test)]
 pub fn shells() -> impl Iterator<Item = &'static [&'static str]> {

@@ -29,6 +29,8 @@ const SOME_PACKETS: u64 = 500;
 pub struct Look {
     /// The network of its server.
     pub network: String,
+    /// Whether other networks reach it only through a server that is not so.
+    pub outbound_only: bool,
     /// Whether the server was reached; if not, why.
     pub unreached: Option<String>,
     /// What its service does where it does not run, `failed` for example.
@@ -230,6 +232,20 @@ pub enum Problem {
     Disconnected(Pair),
 }
 
+/// The most members that reach each other, if only these stay.
+fn together(members: &[&Look], stays: impl Fn(&Look) -> bool) -> usize {
+    let staying = || members.iter().filter(|look| stays(look));
+    let has_relay = staying().any(|look| !look.outbound_only);
+    staying()
+        .map(|one| {
+            staying()
+                .filter(|other| has_relay || other.network == one.network)
+                .count()
+        })
+        .max()
+        .unwrap_or_default()
+}
+
 /// Judges.
 pub fn judge(looks: &BTreeMap<String, Look>, pairs: &[Pair], elsewhere: &Elsewhere) -> Health {
     let listed = looks.values().any(|look| look.standing.is_some());
@@ -237,18 +253,23 @@ pub fn judge(looks: &BTreeMap<String, Look>, pairs: &[Pair], elsewhere: &Elsewhe
     let healthy = |look: &Look| look.unreached.is_none() && look.service.is_none() && look.unhealthy.is_none();
     let voters = looks.values().filter(|look| votes(look)).count() + elsewhere.members.len();
     let needed = quorum(voters);
-    let mut by_network: BTreeMap<&str, usize> = BTreeMap::new();
-    for look in looks.values() {
-        *by_network.entry(&look.network).or_default() += usize::from(votes(look) && healthy(look));
-    }
-    let healthy_voters: usize = by_network.values().sum();
-    let expendable = by_network.iter().filter(|(_, held)| healthy_voters - **held >= needed);
+    let well: Vec<&Look> = looks.values().filter(|look| votes(look) && healthy(look)).collect();
+    let healthy_voters = well.len();
+    let networks: BTreeSet<&String> = looks.values().map(|look| &look.network).collect();
+    let expendable = networks
+        .into_iter()
+        .filter(|lost| together(&well, |look| look.network != **lost) >= needed);
+    // In the worst case all relays fail first.
+    let relays = well.iter().filter(|look| !look.outbound_only).count();
+    let by_links = (relays + together(&well, |look| look.outbound_only))
+        .saturating_sub(needed)
+        .max(relays.saturating_sub(1));
     let mut health = Health {
         voters,
         quorum: needed,
         healthy_voters,
-        failures_tolerated: healthy_voters.saturating_sub(needed),
-        expendable_networks: expendable.map(|(network, _)| (*network).to_owned()).collect(),
+        failures_tolerated: healthy_voters.saturating_sub(needed).min(by_links),
+        expendable_networks: expendable.cloned().collect(),
         clock_difference_ms: 0,
         unreached_voters: looks
             .values()

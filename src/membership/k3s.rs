@@ -7,6 +7,7 @@ use std::fmt;
 use super::quorum;
 
 pub mod shared;
+pub mod tokens;
 pub mod versions;
 
 /// What a server has of etcd's data.

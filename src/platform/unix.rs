@@ -229,3 +229,24 @@ pub fn shell_line(line: &str) -> std::process::Command {
 pub fn has_agent() -> bool {
     std::env::var_os("SSH_AUTH_SOCK").is_some()
 }
+
+/// Has `connect` connect to a private socket. Returns that connection, and one to the SSH agent.
+///
+/// # Errors
+/// If either can't be made.
+pub fn intercept_agent(
+    agent: Option<&Path>,
+    connect: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<(Socket, Socket)> {
+    let agent = agent
+        .map(PathBuf::from)
+        .or_else(|| Some(std::env::var_os("SSH_AUTH_SOCK")?.into()));
+    let far = Socket::connect(agent.ok_or(ErrorKind::NotFound)?)?;
+    let folder = tempfile::Builder::new()
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()?;
+    let path = folder.path().join("agent");
+    let listener = std::os::unix::net::UnixListener::bind(&path)?;
+    connect(&path)?;
+    Ok((listener.accept()?.0, far))
+}

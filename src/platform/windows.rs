@@ -185,3 +185,14 @@ pub fn shell_line(line: &str) -> std::process::Command {
 pub fn has_agent() -> bool {
     std::env::var_os("SSH_AUTH_SOCK").is_some() || fs::exists(AGENT).unwrap_or(false)
 }
+
+/// Agents on Windows have no socket.
+///
+/// # Errors
+/// Always.
+pub fn intercept_agent(
+    _agent: Option<&Path>,
+    _connect: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<(Socket, Socket)> {
+    Err(io::ErrorKind::Unsupported.into())
+}

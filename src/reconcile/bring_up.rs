@@ -34,6 +34,9 @@ const VERIFY: Duration = Duration::from_secs(60);
 /// looked at at once.
 const LOOKS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
+/// How often one run writes the files of a running member. A server that never reports them as right would keep the loop going.
+pub const MOST_INSTALLS: u8 = 3;
+
 /// A member that is to be there.
 #[derive(Clone, Debug)]
 pub struct DesiredState {
@@ -110,6 +113,7 @@ pub async fn bring_up<B: Backend>(
         restarting: None,
         restarted: false,
         began_empty: false,
+        installs: 0,
         patience: None,
     };
     let outcome = run.reconcile().await;
@@ -156,6 +160,7 @@ struct Run<'a, B: Backend> {
     restarted: bool,
     /// The run started it without data, so it has no other member's.
     began_empty: bool,
+    installs: u8,
     patience: Option<Patience>,
 }
 
@@ -287,6 +292,10 @@ impl<B: Backend> Run<'_, B> {
     }
 
     async fn install(&mut self, start: Start) -> Result<(), Obstacle<B::Error>> {
+        self.installs += u8::from(matches!(start, Start::No | Start::Restart));
+        if self.installs > MOST_INSTALLS {
+            return Err(self.backend.not_kept(&self.seen).into());
+        }
         match start {
             // It changes no list, and others that are to make the quorum may wait for their turn.
             Start::Resume | Start::AsItIs => self.give_turn_away().await,

@@ -6,6 +6,7 @@ pub mod access;
 pub mod client_certificate;
 pub(crate) mod import;
 pub mod k3s;
+pub mod linking;
 pub mod members;
 pub mod model;
 pub mod ownership;

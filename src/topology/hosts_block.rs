@@ -49,6 +49,9 @@ pub fn script() -> &'static str {
     include_str!("hosts_block/edit.sh")
 }
 
+/// The shell function `edit_templates BEGIN_MARK END_MARK BLOCK`, for programs that write the hosts file from a template.
+pub const TEMPLATES: &str = include_str!("hosts_block/template.sh");
+
 /// A POSIX shell function that checks the outcome for other users than root:
 ///
 /// ```text

@@ -10,11 +10,15 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::cluster::Topology;
 use super::error::{AddressField, ServerField};
+use super::links::{K3S_NEAR_ENDS, Traffic};
 use super::names::{ClusterName, ServerName};
 use super::server::Server;
 
 /// The ports of an embedded etcd: for clients and for peers. They can't be changed there.
 pub const ETCD_PORTS: [u16; 2] = [2379, 2380];
+
+/// The UDP port of flannel's `wireguard-native`.
+pub const WIREGUARD_PORT: u16 = 51_820;
 
 /// Ranges that k3s gives to pods and services unless told otherwise.
 const OF_KUBERNETES: [&str; 2] = ["10.42.0.0/16", "10.43.0.0/16"];
@@ -119,6 +123,18 @@ pub enum TranslationError {
         /// The address.
         address: IpAddr,
     },
+    /// The near ends of a server's links would meet other ports.
+    #[error("server {server} is outbound_only: give it a peer_port from {} to {}", K3S_NEAR_ENDS.start(), K3S_NEAR_ENDS.end())]
+    NearEnd {
+        /// The server.
+        server: ServerName,
+    },
+    /// No server can take its links.
+    #[error("server {server} is outbound_only: it needs a server in another network that is not outbound_only")]
+    NoRelay {
+        /// The server.
+        server: ServerName,
+    },
     /// The embedded etcd has its ports and no others.
     #[error(
         "server {server}: an embedded etcd has the ports 2379 for clients and 2380 for peers, and {port} can't be chosen"
@@ -142,6 +158,8 @@ impl TranslationError {
             Self::NotIpv4 { server, field, .. } | Self::InPool { server, field, .. } => {
                 Some((server, ServerField::Address(*field)))
             }
+            Self::NearEnd { server } => Some((server, ServerField::PeerPort)),
+            Self::NoRelay { server } => Some((server, ServerField::OutboundOnly)),
             Self::Port { server, field, .. } => Some((server, *field)),
         }
     }
@@ -183,6 +201,15 @@ impl Translation {
         let servers = topology.servers();
         for server in servers.values() {
             check(server, pool, &mut errors);
+            if server.outbound_only
+                && !servers
+                    .values()
+                    .any(|other| other.is_relay() && other.network != server.network)
+            {
+                errors.push(TranslationError::NoRelay {
+                    server: server.name.clone(),
+                });
+            }
         }
         if !errors.is_empty() {
             return Err(errors);
@@ -232,6 +259,12 @@ impl Translation {
     #[must_use]
     pub fn members(&self) -> &BTreeMap<ServerName, Ipv4Addr> {
         &self.members
+    }
+
+    /// The traffic of its links.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic<'_> {
+        Traffic::K3s(&self.members)
     }
 
     /// The peer URL of every server's member, as etcd has it.
@@ -322,7 +355,13 @@ impl Translation {
             let Some(member) = self.members.get(&name) else {
                 continue;
             };
-            if *member != target {
+            let pair = self.servers.get(viewer).zip(self.servers.get(&name));
+            if let Some((_, peer)) = pair.filter(|(from, peer)| self.traffic().is_linked(from, peer)) {
+                let ends = self.traffic().ends(peer).into_iter();
+                rules.extend(
+                    ends.map(|(near, own)| format!("ip daddr {member} tcp dport {} dnat to {near}", own.port())),
+                );
+            } else if *member != target {
                 rules.push(format!(
                     "ip daddr {member} tcp dport {} dnat to {target}",
                     ports(&ETCD_PORTS)
@@ -338,6 +377,11 @@ impl Translation {
             else {
                 continue;
             };
+            if public != private && server.name != *viewer {
+                rules.push(format!(
+                    "ip daddr {public} udp dport {WIREGUARD_PORT} dnat to {private}"
+                ));
+            }
             if public != private && !self.join_ports.is_empty() {
                 rules.push(format!(
                     "ip daddr {public} tcp dport {} dnat to {private}",
@@ -431,7 +475,13 @@ fn check(server: &Server, pool: Pool, errors: &mut Vec<TranslationError>) {
         (ServerField::PeerPort, server.peer_port, peer),
         (ServerField::ClientPort, server.client_port, client),
     ] {
-        if port != fixed {
+        if server.outbound_only && field == ServerField::PeerPort {
+            if !K3S_NEAR_ENDS.contains(&port) {
+                errors.push(TranslationError::NearEnd {
+                    server: server.name.clone(),
+                });
+            }
+        } else if port != fixed {
             let server = server.name.clone();
             errors.push(TranslationError::Port { server, field, port });
         }

@@ -1,10 +1,10 @@
 //! Servers with other releases of Linux than the rest of the tests: newer systemd, OpenSSH and shells, and core utilities that are not GNU's.
 
 use anyhow::{Context as _, Result, ensure};
-use etcd_lab::{Builder, System};
+use etcd_lab::{Builder, System, Trait};
 
 use crate::configuration::Configuration;
-use crate::outside::{leftovers, one_cluster};
+use crate::outside::{eventually, hosts_block, nothing_left, on, one_cluster, with_stand_in};
 use crate::prefix;
 use crate::scaling::VERSION;
 use crate::terraform::Terraform;
@@ -42,7 +42,7 @@ fn a_cluster_of_several_releases() -> Result<()> {
     for host in HOSTS {
         lab.reboot(host)?;
     }
-    crate::outside::eventually("all are back", || Ok(one_cluster(&lab, &HOSTS).is_ok()))?;
+    eventually("all are back", || Ok(one_cluster(&lab, &HOSTS).is_ok()))?;
     terraform.nothing_to_do()?;
 
     let four =
@@ -58,9 +58,104 @@ fn a_cluster_of_several_releases() -> Result<()> {
     terraform.apply().context("a2 leaves")?;
     one_cluster(&lab, &HOSTS)?;
     terraform.destroy()?;
-    for host in ["a1", "a2", "b1", "c1"] {
-        let left = leftovers(&lab, host)?;
-        ensure!(left.is_empty(), "left on {host}: {left}");
-    }
+    nothing_left(&lab)
+}
+
+#[test]
+#[ignore = "each night: tests/slow distributions"]
+fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
+    let systems = [
+        System::Debian12,
+        System::Debian13,
+        System::Debian13Uutils,
+        System::DebianNext,
+        System::CloudInit,
+        System::OpenRc,
+    ];
+    let traits = [Trait::Hardened, Trait::Busybox, Trait::NoNamespaces, Trait::ReadOnlyUsr];
+    let kinds = systems
+        .map(|system| (system, None))
+        .into_iter()
+        .chain(traits.map(|one| (System::Debian12, Some(one))));
+    let failed: Vec<_> = kinds.filter_map(|kind| Some((kind, forms(kind).err()?))).collect();
+    ensure!(failed.is_empty(), "{failed:#?}");
     Ok(())
+}
+
+fn forms((system, change): (System, Option<Trait>)) -> Result<()> {
+    let lab = Builder::standard(&prefix("kinds")).only(&HOSTS).all_with(system).up()?;
+    if let Some(change) = change {
+        HOSTS.iter().try_for_each(|host| lab.give(host, change))?;
+    }
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let three = Configuration::new(&lab, &HOSTS, VERSION)?;
+    terraform.configure(&three.render())?;
+    let began = std::time::Instant::now();
+    terraform.apply()?;
+    eprintln!("{system:?}, {change:?}: formed in {:.1?}", began.elapsed());
+    terraform.converge(&three.member("config", "{ \"snapshot-count\" = \"20000\" }").render())?;
+    one_cluster(&lab, &HOSTS)?;
+    terraform.destroy()?;
+    nothing_left(&lab)
+}
+
+#[test]
+#[ignore = "each night: tests/slow distributions"]
+fn cloud_init_writes_the_names_from_its_template() -> Result<()> {
+    let lab = Builder::standard(&prefix("cloud-init"))
+        .only(&["a1"])
+        .all_with(System::CloudInit)
+        .up()?;
+    let files = || on(&lab, "a1", "cat /etc/hosts /etc/cloud/templates/hosts.*");
+    let before = files()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    // Without a member there is no guard that would restore the names.
+    terraform.converge(&Configuration::new(&lab, &["a1"], VERSION)?.members_on(&[]).render())?;
+    on(&lab, "a1", "echo '127.0.0.1 localhost' >/etc/hosts")?;
+    lab.reboot("a1")?;
+    ensure!(hosts_block(&lab, "a1")?.len() == 1, "{}", files()?);
+    terraform.nothing_to_do()?;
+    terraform.destroy()?;
+    ensure!(files()? == before, "{}", files()?);
+    Ok(())
+}
+
+/// Under qemu, a process shows qemu as its program. So the provider installs the member, and the test then exchanges the program.
+#[test]
+#[ignore = "each night: tests/slow distributions"]
+fn etcd_for_arm64_runs_with_the_providers_files() -> Result<()> {
+    let lab = Builder::standard(&prefix("arm64")).only(&HOSTS).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let three = Configuration::new(&lab, &HOSTS, "3.4.23")?.render();
+    with_stand_in(&lab, "c1", "uname", "aarch64", || terraform.converge(&three))?;
+    ensure!(terraform.attributes("etcd_server.c1")?["arch"] == "arm64");
+    for (package, file) in [
+        ("qemu-user-static", "usr/bin/qemu-aarch64-static"),
+        ("etcd-server", "usr/bin/etcd"),
+        ("etcd-server", "lib/ld-linux-aarch64.so.1"),
+        ("etcd-server", "lib/aarch64-linux-gnu/libc.so.6"),
+    ] {
+        lab.write_file(
+            "c1",
+            &format!("/srv/{file}"),
+            &std::fs::read(crate::unpacked::folder(package)?.join(file))?,
+        )?;
+    }
+    let emulated = "[Service]\nMemoryDenyWriteExecute=no\nExecPaths=/srv\nExecStart=\n\
+        ExecStart=/srv/usr/bin/qemu-aarch64-static -L /srv /srv/usr/bin/etcd --config-file=/run/etcd-main/config.yaml\n";
+    lab.write_file(
+        "c1",
+        "/etc/systemd/system/etcd-main.service.d/qemu.conf",
+        emulated.as_bytes(),
+    )?;
+    on(
+        &lab,
+        "c1",
+        "chmod -R 755 /srv; systemctl daemon-reload; systemctl restart etcd-main",
+    )?;
+    on(&lab, "b1", "systemctl stop etcd-main")?;
+    eventually("a1 has a quorum with the member on arm64", || {
+        one_cluster(&lab, &["a1"]).map(|_| true)
+    })?;
+    on(&lab, "c1", "journalctl -u etcd-main | grep 'go-arch.:.arm64'").map(drop)
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Builder, Lab, System};
 
 use crate::configuration::{Configuration, STATUS, quoted};
 use crate::outside::{ctl, dialled, eventually, leftovers, on, one_cluster, to_lead, within};
@@ -60,7 +60,17 @@ fn ask_it(lab: &Lab, terraform: &Terraform, folder: &Path) -> Result<()> {
 
 #[test]
 fn a_cluster_finds_a_server_again_whose_address_has_changed() -> Result<()> {
-    let lab = Builder::standard(&prefix("dynamic")).only(&HOSTS).up()?;
+    changes_its_address(Builder::standard(&prefix("dynamic")))
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn names_are_looked_up_under_openrc() -> Result<()> {
+    changes_its_address(Builder::standard(&prefix("dynamic-rc")).system("a2", System::OpenRc))
+}
+
+fn changes_its_address(lab: Builder) -> Result<()> {
+    let lab = lab.only(&HOSTS).up()?;
     let mut line = Lab::attach(lab.prefix())?;
     let first = lab.public_address("b1")?.context("b1 has no address")?;
     let second = Ipv4Addr::new(203, 0, 113, 29);

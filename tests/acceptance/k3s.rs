@@ -17,6 +17,7 @@ use crate::writer::Writer;
 
 mod certificates;
 mod datastore;
+mod field;
 mod firewalls;
 mod guide;
 mod names;

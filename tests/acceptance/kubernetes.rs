@@ -14,11 +14,25 @@ use crate::snapshots::resource;
 use crate::terraform::Terraform;
 
 const API_SERVERS: [&str; 2] = ["a1", "b1"];
-const CURL: &str = "curl -sk -m 20 -H 'Authorization: Bearer secret' https://127.0.0.1:6443";
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(crate) const CURL: &str = "curl -sk -m 20 -H 'Authorization: Bearer secret' https://127.0.0.1:6443";
+pub(crate) const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The flags that have nothing to do with etcd.
-const FLAGS: &str = "--token-auth-file=/root/tokens --service-cluster-ip-range=10.96.0.0/16 --service-account-issuer=https://test \
+pub(crate) const FLAGS: &str = "--token-auth-file=/root/tokens --service-cluster-ip-range=10.96.0.0/16 --service-account-issuer=https://test \
     --service-account-key-file=/root/accounts.key --service-account-signing-key-file=/root/accounts.key --endpoint-reconciler-type=none";
+
+/// Gives a1 and b1 the program, and the files that [`FLAGS`] name.
+pub(crate) fn install(lab: &Lab, programs: &Path) -> Result<()> {
+    let program = std::fs::read(programs.join("kube-apiserver"))?;
+    for host in API_SERVERS {
+        lab.write_file(host, "/root/kube-apiserver", &program)?;
+        on(
+            lab,
+            host,
+            "cd /root && chmod +x kube-apiserver && echo secret,admin,1,system:masters >tokens && openssl genrsa -out accounts.key",
+        )?;
+    }
+    Ok(())
+}
 
 struct Kubernetes<'a> {
     lab: &'a Lab,
@@ -29,19 +43,6 @@ impl Kubernetes<'_> {
     fn apply(&self, configuration: &Configuration) -> Result<()> {
         self.terraform.write("main.tf", &configuration.render())?;
         self.terraform.apply().map(drop)
-    }
-
-    fn install(&self, programs: &Path) -> Result<()> {
-        let program = std::fs::read(programs.join("kube-apiserver"))?;
-        for host in API_SERVERS {
-            self.lab.write_file(host, "/root/kube-apiserver", &program)?;
-            on(
-                self.lab,
-                host,
-                "cd /root && chmod +x kube-apiserver && echo secret,admin,1,system:masters >tokens && openssl genrsa -out accounts.key",
-            )?;
-        }
-        self.restart()
     }
 
     /// One API server after the other gets the files and flags of the outputs.
@@ -174,7 +175,8 @@ fn api_servers_run_on_while_their_cluster_changes() -> Result<()> {
     terraform.configure(&Configuration::new(&lab, &["a1", "b1", "c1"], "3.5.30")?.render())?;
     terraform.apply()?;
     let kubernetes = Kubernetes { lab: &lab, terraform };
-    kubernetes.install(&programs)?;
+    install(&lab, &programs)?;
+    kubernetes.restart()?;
     kubernetes.kubeadm_agrees(&programs)?;
     let on_servers = |hosts: &[&str]| Configuration::new(&lab, hosts, "3.6.16");
 

@@ -11,12 +11,14 @@ use crate::prefix;
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
+mod trials;
+
 const ETCD: &str = "3.6.16";
 /// How long a link may take to come back, and the members behind it to find each other again.
 const BACK: Duration = Duration::from_secs(15);
 
 /// A host of which only SSH can be reached.
-fn home(name: &str, site: &str, number: u8) -> HostSpec {
+pub(crate) fn home(name: &str, site: &str, number: u8) -> HostSpec {
     HostSpec::new(name, site, [10, 0, 0, number]).forwarded(&[(22, 22)])
 }
 
@@ -43,6 +45,15 @@ fn cluster(lab: &Lab, hosts: &[&str], homes: &[&str]) -> Result<Configuration> {
 fn is_linked(lab: &Lab, host: &str, port: u16) -> Result<bool> {
     let script = format!("ss -Htn state established 'dst 127.0.0.1 and dport = :{port}' | grep -c .");
     Ok(lab.exec(host, &script)?.stdout.trim() != "0")
+}
+
+/// The `ssh` that leads to b1 through its link to a1.
+fn by_link(lab: &Lab) -> Result<String> {
+    Ok(format!(
+        "{{ host = \"127.0.0.1\", port = 12390, host_key = {}, bastion = {{ host = {} }} }}",
+        quoted(&lab.host_key("b1")?),
+        quoted(&lab.public_address("a1")?.context("no address")?.to_string())
+    ))
 }
 
 #[test]
@@ -89,15 +100,10 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
     within("b1 is back after a reboot", 2 * BACK, whole)?;
 
     // From elsewhere Terraform comes by a link too.
-    let by_link = format!(
-        "{{ host = \"127.0.0.1\", port = 12390, host_key = {}, bastion = {{ host = {} }} }}",
-        quoted(&lab.host_key("b1")?),
-        quoted(&lab.public_address("a1")?.context("no address")?.to_string())
-    );
     let three = three.server("b1", "ssh_link", "true");
     terraform.write("main.tf", &three.render())?;
     terraform.apply()?;
-    let three = three.server("b1", "ssh", by_link);
+    let three = three.server("b1", "ssh", by_link(&lab)?);
     terraform.write("main.tf", &three.render())?;
     terraform.apply()?;
     terraform.nothing_to_do()?;

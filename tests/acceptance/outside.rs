@@ -290,7 +290,16 @@ pub(crate) fn with_stand_in<T>(
 /// is an empty text.
 pub(crate) fn leftovers(lab: &Lab, host: &str) -> Result<String> {
     let script = "systemctl --no-legend list-unit-files 'etcd*'; systemctl --no-legend --all list-units 'etcd*'
-        ls -d /etc/systemd/system/*/etcd* /etc/systemd/system/etcd* 2>/dev/null; getent passwd | grep ^etcd; getent group | grep ^etcd
-        grep -v '^127' /etc/hosts; find /etc/etcd /etc/etcd-links -type f 2>/dev/null; ss -Hltn 'sport = :2379 or sport = :2380 or sport = :2382'; pgrep -a etcd";
+        ls -d /etc/systemd/system/*/etcd* /etc/systemd/system/etcd* /etc/init.d/etcd* /etc/runlevels/*/etcd* /etc/etcd-services /opt/etcd-releases 2>/dev/null; getent passwd | grep ^etcd; getent group | grep ^etcd
+        grep -vE '^(127|::1 |ff02|# [^BE]|#$|$)' /etc/hosts; grep -ls etcd /etc/cloud/templates/*; find /etc/etcd /etc/etcd-links -type f 2>/dev/null; ss -Hltn 'sport = :2379 or sport = :2380 or sport = :2382'; pgrep -a etcd";
     lab.exec(host, script).map(|output| output.stdout)
+}
+
+/// Fails if one of the lab's hosts has [`leftovers`].
+pub(crate) fn nothing_left(lab: &Lab) -> Result<()> {
+    for host in lab.hosts() {
+        let left = leftovers(lab, host)?;
+        ensure!(left.is_empty(), "left on {host}: {left}");
+    }
+    Ok(())
 }

@@ -152,11 +152,11 @@ fn the_first_key_of_a_bastion_is_pinned_and_a_revoked_key_is_refused() -> Result
 fn a_line_about_a_server_that_cannot_be_used_is_told() -> Result<()> {
     let lab = Builder::standard(&prefix("unused-line")).only(&["a1"]).up()?;
     let known_hosts = lab.known_hosts_file().with_file_name("own-known");
-    std::fs::write(&known_hosts, format!("@cert-authority * {}\n", lab.host_key("a1")?))?;
+    std::fs::write(&known_hosts, "* nonsense\n")?;
     let configuration = servers(&lab, &["a1"])?.ssh("known_hosts_file", quoted(&known_hosts.display().to_string()));
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&configuration.clone().server("a1", "ssh", "{}").render())?;
-    let words = ["is not known", "own-known:1", "host certificates can't be checked"];
+    let words = ["is not known", "own-known:1", "its key can't be read"];
     Complaint::expect(&terraform.complaints()?, "etcd_server.a1", "ssh", &words)?;
     terraform.write(
         "main.tf",

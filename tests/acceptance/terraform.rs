@@ -206,6 +206,23 @@ impl<'a> Terraform<'a> {
         Ok(())
     }
 
+    /// Applies this as `main.tf`, and wants an empty plan afterwards. Returns what the apply said.
+    pub(crate) fn converge(&self, text: &str) -> Result<String> {
+        self.configure(text)?;
+        let said = self.apply()?;
+        self.nothing_to_do()?;
+        Ok(said)
+    }
+
+    /// Succeeds if an apply fails with all these words.
+    pub(crate) fn refuses(&self, words: &[&str]) -> Result<()> {
+        let began = std::time::Instant::now();
+        let said = self.apply_fails()?.split_whitespace().collect::<Vec<_>>().join(" ");
+        ensure!(words.iter().all(|word| said.contains(word)), "no {words:?} in: {said}");
+        eprintln!("refused after {:.1?}: {words:?}", began.elapsed());
+        Ok(())
+    }
+
     /// Succeeds if a refresh finds what the state has, to the last attribute and output. Terraform 1.11 compares lists of sensitive attributes
     /// whose order is chance: if a resource has several, this needs a later one.
     pub(crate) fn untouched(&self) -> Result<()> {

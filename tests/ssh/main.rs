@@ -1,12 +1,14 @@
 //! SSH connections, against a real SSH server on loopback. Needs root, `openssh-server` and `sudo`.
 
 mod bastions;
+mod certificates;
 mod entering;
 mod etcd_api;
 mod hostile;
 mod methods;
 mod openssh;
 mod privileges;
+mod security_keys;
 mod sshd;
 mod trust;
 mod tunnels;

@@ -8,7 +8,7 @@ use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Host, HostKeyP
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 use terraform_provider_etcd::shared::servers::ssh_settings::{Pins, SshConfig, SshOverrides};
 
-use crate::sshd::{Sshd, certify, make_key};
+use crate::sshd::{Agent, Sshd, add_key_with_passphrase, certify, make_key};
 use crate::{hosts, says};
 
 /// A folder with a configuration.
@@ -173,4 +173,53 @@ fn what_ssh_refuses_is_said() {
             .expect_err("a circle")
             .contains("leads back to itself")
     );
+}
+
+#[tokio::test]
+async fn included_files_and_matches_name_agents_and_certificates() {
+    let server = Sshd::start("TrustedUserCAKeys FOLDER/authority.pub");
+    for key in ["authority", "signed"] {
+        make_key(&server.path(key), "ed25519", "");
+    }
+    certify(&server.path("authority"), &server.path("signed"), "root");
+    std::fs::rename(server.path("signed-cert.pub"), server.path("elsewhere")).expect("renamed");
+    let _agent = Agent::start(server.folder.path(), &[server.path("user")]);
+    let (folder, known) = (server.folder.path().display(), server.known_hosts("HOST KEY"));
+    let matches = format!(
+        "Match originalhost agent\n IdentityAgent {folder}/agent\nMatch originalhost certificate\n IdentityFile {folder}/signed\n CertificateFile {folder}/elsewhere\n\
+         Match all\n HostName 127.0.0.1\n Port {}\n User root\n UserKnownHostsFile {}\n",
+        server.port,
+        known.display()
+    );
+    std::fs::write(server.path("included"), matches).expect("written");
+    std::fs::write(server.path("client"), format!("Include {folder}/included\n")).expect("written");
+    for (name, opens) in [("agent", true), ("certificate", true), ("other", false)] {
+        assert_eq!(
+            connect(&target(&server.path("client"), name).expect("understood"))
+                .await
+                .is_ok(),
+            opens,
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_mistake_on_this_machine_is_not_tried_again() {
+    let server = Sshd::start("");
+    add_key_with_passphrase(&server, "locked", "ed25519", "open sesame");
+    std::fs::write(server.path("putty"), "PuTTY-User-Key-File-3: ssh-ed25519\n").expect("written");
+    for (file, words) in [("locked", "passphrase"), ("putty", "puttygen"), ("user.pub", "agent:")] {
+        let ssh: SshConfig = from_value(&Value::object([
+            ("private_key_file", server.path(file).display().to_string().into()),
+            ("host_key_checking", "accept_new".into()),
+            ("port", i64::from(server.port).into()),
+        ]))
+        .expect("read");
+        let target = ssh
+            .target(&SshOverrides::default(), "127.0.0.1", Pins::default())
+            .expect("understood");
+        let error = connect(&target).await.expect_err(file);
+        assert!(!error.may_pass() && error.to_string().contains(words), "{error}");
+    }
 }

@@ -15,7 +15,7 @@ pub(crate) struct Sshd {
     pub port: u16,
 }
 
-fn succeed(command: &mut Command) -> String {
+pub(crate) fn succeed(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| {
         panic!("{command:?}: {error} (openssh-server, openssh-client and sudo must be installed)")
     });

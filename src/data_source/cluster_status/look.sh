@@ -7,10 +7,10 @@ for name in peer peer-client server; do
   tell_file "certificate.$name" "$pki/$name.crt"
 done
 lend "$pki"
-service=$(systemctl show -p ActiveState --value "$unit" 2>/dev/null)
+service=$(service_value ActiveState "$unit" 2>/dev/null)
 tell service "$service"
 if [ "$service" != active ]; then
-  report_ports "$own_ports" "$(systemctl show -p MainPID --value "$unit" 2>/dev/null)"
+  report_ports "$own_ports" "$(service_value MainPID "$unit" 2>/dev/null)"
 fi
 tell election-timeout "$(sed -n 's/^election-timeout: *//p' "/etc/etcd/$cluster/etcd.yaml" 2>/dev/null | head -n 1)"
 tell machine "$(uname -m)"
@@ -46,7 +46,7 @@ if command -v ss >/dev/null 2>&1; then
 fi
 # From 3.5 on etcd says which endpoint it was; 3.4 in other words, or does not. A connection that says nothing and ends (EOF) is
 # a look, such as ours.
-journalctl -u "$unit" --since "-${seconds}s" -o cat --no-pager 2>/dev/null | grep 'rejected connection' | grep -v -e 'client endpoint' -e '"error":"EOF"' |
+service_log_since "$unit" "$seconds" | grep 'rejected connection' | grep -v -e 'client endpoint' -e '"error":"EOF"' |
   sed -n -e 's/.*"remote-addr":"\([^"]*\):[0-9]*".*"error":"\(.*\)"}$/\1 \2/p' \
     -e 's/.*rejected connection from "\([^"]*\):[0-9]*" (error \\*"\(.*\)\\*", ServerName.*/\1 \2/p' |
   sed 's/ (lookup .*//' | sort | uniq -c | sort -rn | head -n 20 | sed 's/^ *//' | tell_lines rejected
@@ -56,15 +56,15 @@ if [ -f "$script" ]; then
   directory=$(sed -n 's/^directory=//p' "$script" | head -n 1)
   tell snapshots.directory "$directory"
   stat -c '%s %n' "$directory/$cluster"-[0-9]*T[0-9]*Z-r[0-9]*.db 2>/dev/null | tell_lines snapshot
-  tell snapshots.timer "$(systemctl show -p ActiveState --value "$timer" 2>/dev/null)"
+  tell snapshots.timer "$(service_value ActiveState "$timer" 2>/dev/null)"
   if [ -f "/etc/etcd/$cluster/s3-copy" ]; then
     for mark in copied uncopied undeleted; do
       if [ -f "$directory/.$cluster.$mark" ]; then tell "snapshots.$mark" "$(head -c 400 "$directory/.$cluster.$mark")"; fi
     done
-    tell snapshots.copier "$(systemctl show -p Result --value "$copier" 2>/dev/null)"
+    tell snapshots.copier "$(service_value Result "$copier" 2>/dev/null)"
   fi
-  if [ "$(systemctl show -p Result --value "$taker" 2>/dev/null)" != success ]; then
-    tell snapshots.failed "$(journalctl -u "$taker" -n 50 -o cat --no-pager 2>/dev/null | sed -n 's/^no snapshot was taken: //p' | tail -n 1)"
+  if [ "$(service_value Result "$taker" 2>/dev/null)" != success ]; then
+    tell snapshots.failed "$(service_log "$taker" 50 | sed -n 's/^no snapshot was taken: //p' | tail -n 1)"
   fi
 fi
 tell date_last "$(date +%s.%N)"

@@ -21,7 +21,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::durations::WAIT;
-use crate::shared::model::flows::{PEER, between};
+use crate::shared::model::flows::{LINK, PEER, between};
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::servers::connections::Connections;
 
@@ -89,7 +89,7 @@ impl DataSource for ClusterStatus {
         let looks = join_all(looked).await.into_iter().collect();
         let measured = self.connections.session(cluster.token()).links();
         let servers = config.at(&["cluster", "servers"]).as_map();
-        let flows = servers.and_then(|servers| between(servers, &[PEER]).ok());
+        let flows = servers.and_then(|servers| between(servers, &[PEER, LINK]).ok());
         let mut state = report::report(config, &topology, &looks, &measured);
         state.set("peer_flows", flows);
         DataResponse { state, diagnostics }

@@ -16,6 +16,7 @@ use crate::membership::health::{self, Elsewhere, Pair, Standing, judge};
 use crate::membership::sockets;
 use crate::membership::upkeep::NOBODY_KNOWS_WHOSE;
 use crate::plugin::value::Value;
+use crate::shared::linking;
 use crate::shared::members::etcd_client::names_of;
 use crate::topology::diagram::{Condition, Diagram, SeenPair};
 use crate::topology::{Dialled, Server, ServerName, Topology, address};
@@ -99,6 +100,7 @@ pub(super) fn report(
     state.set("members", Value::Map(members.collect()));
     let links: Vec<Value> = pairs.iter().map(|pair| seen.link(pair)).collect();
     state.set("links", links);
+    state.set("relays", linking::value(topology));
     let diagram = seen.diagram(&judged, &pairs);
     state.set("diagram_mermaid", diagram.mermaid());
     state.set("diagram_svg", diagram.svg());
@@ -189,6 +191,7 @@ impl<'a> Seen<'a> {
         });
         health::Look {
             network: server.map(|server| server.network.to_string()).unwrap_or_default(),
+            outbound_only: server.is_some_and(|server| server.outbound_only),
             unreached: look.unreached.clone(),
             service: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
             unhealthy,

@@ -2,6 +2,7 @@
 
 use super::snapshots;
 use crate::plugin::schema::{Attribute, Schema, Type};
+use crate::shared::linking;
 use crate::shared::model::cluster;
 use crate::shared::model::flows::flows_type;
 
@@ -49,7 +50,8 @@ pub(super) fn schema() -> Schema {
             Attribute::map_of("members", member())
                 .computed()
                 .describe("Every server and its member, by the server's name."),
-            Attribute::list_of("links", link())
+            linking::attribute("relays"),
+Attribute::list_of("links", link())
                 .computed()
                 .describe("Every directed pair of members."),
         ],

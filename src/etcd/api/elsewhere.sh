@@ -1,6 +1,6 @@
 # At which port the member listens for clients, if it runs. Given: cluster. Answers `port`.
 # The file is what it runs with, unless it is about to be restarted in this moment.
-main=$(systemctl show -p MainPID --value "etcd-$cluster.service" 2>/dev/null) || main=0
+main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
 case $main in
   '' | 0) ;;
   *)

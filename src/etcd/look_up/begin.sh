@@ -1,6 +1,7 @@
 # Has the names of servers looked up from now on, also after a reboot. Given: look_up (the timer), changed.
 if [ "$changed" = 1 ]; then
-  systemctl daemon-reload
-  systemctl stop "$look_up" 2>/dev/null || true
+  services_reload
+  service_do stop "$look_up" 2>/dev/null || true
 fi
-systemctl --quiet enable --now "$look_up"
+service_enable "$look_up"
+service_do start "$look_up"

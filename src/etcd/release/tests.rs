@@ -28,7 +28,11 @@ fn official_releases_have_their_places() {
     let url = official_url(&version, Arch::Amd64);
     let official = |sha256| {
         let url = url.clone();
-        fetch_arguments(&Archive { url, sha256 }, &version)
+        fetch_arguments(
+            &Archive { url, sha256 },
+            &version,
+            &crate::etcd::layout::binaries_dir(&version),
+        )
     };
     assert_eq!(official(None)[0], "/usr/local/lib/etcd/3.6.14");
     assert_eq!(official(None)[2..], ["", "etcd", "etcdctl", "etcdutl"]);

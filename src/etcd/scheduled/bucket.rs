@@ -8,7 +8,7 @@ use super::{RESERVE_MIB, Scheduled};
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile;
 use crate::etcd::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, WRITABLE};
-use crate::host::PRIVILEGE;
+use crate::host::{PRIVILEGE, SERVICE_STATE};
 use crate::topology::ClusterName;
 
 /// Functions of the shell that write and delete objects.
@@ -205,7 +205,7 @@ directory={}
 reserve={RESERVE_MIB}
 {settings}s3_secret_key={}
 s3_authority={}
-{PRIVILEGE}{FUNCTIONS}{publish}{COPY}",
+{PRIVILEGE}{SERVICE_STATE}{FUNCTIONS}{publish}{COPY}",
             layout.cluster(),
             super::service_name(layout.cluster()),
             what.directory,

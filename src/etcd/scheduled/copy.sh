@@ -45,7 +45,7 @@ pause=2
 while true; do
   rm -f "$sealed"
   # systemd does not start this service again for a snapshot that began while it ran.
-  while [ "$(systemctl is-active "$taker")" = activating ]; do sleep 1; done
+  while [ "$(service_state "$taker")" = activating ]; do sleep 1; done
   newest=$(noted newest)
   file=$directory/$newest name=$newest
   if [ ! -f "$file" ] || [ "$newest" = "$(noted copied)" ]; then exit 0; fi

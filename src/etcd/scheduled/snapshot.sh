@@ -80,7 +80,7 @@ loose=$(others_write "$directory")
 rm -f "$draft" "$draft".*
 until=$(($(date +%s) + patience))
 until is_fit; do
-  if ! systemctl --quiet is-active "$unit" && [ "$(systemctl is-active "$unit")" != activating ]; then
+  if ! service_state "$unit" | grep -qx -e active -e activating; then
     none 75 "the member does not run ($unit)"
   fi
   if [ $passes = no ] || [ "$(date +%s)" -ge $until ]; then none 75 "$why"; fi

@@ -64,7 +64,7 @@ impl Server {
             "etcdutl",
             "echo '{\"hash\":1,\"revision\":42,\"totalKey\":5,\"totalSize\":1024}'",
         );
-        server.program("systemctl", &format!("[ ! -e {root}/stopped ]"));
+        server.program("systemctl", &format!("[ ! -e {root}/stopped ] && echo active"));
         // Nobody waits in a test: each look at the clock is a minute later than the one before.
         server.program(
             "date",

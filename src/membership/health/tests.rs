@@ -225,3 +225,24 @@ fn alarms_full_databases_and_ends_of_certificates_are_said() {
     assert!(said[3].ends_with("its timer does not run"));
     assert!(said[2].contains("peers has expired"));
 }
+
+#[test]
+fn two_homes_can_not_lose_their_only_relay() {
+    let look = |network: &str| {
+        (
+            network.to_owned(),
+            Look {
+                network: network.to_owned(),
+                outbound_only: network != "cloud",
+                ..Look::default()
+            },
+        )
+    };
+    let health = judge(
+        &["cloud", "home", "office"].map(look).into(),
+        &[],
+        &Elsewhere::default(),
+    );
+    assert_eq!(health.failures_tolerated, 0);
+    assert_eq!(health.expendable_networks, ["home", "office"]);
+}

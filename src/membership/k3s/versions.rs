@@ -6,6 +6,11 @@ pub enum Misstep {
     /// An earlier minor version.
     #[error("k3s does not go back to an earlier minor version: it could not read what the newer one wrote")]
     Back,
+    /// <https://github.com/k3s-io/k3s/issues/13485>, <https://etcd.io/blog/2025/zombie_members_upgrade/>.
+    #[error(
+        "k3s v1.34 has etcd 3.6, and removed members come back unless etcd 3.5.26 ran before. Install v1.33.8 or a later v1.33 on all servers first"
+    )]
+    OldEtcd,
     /// Minor versions would be left out.
     #[error("k3s takes one minor version at a time. Install {next} on all servers first")]
     TooFar {
@@ -37,6 +42,31 @@ pub fn follows(from: &str, to: &str) -> Result<(), Misstep> {
     Ok(())
 }
 
+/// The same for a server with an embedded etcd, if `has_etcd`.
+///
+/// # Errors
+/// [`Misstep`] if not.
+pub fn upgrades(from: &str, to: &str, has_etcd: bool) -> Result<(), Misstep> {
+    follows(from, to)?;
+    let patch = from
+        .split(['.', '+', '-'])
+        .nth(2)
+        .and_then(|patch| patch.parse::<u32>().ok());
+    let crosses = has_etcd && (minor(from), minor(to)) == (Some((1, 33)), Some((1, 34)));
+    if crosses && patch.is_some_and(|patch| patch < 8) {
+        Err(Misstep::OldEtcd)
+    } else {
+        Ok(())
+    }
+}
+
+/// The first running server beside which a server can't begin to run this minor version. In an upgrade, some are one ahead.
+pub fn misfit<'a>(to: &str, others: &[(&'a str, &'a str)], has_etcd: bool) -> Option<(&'a str, &'a str, Misstep)> {
+    let oldest = others.iter().filter_map(|(_, version)| minor(version)).min()?;
+    let mut behind = others.iter().filter(|(_, version)| minor(version) == Some(oldest));
+    behind.find_map(|(name, version)| Some((*name, *version, upgrades(version, to, has_etcd).err()?)))
+}
+
 /// The minor versions on both sides of a step that can't be undone, if this change is one. `v1.33` and `v1.34`, for example.
 pub fn no_way_back(from: &str, to: &str) -> Option<(String, String)> {
     let (before, after) = (minor(from)?, minor(to)?);
@@ -47,6 +77,23 @@ pub fn no_way_back(from: &str, to: &str) -> Option<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn servers_are_at_most_one_minor_version_apart() {
+        let why = |to, b1, has_etcd| {
+            misfit(to, &[("a1", "v1.34.1+k3s1"), ("b1", b1)], has_etcd).map(|(name, _, why)| (name, why))
+        };
+        for to in ["v1.33.9+k3s1", "v1.34.2+k3s1"] {
+            assert_eq!(why(to, "v1.33.8+k3s1", true), None);
+        }
+        assert_eq!(why("v1.32.0", "v1.33.8+k3s1", true), Some(("b1", Misstep::Back)));
+        assert!(matches!(
+            why("v1.35.0", "v1.33.8+k3s1", true),
+            Some(("b1", Misstep::TooFar { .. }))
+        ));
+        assert_eq!(why("v1.34.2", "v1.33.7+k3s1", true), Some(("b1", Misstep::OldEtcd)));
+        assert_eq!(why("v1.34.2", "v1.33.7+k3s1", false), None);
+    }
 
     #[test]
     fn one_minor_version_at_a_time_and_never_back() {

@@ -73,6 +73,8 @@ pub trait Backend: Sync {
     async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
     /// Whether the member's log holds entries that the wanted version can't read.
     async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
+    /// The error for a server that still differs after the files were written again and again.
+    fn not_kept(&self, seen: &Self::Seen) -> Self::Error;
     /// Brings all files into place, and starts the member so.
     async fn install(
         &self,

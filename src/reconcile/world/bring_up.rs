@@ -193,6 +193,10 @@ impl Backend for Member<'_> {
         let _ = given.await;
     }
 
+    fn not_kept(&self, _: &Self::Seen) -> Why {
+        Why::Late
+    }
+
     fn left_running(&self, _: &Why) -> bool {
         false
     }

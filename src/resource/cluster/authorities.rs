@@ -98,8 +98,8 @@ fn explain(step: &str) -> &'static str {
          can't connect after this step. Next, give your clients certificates of the new authority. Then apply once more, to forget the old ones."
     } else {
         "Step 1 of 3: members are restarted one at a time, to trust the old and the new authorities. Next, have your clients trust \
-         `certificate_authorities.client.trusted`. Restart those that read it only at their start, such as Kubernetes and k3s. Do that before \
-         the next apply, which makes step 2."
+         `certificate_authorities.client.trusted`. Restart those that read it only at their start, such as Kubernetes. Do that before \
+         the next apply, which makes step 2. If an etcd_k3s_server is beside a member, one more apply restarts it first."
     }
 }
 

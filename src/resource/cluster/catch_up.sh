@@ -6,7 +6,7 @@
 # where its last raft snapshot goes: `process`, `port`, `committed`, `from`.
 alone_on "restoring-$cluster" 600
 if to_make; then
-  systemctl stop "$unit"
+  service_do stop "$unit"
   port=23790
   while [ -n "$(report_ports "$port" 0)" ]; do port=$((port + 1)); done
   once=$etc/snapshot.yaml
@@ -16,19 +16,17 @@ if to_make; then
     printf 'listen-metrics-urls: "http://127.0.0.1:%s"\nbackend-batch-limit: 1\nlog-level: "info"\nlog-outputs: ["stderr"]\nlogger: "zap"\n' "$port"
   } >"$once.new"
   mv -T "$once.new" "$once"
-  systemctl reset-failed "$unit" 2>/dev/null || true
-  systemctl start "$unit" || true
-  process=$(systemctl show -p MainPID --value "$unit")
-  invocation=$(systemctl show -p InvocationID --value "$unit")
-  log() { journalctl _SYSTEMD_INVOCATION_ID="$invocation" -o cat --no-pager "$@" 2>/dev/null || true; }
+  service_reset "$unit"
+  service_do start "$unit" || true
+  process=$(service_value MainPID "$unit")
   tries=0
   while :; do
-    said=$(log | sed -n 's/.*newRaft [^"]* commit: \([0-9]*\), applied: \([0-9]*\),.*/committed=\1 from=\2/p' | head -n 1)
+    said=$(service_log_of_start "$unit" 1000000 | sed -n 's/.*newRaft [^"]* commit: \([0-9]*\), applied: \([0-9]*\),.*/committed=\1 from=\2/p' | head -n 1)
     if [ -n "$said" ]; then break; fi
     tries=$((tries + 1))
-    if [ $tries -gt 3000 ] || [ "$process" = 0 ] || [ "$(systemctl show -p MainPID --value "$unit")" != "$process" ]; then
+    if [ $tries -gt 3000 ] || [ "$process" = 0 ] || [ "$(service_value MainPID "$unit")" != "$process" ]; then
       echo "the member did not open its log:" >&2
-      log -n 5 >&2
+      service_log_of_start "$unit" 5 >&2
       exit 3
     fi
     sleep 0.2

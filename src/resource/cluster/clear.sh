@@ -8,7 +8,7 @@ if [ -f "$etc/token" ] && [ "$(cat "$etc/token")" != "$token" ]; then
 fi
 if is_anothers "$cluster" "$server"; then exit 0; fi
 if [ "$members" = refuse-running ]; then rest_left "$cluster"; fi
-if [ "$members" != take ] && [ "$(systemctl is-active "etcd-$cluster.service" 2>/dev/null)" = active ]; then
+if [ "$members" != take ] && service_runs "etcd-$cluster.service"; then
   tell runs yes
   exit 0
 fi
@@ -27,6 +27,7 @@ rmdir /var/lib/etcd-restore 2>/dev/null || true
 forget_look_up "$cluster"
 forget_names "$cluster"
 edit_hosts /etc/hosts "$begin_mark" "$end_mark" '' >/dev/null
+edit_templates "$begin_mark" "$end_mark" ''
 # A create that was cut off may have left a member that no state knows of.
 if [ -d "$etc" ]; then
   if [ -f "$etc/resting" ]; then

@@ -6,15 +6,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::ClusterResource;
-use super::linking::Linking;
 use super::servers::clear;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 use crate::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::shared::linking::Linking;
 use crate::shared::model::cluster::{ClusterModel, topology};
 use crate::shared::servers::each::on_each;
 use crate::topology::Topology;
+use crate::topology::links::Traffic;
 
 /// A cluster as its state has it.
 pub(super) struct Before {
@@ -84,6 +85,7 @@ impl Clear for Former<'_> {
             connections: &self.block.connections,
             cluster,
             topology,
+            traffic: Traffic::Peers,
             before: BTreeSet::new(),
             within: self.within,
         };

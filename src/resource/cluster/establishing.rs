@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 
 use super::clearing::{Before, Former};
-use super::linking::{Down, Linking, linked, note};
 use super::observation::Observation;
 use super::preflight::Preflight;
 use super::restoring::Restoring;
@@ -18,6 +17,7 @@ use crate::membership::whereabouts::Misplaced;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
 use crate::reconcile::establish::{self, Backend, Change, Fleet, Permit};
+use crate::shared::linking::{Down, Linking, linked, note};
 use crate::shared::members::etcd_client::{EtcdClient, Lent};
 use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::members::turn::take_lock;
@@ -28,6 +28,7 @@ use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, on_each};
 use crate::shared::servers::whereabouts;
 use crate::topology::Topology;
+use crate::topology::links::Traffic;
 
 /// A cluster that is made or changed.
 pub(super) struct Establishing<'a> {
@@ -67,6 +68,7 @@ impl<'a> Establishing<'a> {
                 connections,
                 cluster,
                 topology,
+                traffic: Traffic::Peers,
                 before: before.unwrap_or_default(),
                 within,
             },

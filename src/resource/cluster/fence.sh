@@ -7,9 +7,9 @@ if [ -f "$etc/etcd.yaml" ]; then data=$(sed -n 's/^data-dir: *//p' "$etc/etcd.ya
 data=${data:-/var/lib/etcd/$cluster}
 user=$(sed -n 's/^User=//p' "/etc/systemd/system/$unit" 2>/dev/null | head -n 1)
 if [ -f "/etc/systemd/system/$unit" ]; then
-  systemctl --quiet disable "$unit" 2>/dev/null || true
-  systemctl stop "$unit"
-  systemctl reset-failed "$unit" 2>/dev/null || true
+  service_disable "$unit"
+  service_do stop "$unit"
+  service_reset "$unit"
 fi
 rm -f "$etc/founding-permit" "$etc/joining-permit" "$etc/restore"
 if [ -e "$data/member" ]; then as_user "$user" 60 mv -T "$data/member" "$data/member.before-$stamp"; fi

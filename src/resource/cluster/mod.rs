@@ -8,7 +8,6 @@ mod establishing;
 mod failure_domains;
 mod founded;
 mod import;
-mod linking;
 mod measured;
 mod observation;
 pub mod plan;
@@ -39,6 +38,7 @@ use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
 use crate::reconcile::clear::{clear_all, kept};
 use crate::reconcile::establish::establish;
+use crate::shared::linking;
 use crate::shared::model::authority_checks;
 use crate::shared::model::cluster as model;
 use crate::shared::model::cluster::ClusterModel;
@@ -232,13 +232,8 @@ impl ClusterResource {
             match outcome {
                 Ok(observation) => {
                     let mut peers = plan::peers(&observation.addresses);
-                    if !observation.stopped.is_empty() {
-                        let detail = format!(
-                            "Members find each other by these services: {}. `terraform apply` starts them.",
-                            observation.stopped.join(", ")
-                        );
-                        let summary = format!("Services of server {name} are stopped");
-                        diagnostics.push(Diagnostic::warning(summary, detail).at(Path::of("servers").key(name)));
+                    for warning in linking::drift(name, &observation.stopped, observation.keys_due) {
+                        diagnostics.push(warning);
                         peers.clear();
                     }
                     if let Some(member) = members.get_mut(name) {

@@ -33,6 +33,8 @@ pub struct Observation {
     pub addresses: BTreeMap<String, String>,
     /// Services by which members find each other, and which are stopped.
     pub stopped: Vec<String>,
+    /// Whether its keys for links are to be replaced.
+    pub keys_due: bool,
 }
 
 impl Observation {

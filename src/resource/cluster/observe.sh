@@ -22,7 +22,7 @@ tell_aside() {
 }
 find "/var/lib/etcd/" -maxdepth 1 -name "$cluster.removed-*" 2>/dev/null | sort | tell_aside
 find "$data/" -maxdepth 1 -name 'member.before-*' 2>/dev/null | tell_aside
-main=$(systemctl show -p MainPID --value "etcd-$cluster.service" 2>/dev/null) || main=0
+main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
 tell pid "${main:-0}"
 report_ports "$ports" "${main:-0}"
 sed -n "/^$begin_mark\$/,/^$end_mark\$/p" /etc/hosts | sed -n '/^[^#]/p' | tell_lines hosts

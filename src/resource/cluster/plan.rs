@@ -5,10 +5,11 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
-use super::{authorities, failure_domains, linking, measured, recovering};
+use super::{authorities, failure_domains, measured, recovering};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
+use crate::shared::linking;
 use crate::shared::model::cluster as model;
 use crate::shared::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::shared::model::renamed::renames;

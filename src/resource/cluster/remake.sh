@@ -8,11 +8,11 @@ alone_on "restoring-$cluster" 600
 if [ "$(made_for "$data/member")" != "$token" ]; then
   if to_make; then
     # Another start may have begun with what a crash left.
-    if [ -z "$process" ] || [ "$(systemctl show -p MainPID --value "$unit")" != "$process" ]; then
+    if [ -z "$process" ] || [ "$(service_value MainPID "$unit")" != "$process" ]; then
       echo "the member that had read its log ended, or was started again meanwhile; try again" >&2
       exit 3
     fi
-    systemctl stop "$unit"
+    service_do stop "$unit"
     restore_data "$data/member/snap/db" --skip-hash-check
   fi
   if [ -e "$data/member" ]; then as_user "$user" 60 mv -T "$data/member" "$data/member.before-$stamp"; fi

@@ -4,6 +4,7 @@ use super::authorities::{ISSUED, ISSUING, TRUSTED, TRUSTING};
 use crate::etcd::certificates::parse;
 use crate::host::{Host, Output, RunError, Script};
 use crate::plugin::value::{Value, from_value};
+use crate::shared::k3s::TRUST;
 use crate::shared::model::cluster::{Authorities, ClusterModel};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
@@ -40,6 +41,7 @@ pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, s
 pub(super) async fn observe(host: &Host, cluster: &str) -> Result<Output, RunError> {
     let script = Script::new("observing the certificates")
         .set("cluster", cluster)
+        .line(TRUST)
         .line(include_str!("rotation.sh"));
     host.run_checked(&script).await
 }
@@ -48,10 +50,11 @@ fn file(output: &Output, name: &str) -> Option<String> {
     output.text(name).map(str::to_owned)
 }
 
-/// Whether the member runs with both authorities: a file that it was not restarted for is not read yet.
+/// Whether the member, and a k3s beside it, run with both authorities. A file that one was not restarted for is not read yet.
 fn trusts(output: &Output, authorities: &Authorities) -> bool {
     output.value("running").is_some()
         && output.value("restart-pending").is_none()
+        && output.values("stale-client").next().is_none()
         && file(output, "peer-ca").as_deref() == Some(authorities.peer.trusted())
         && file(output, "client-ca").as_deref() == Some(authorities.client.trusted())
 }

@@ -1,7 +1,8 @@
 //! The schema of `etcd_cluster`.
 
-use super::{failure_domains, linking, measured, preflight, recovering, restoring};
+use super::{failure_domains, measured, preflight, recovering, restoring};
 use crate::plugin::schema::{Attribute, Schema, Type};
+use crate::shared::linking;
 use crate::shared::model::cluster as model;
 use crate::shared::model::timeouts;
 
@@ -48,7 +49,7 @@ pub(super) fn schema() -> Schema {
         .use_state()
         .describe("Each server's view, by the server's name."),
         failure_domains::attribute(),
-        linking::attribute(),
+        linking::attribute("links"),
         Attribute::list("founders", Type::String)
             .computed()
             .use_state()

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use super::linking;
 use super::observation::Observation;
 use super::preflight::Preflight;
 use crate::etcd::restoring::Order;
@@ -14,9 +13,11 @@ use crate::host::{ClockOffset, FileSpec, Host, MOUNTS, Output, PRIVILEGE, RunErr
 use crate::membership::founding::{Holding, Seen};
 use crate::reconcile::clear::{Cleared, Members};
 use crate::reconcile::establish::Permit;
+use crate::shared::linking;
 use crate::shared::members::etcd_client::Lent;
 use crate::shared::servers::each::{Each, root_file, stamp};
 use crate::shared::servers::{mounted, ports, whereabouts};
+use crate::topology::links::Traffic;
 use crate::topology::{ServerName, Topology, hosts_block};
 
 /// Observes one server. Changes nothing; with a preflight, it listens for that from now on.
@@ -65,7 +66,10 @@ pub async fn observe_and_borrow(
         .line(whereabouts::SCRIPT);
     let units = finding(topology, server);
     if !units.is_empty() {
-        script = script.set("units", units.join(" ")).line(include_str!("stopped.sh"));
+        script = script
+            .set("units", units.join(" "))
+            .line(include_str!("../../shared/scripts/stopped.sh"));
+        script = linking::observe_keys(script, topology, Traffic::Peers);
     }
     if borrow {
         script = script
@@ -83,7 +87,7 @@ pub async fn observe_and_borrow(
 
 /// The services by which a server's member finds others, beside its hosts file.
 fn finding(topology: &Topology, server: &str) -> Vec<String> {
-    let mut units = linking::units_of(topology, server);
+    let mut units = linking::units_of(topology, Traffic::Peers, server);
     if look_up::is_needed_on(topology, server) {
         units.push(look_up::timer_name(topology.cluster()));
     }
@@ -133,6 +137,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         machine,
         lent: Lent::of(output),
         addresses,
+        keys_due: output.value("link-keys-due").is_some(),
         stopped: output.values("stopped").map(said::name).collect(),
     }
 }
@@ -184,6 +189,7 @@ pub async fn prepare(
     script = script
         .line(PRIVILEGE)
         .line(hosts_block::script())
+        .line(hosts_block::TEMPLATES)
         .set("begin_mark", hosts_block::begin_mark(cluster))
         .set("end_mark", hosts_block::end_mark(cluster))
         .set("block", hosts_block::render(cluster, &lines))
@@ -203,6 +209,7 @@ pub async fn prepare(
     };
     script = script
         .line("edit_hosts /etc/hosts \"$begin_mark\" \"$end_mark\" \"$block\"")
+        .line("edit_templates \"$begin_mark\" \"$end_mark\" \"$block\"")
         .line(hosts_block::check_script())
         .line("names_hold /etc/hosts \"$block\"");
     script = match looks_up {
@@ -256,6 +263,7 @@ pub async fn clear(
     let script = Script::new("taking the cluster off the server")
         .line(PRIVILEGE)
         .line(hosts_block::script())
+        .line(hosts_block::TEMPLATES)
         .set("cluster", name.as_str())
         .set("token", token)
         .set("server", server)

@@ -8,7 +8,7 @@ if [ -f "$etc/id" ] && [ "$(cat "$etc/id")" != "$id" ]; then
 fi
 [ -d "$etc" ] || exit 0
 if [ "$data" = aside ]; then rest_left "$cluster"; fi
-if [ "$data" != take ] && [ -f "$etc/binary" ] && systemctl is-active --quiet k3s.service 2>/dev/null; then
+if [ "$data" != take ] && [ -f "$etc/binary" ] && service_runs k3s.service; then
   tell runs yes
   exit 0
 fi
@@ -23,11 +23,11 @@ mode=keep_data
 if [ -f "$etc/resting" ]; then mode=$(cat "$etc/resting"); fi
 if [ -f "$etc/binary" ]; then remove_k3s "$cluster" "$stamp" "$mode"; fi
 unit=etcd-k3s-$cluster
-systemctl --quiet disable --now "$unit-check.timer" "$unit.service" 2>/dev/null || true
-systemctl stop "$unit-check.service" 2>/dev/null || true
+service_retire "$unit-check.timer" "$unit.service"
+service_do stop "$unit-check.service" 2>/dev/null || true
 rm -f "/etc/systemd/system/$unit.service" "/etc/systemd/system/$unit-check.service" "/etc/systemd/system/$unit-check.timer"
-systemctl daemon-reload
-systemctl reset-failed "$unit.service" "$unit-check.service" 2>/dev/null || true
+services_reload
+service_reset "$unit.service" "$unit-check.service"
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 nft delete table ip "$table" 2>/dev/null || true
 address=$(cat "$etc/address" 2>/dev/null || true)

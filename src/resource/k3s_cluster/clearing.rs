@@ -36,7 +36,7 @@ const QUESTION: Duration = Duration::from_secs(10);
 
 /// A cluster as its state has it.
 pub(super) struct Before {
-    whole: WholeResource,
+    pub(super) whole: WholeResource,
     founded: bool,
 }
 
@@ -116,6 +116,7 @@ impl Before {
             cluster,
             topology,
             translation,
+            ..
         } = &self.whole;
         let tls = etcd_client::borrowed(connections, cluster, "").await?;
         let etcd_client =
@@ -301,6 +302,36 @@ impl K3sClusterResource {
             }
         }
         (kept, diagnostics)
+    }
+
+    /// Refuses to take the translation away under another program than k3s. All servers are asked first: one that is cleared would lose its peers.
+    pub(super) async fn refuse_in_use(&self, cluster: &K3sClusterModel, within: Duration) -> Option<Diagnostic> {
+        let service = cluster.service();
+        if service == "k3s.service" || cluster.datastore.is_some() {
+            return None;
+        }
+        let script = &Script::new("looking for the service on the translation")
+            .set("unit", service)
+            .line("tell state \"$(service_value ActiveState \"$unit\")\"");
+        let asked = on_each(
+            &self.connections,
+            &cluster.servers,
+            within,
+            false,
+            |_, host| async move { host.run_checked(script).await },
+        )
+        .await;
+        let running = asked.into_iter().filter(|(_, seen)| {
+            seen.as_ref()
+                .is_ok_and(|seen| !matches!(seen.value("state"), Some("inactive" | "failed")))
+        });
+        let running: Vec<String> = running.map(|(name, _)| name).collect();
+        let detail = format!(
+            "{service} runs on {}. Without the translation it would lose its peers. Nothing was changed. Run `systemctl disable --now {service}` there, \
+             and repeat the command.",
+            running.join(", ")
+        );
+        (!running.is_empty()).then(|| Diagnostic::error("The cluster is still in use", detail).at(Path::of("service")))
     }
 
     /// Takes the cluster off all of its servers. Returns those that refused, or on which that failed.

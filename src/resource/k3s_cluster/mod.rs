@@ -6,7 +6,9 @@ mod clearing;
 mod diagnostics;
 mod founded;
 mod import;
+mod links;
 mod prepare;
+mod refresh;
 mod rules;
 mod schema;
 
@@ -16,7 +18,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::membership::k3s::{K3sRefusal, Seen, found, is_founded, is_stranded, known, misfit};
+use crate::membership::k3s::{K3sRefusal, Seen, found, is_founded, misfit, tokens};
+use crate::membership::vacating::Vacating;
 use crate::membership::whereabouts::misplaced;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -27,8 +30,10 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
 use crate::shared::k3s::model::{self, K3sClusterModel};
+use crate::shared::k3s::peers::peers;
 use crate::shared::k3s::{API_PORT, observe};
-use crate::shared::model::cluster::not_written;
+use crate::shared::linking;
+use crate::shared::model::cluster::{ClusterModel, not_written};
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::private_state::ClusterPrivateState;
@@ -36,11 +41,11 @@ use crate::shared::model::{timeouts, unfinished};
 use crate::shared::ownership::founded::as_known;
 use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
-use crate::shared::servers::blind::{self, Unseen};
+use crate::shared::servers::blind;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::shared::servers::each::{StepError, on_each};
 use crate::shared::servers::whereabouts;
-use crate::topology::{ServerName, Topology, Translation};
+use crate::topology::{FailureDomainWarning, ServerName, Topology, Translation};
 use clearing::Before;
 use diagnostics::{refusals_of, set_aside};
 use founded::is_at_stake;
@@ -62,6 +67,8 @@ pub struct K3sClusterResource {
 /// What is to become of it, everything known.
 struct WholeResource {
     cluster: K3sClusterModel,
+    /// The same cluster for the code that etcd's clusters use.
+    etcd: ClusterModel,
     topology: Topology,
     /// None where k3s has no etcd of its own.
     translation: Option<Translation>,
@@ -152,6 +159,20 @@ impl K3sClusterResource {
         if let Some(refusal) = clearing::refusal(&whole.cluster, &vacating) {
             return refused(refusal.into());
         }
+        if let Some(before) = &before {
+            let leaving = K3sClusterModel {
+                servers: leave.clone(),
+                ..before.whole.cluster.clone()
+            };
+            if let Some(refusal) = self.refuse_in_use(&leaving, within).await {
+                return refused(refusal.into());
+            }
+        }
+        let former = before.as_ref().map(|before| &before.whole);
+        let unlinked = whole.link(&self.connections, former, within).await;
+        if unlinked.has_errors() {
+            return refused(unlinked);
+        }
         let whole = &whole;
         let permit = permit.as_deref();
         let written = on_each(
@@ -195,6 +216,12 @@ impl K3sClusterResource {
         }
         let (kept, said) = self.clear_removed(before.as_ref(), &vacating, &leaving, within).await;
         diagnostics.append(said);
+        if let Some(former) = former {
+            let is_cleared = |name: &str| {
+                matches!(vacating.get(name), Some(Vacating::Take | Vacating::TakeIfEmpty)) && !kept.contains(name)
+            };
+            former.unlink(&self.connections, within, is_cleared).await;
+        }
         if !prior.is_null() {
             unfinished::put_back(&mut planned, &prior, &["rules"], &failed, &kept);
             unfinished::put_back(&mut planned, &prior, &["addresses", "urls"], &BTreeSet::new(), &kept);
@@ -204,74 +231,6 @@ impl K3sClusterResource {
             private: ClusterPrivateState::of(unwritten).write(),
             diagnostics,
         }
-    }
-
-    async fn refresh(&self, mut state: Value, unwritten: &BTreeSet<String>) -> (Value, Diagnostics) {
-        let mut diagnostics = Diagnostics::new();
-        let kept = state.get("addresses").clone();
-        let Some(whole) = whole(&state, &kept, &mut diagnostics) else {
-            return (state, diagnostics);
-        };
-        let cluster = &whole.cluster;
-        let observed = on_each(&self.connections, &cluster.servers, READ, false, |_, host| async move {
-            observe::observe(&host, cluster).await
-        })
-        .await;
-        let mut rules = state.get("rules").as_map().cloned().unwrap_or_default();
-        let mut unreached = BTreeMap::new();
-        for (name, outcome) in &observed {
-            match outcome {
-                Ok(seen) if whole.translation.is_some() => {
-                    // What is not in force is none.
-                    let active = seen.rules.as_deref().unwrap_or_default();
-                    rules.insert(name.clone(), rules::digest(active).into());
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    if unwritten.contains(name) {
-                        rules.insert(name.clone(), "".into());
-                    }
-                    let what = "The last known state of its translation is kept.".to_owned();
-                    let server = cluster.servers.get(name);
-                    unreached.insert(name.as_str(), blind::why(&self.connections, server, error));
-                    if let StepError::Connections(error) = error {
-                        let unseen = Unseen {
-                            connections: &self.connections,
-                            name,
-                            server,
-                            what,
-                        };
-                        diagnostics.append(unseen.explain(error));
-                        continue;
-                    }
-                    diagnostics.push(
-                        Diagnostic::warning(
-                            format!("Server {name} could not be observed"),
-                            format!("{what} {error}"),
-                        )
-                        .at(Path::of("servers").key(name)),
-                    );
-                }
-            }
-        }
-        if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
-            return (state, error.into());
-        }
-        state.set("rules", rules);
-        let servers = observe::seen(&observed);
-        let founded = known(&servers);
-        if let Some(founded) = founded {
-            self.connections.session(cluster.id()).saw_founded(founded);
-        }
-        if founded == Some(true) {
-            // The first refresh after a create finds nothing changed.
-            if state.get("founding").as_str() != Some(PREPARED) {
-                state.set("founding", FOUNDED);
-            }
-        } else if state.get("founding").as_str() != Some(FOUNDED) && is_stranded(&servers) {
-            state.set("founding", STRANDED);
-        }
-        (state, diagnostics)
     }
 }
 
@@ -287,6 +246,7 @@ fn whole(block: &Value, kept: &Value, diagnostics: &mut Diagnostics) -> Option<W
     };
     match to_model(block) {
         Ok(cluster) => Some(WholeResource {
+            etcd: cluster.as_etcd(),
             cluster,
             topology,
             translation,
@@ -312,13 +272,16 @@ fn fill(block: &mut Value, whole: &WholeResource) {
         map(&|all, name| all.members().get(name).map_or_else(String::new, ToString::to_string)),
     );
     block.set("rules", map(&|all, name| rules::digest(&all.nft(name))));
-    let urls = { whole.topology.servers().iter() }.map(|(name, server)| {
-        let address = server.public_ip().unwrap_or(server.private_address);
-        (
-            name.to_string(),
-            Value::from(format!("https://{}", std::net::SocketAddr::new(address, API_PORT))),
-        )
-    });
+    block.set("links", linking::value(&whole.topology));
+    let urls = { whole.topology.servers().iter() }
+        .filter(|(_, server)| !server.outbound_only)
+        .map(|(name, server)| {
+            let address = server.public_ip().unwrap_or(server.private_address);
+            (
+                name.to_string(),
+                Value::from(format!("https://{}", std::net::SocketAddr::new(address, API_PORT))),
+            )
+        });
     block.set("urls", Value::Map(urls.collect()));
 }
 
@@ -373,11 +336,19 @@ impl Resource for K3sClusterResource {
         if !config.get("token_wo").is_null() {
             planned.set("token", Value::Null);
         }
-        for name in ["addresses", "rules", "urls"] {
+        for name in ["addresses", "links", "rules", "urls"] {
             planned.set(name, Value::Unknown);
         }
         if let Some(whole) = whole(&planned, prior.get("addresses"), &mut diagnostics) {
             fill(&mut planned, &whole);
+            for warning in whole.topology.failure_domains().warnings {
+                if let FailureDomainWarning::FewRelays { .. } = warning {
+                    diagnostics.push(
+                        Diagnostic::warning("This cluster is weaker than it looks", warning.to_string())
+                            .at(Path::of("servers")),
+                    );
+                }
+            }
             let voters = whole.cluster.servers.len();
             if whole.translation.is_some() && voters % 2 == 0 {
                 let detail = format!(
@@ -414,11 +385,16 @@ impl Resource for K3sClusterResource {
             }
         }
         let (before, after) = (prior.get("token").as_str(), planned.get("token").as_str());
-        if founded && before.is_some() && after.is_some() && before != after {
-            let detail = "k3s encrypts what servers share with the token, and this provider does not rotate it. Nothing was changed. Write the \
-                          former token again.";
+        if let (true, Some(token), Ok(cluster)) =
+            (founded && before.is_some() && before != after, after, to_model(&prior))
+            && !tokens::is_stored(token, &peers(&self.connections, &cluster).await)
+        {
             diagnostics.push(
-                Diagnostic::error("The token of a running cluster can't be changed", detail).at(Path::of("token")),
+                Diagnostic::error(
+                    "The token of a running cluster can't be changed",
+                    tokens::Mismatch::NotRotated.to_string(),
+                )
+                .at(Path::of("token")),
             );
         }
         let (before, after) = (blind::servers_of(&prior), blind::servers_of(&planned));
@@ -484,9 +460,15 @@ impl Resource for K3sClusterResource {
         let within = timeouts::get(&request.prior, "delete", READ);
         refounding::done(refounding::K3S, &request.prior);
         let diagnostics = match to_model(&request.prior) {
-            Ok(cluster) => self.clear(&cluster, within, "aside").await.1,
+            Ok(cluster) => match self.refuse_in_use(&cluster, within).await {
+                Some(refusal) => refusal.into(),
+                None => self.clear(&cluster, within, "aside").await.1,
+            },
             Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
         };
+        if let Some(before) = Before::of(&request.prior).filter(|_| !diagnostics.has_errors()) {
+            before.whole.unlink(&self.connections, within, |_| true).await;
+        }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)
     }
 }

@@ -28,11 +28,11 @@ pub(super) async fn prepare(host: &Host, whole: &WholeResource, server: &str, pe
         }
         script = script
             .set("unit", unit::name(&cluster.name))
-            .line("if [ $changed = 1 ]; then systemctl daemon-reload; fi")
-            .line("systemctl --quiet enable \"$unit.service\" \"$unit-check.timer\"")
-            .line("systemctl start \"$unit.service\"\nsh \"$etc/translation\" check\nsystemctl start \"$unit-check.timer\"")
+            .line("if [ $changed = 1 ]; then services_reload; fi")
+            .line("service_enable \"$unit.service\" \"$unit-check.timer\"")
+            .line("service_do start \"$unit.service\"\nsh \"$etc/translation\" check\nservice_do start \"$unit-check.timer\"")
             // The rules that are in force may be the former ones.
-            .line("if [ $changed = 1 ]; then systemctl reload \"$unit.service\"; fi")
+            .line("if [ $changed = 1 ]; then service_do reload \"$unit.service\"; fi")
             // The machine may have had another name, with another address: packets for whoever gets that one must not end here.
             .line(
                 "PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; own=$(cat \"$etc/address\")\n\

@@ -2,6 +2,7 @@
 
 use crate::plugin::schema::{Attribute, Schema};
 use crate::shared::k3s::model;
+use crate::shared::linking;
 use crate::shared::model::cluster::text_map;
 use crate::shared::model::timeouts;
 
@@ -18,7 +19,7 @@ pub(super) fn schema() -> Schema {
              Default: `100.64.77.0/24`.",
         ),
         Attribute::string("token").or_computed().use_state().sensitive().describe(
-            "The secret that servers and agents join with. Default: random. It can't be changed once there are servers.",
+            "The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate` first.",
         ),
         Attribute::string("token_wo").write_only().sensitive().describe(
             "The same, never stored; every `etcd_k3s_server` needs it too then (Terraform 1.11 and later).",
@@ -41,7 +42,8 @@ pub(super) fn schema() -> Schema {
         text_map("rules").computed().describe(
             "A digest of the nftables rules that are active on each server. It changes if the rules do, and is empty if none are active.",
         ),
-        text_map("urls").computed().describe("The URL of each server for agents, `kubectl` and servers of other networks."),
+        linking::attribute("links"),
+        text_map("urls").computed().describe("The URL of each server for agents, `kubectl` and servers of other networks. A server that is `outbound_only` has none."),
         computed(Attribute::string("founding")).describe(
             "The state of its founding at the last change of the cluster. `prepared`: a server had the permit, and a plan asks the servers whether \
              it has used it. `founded`: a server had data. `stranded`: a refresh saw that the permit is gone and no server ever got data. Then \

@@ -14,7 +14,7 @@ use super::shared_options::place;
 use crate::etcd::api::{Member, TlsMaterial};
 use crate::host::{Host, Secret};
 use crate::membership::k3s::shared::{Entry, Shared, entry};
-use crate::membership::k3s::versions::follows;
+use crate::membership::k3s::versions::upgrades;
 use crate::membership::k3s::{Join, K3sRefusal, Resume, Start, join, resume, start};
 use crate::reconcile::session::{Restarting, Session};
 use crate::shared::k3s::{API_PORT, directory, etcd_client, observe};
@@ -133,13 +133,14 @@ impl BringUp<'_> {
         let program = install::provide(host, self.server, self.remaining()).await?;
         let (binary, version) = (&program.path, &program.version);
         if let Some(from) = self.former {
-            follows(from, version).map_err(|misstep| BringUpError::Version {
+            upgrades(from, version, self.server.has_etcd()).map_err(|misstep| BringUpError::Version {
                 server: self.server.server.clone(),
                 from: from.to_owned(),
                 to: version.clone(),
                 misstep,
             })?;
         }
+        self.fit_token(host).await?;
         let seen = install::look(host, self.server, "").await?;
         let mut waiting = match seen.is_to_be_restarted(self.server, self.configuration, binary) {
             true => Some(self.session().restarting(&self.server.server)),
@@ -150,7 +151,9 @@ impl BringUp<'_> {
             let mut turn = Turn::take(&self.session(), self.deadline)
                 .await
                 .map_err(|late| self.not_its_turn(late.into()))?;
-            let next = self.with_turn(host, binary, &mut turn, &mut waiting, &mut moved).await;
+            let next = self
+                .with_turn(host, &program, &mut turn, &mut waiting, &mut moved)
+                .await;
             turn.end().await;
             match next? {
                 Next::Done => break,
@@ -165,13 +168,14 @@ impl BringUp<'_> {
     async fn with_turn(
         &self,
         host: &Host,
-        binary: &str,
+        program: &Program,
         turn: &mut Turn,
         waiting: &mut Option<Restarting>,
         moved: &mut bool,
     ) -> Result<Next, BringUpError> {
-        let name = &self.server.server;
+        let (name, binary) = (&self.server.server, program.path.as_str());
         let seen = install::look(host, self.server, "").await?;
+        self.fit_in(&seen, &program.version).await?;
         if seen.runs() && seen.has_old_guard(&self.server.cluster.name) {
             host.run_checked(&install::guard(&self.server.cluster.name)).await?;
         }
@@ -377,7 +381,9 @@ impl BringUp<'_> {
         let own = self.topology.find(&self.server.server).ok();
         let near = |name: &String| {
             let other = self.topology.find(name).ok();
-            other.map(|(_, other)| &other.network) != own.map(|(_, own)| &own.network)
+            other
+                .zip(own)
+                .map(|((_, other), (_, own))| (other.outbound_only, other.network != own.network))
         };
         let mut ways: Vec<String> = { survey.list.answering().into_iter() }
             .filter(|name| through.contains_key(name))
@@ -391,7 +397,10 @@ impl BringUp<'_> {
             };
             let host = self.host(&name).await?;
             if let Some(token) = install::look(&host, self.server, "").await?.join_token {
-                let url = std::net::SocketAddr::new(address.ip(), API_PORT);
+                // The translation leads a member's address to the near end of its link.
+                let linked = self.translation.filter(|_| address.ip().is_loopback());
+                let member = linked.and_then(|all| all.members().get(self.topology.find(&name).ok()?.0));
+                let url = std::net::SocketAddr::new(member.map_or(address.ip(), |member| (*member).into()), API_PORT);
                 return Ok((format!("https://{url}"), token));
             }
         }

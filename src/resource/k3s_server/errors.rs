@@ -3,6 +3,7 @@
 use crate::host::RunError;
 use crate::membership::k3s::K3sRefusal;
 use crate::membership::k3s::shared::Difference;
+use crate::membership::k3s::tokens::Mismatch;
 use crate::membership::k3s::versions::Misstep;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::path::Path;
@@ -43,6 +44,19 @@ pub(super) enum BringUpError {
         /// Why.
         misstep: Misstep,
     },
+    /// Another server runs a version that is too far away.
+    #[error(
+        "k3s {to} can't run beside server {other}, which runs {runs}: {misstep}. k3s was not started or restarted."
+    )]
+    Skew {
+        to: String,
+        other: String,
+        runs: String,
+        misstep: Misstep,
+    },
+    /// The token is not the cluster's.
+    #[error("{0}.")]
+    Token(#[from] Mismatch),
     /// The decision was no.
     #[error("server {server} {refusal}.")]
     Refused {
@@ -139,7 +153,7 @@ impl BringUpError {
     /// For the user.
     pub(super) fn diagnostic(&self, server: &str) -> Diagnostic {
         let path = match self {
-            Self::Binary { .. } | Self::Version { .. } => Path::of("install"),
+            Self::Binary { .. } | Self::Version { .. } | Self::Skew { .. } => Path::of("install"),
             Self::Differs { at, .. } => at.clone(),
             _ => Path::of("server"),
         };

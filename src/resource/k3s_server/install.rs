@@ -1,7 +1,6 @@
 //! What is on a server of k3s, and how it gets there.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use time::OffsetDateTime;
@@ -11,9 +10,11 @@ use super::model::{CONFIGURATION, Install, K3sServerModel, TOKEN, installed_at};
 use crate::etcd::certificates::ended;
 use crate::etcd::{program, wal};
 use crate::host::shell::quote;
-use crate::host::{DOWNLOAD, FileSpec, Host, Output, PRIVILEGE, RunError, Script, Secret, Upload};
+use crate::host::{DOWNLOAD, FileSpec, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, Upload};
 use crate::membership::incarnation::Incarnation;
-use crate::shared::k3s::{directory, unit};
+use crate::shared::k3s::{TRUST, directory, unit};
+
+const PLACE_OF: &str = include_str!("place.sh");
 
 /// The program that a server is to run.
 pub(super) struct Program {
@@ -54,6 +55,8 @@ pub(super) struct Installed {
     pub ended: BTreeMap<&'static str, OffsetDateTime>,
     /// The ID of the member whose data it has.
     pub data_id: Option<u64>,
+    /// Whether it has the password of its node.
+    pub node_password: bool,
     /// What `kubectl` needs.
     pub kubeconfig: Option<Secret>,
     /// The token with the authority's checksum.
@@ -105,8 +108,12 @@ pub(super) async fn look(host: &Host, server: &K3sServerModel, wanted: &str) -> 
         .set("wanted", wanted)
         .set("head", wal::HEAD.to_string())
         .line(PRIVILEGE)
+        .line(PLACES)
+        .line(PLACE_OF)
         .line(program::SCRIPT)
+        .line(include_str!("../../shared/k3s/program.sh"))
         .line(wal::HAS_LOG)
+        .line(TRUST)
         .line(include_str!("look.sh"));
     Ok(installed(&host.run_checked(&script).await?))
 }
@@ -134,6 +141,7 @@ fn installed(output: &Output) -> Installed {
         ends_again: output.value("ActiveState") == Some("activating") && several_restarts(output),
         object: output.value("object").and_then(Incarnation::parse),
         pending: output.value("pending").is_some(),
+        node_password: output.value("node-password").is_some(),
         removed: output.value("removed").is_some(),
         kubeconfig: text("kubeconfig").map(Secret::new),
         join_token: text("join-token").map(|token| Secret::new(token.trim())),
@@ -197,15 +205,9 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
             let sum = local_sum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
             is_wanted(install, local, Some(&sum)).map_err(&failed)?;
             let to = installed_at(&sum);
-            let folder = Path::new(&to).parent().map(|folder| folder.display().to_string());
-            let script = Script::new("making the folder for k3s")
-                .set("folder", folder.unwrap_or_default())
-                .line(PRIVILEGE)
-                .line("umask 022; mkdir -p \"$folder\"; only_roots \"$folder\"");
-            host.run_checked(&script).await?;
             let upload = Upload {
                 from: local.into(),
-                to: to.clone(),
+                to: make_place(host, &to).await?,
                 mode: 0o755,
                 sha256: sum,
                 look_first: true,
@@ -219,13 +221,12 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
             ..
         } => {
             let (sum, to) = (sum.to_ascii_lowercase(), installed_at(&sum.to_ascii_lowercase()));
+            let place = make_place(host, &to).await?;
             let script = Script::new("fetching k3s")
                 .timeout(within)
-                .line(PRIVILEGE)
-                .line(format!("only_roots {}", quote(&to)))
                 .line(DOWNLOAD)
                 .line(include_str!("fetch.sh"))
-                .line(format!("fetch_k3s {} {} {}", quote(url), quote(&sum), quote(&to)));
+                .line(format!("fetch_k3s {} {} {}", quote(url), quote(&sum), quote(&place)));
             host.run_checked(&script).await?;
             to
         }
@@ -251,6 +252,16 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
         ))),
         (Some(version), _) => Ok(Program { path, version, sum }),
     }
+}
+
+/// Makes the folder for a program, and returns the program's path on this server.
+async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
+    let script = Script::new("making the folder for k3s").set("usual", usual).line(PRIVILEGE).line(PLACES).line(PLACE_OF)
+        .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
+    Ok(match host.run_checked(&script).await?.value("place") == Some(usual) {
+        true => usual.to_owned(),
+        false => usual.replacen("/usr/local/lib/", "/opt/terraform-", 1),
+    })
 }
 
 /// Compares the SHA-256 of a program with the one that the configuration gives.
@@ -316,11 +327,9 @@ pub(super) fn start(
             unit::k3s(cluster, server.has_etcd()),
         ))
         .write_file(&FileSpec::of_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
-        .write_file(&FileSpec::of_root(
-            format!("{etc}/binary"),
-            0o644,
-            format!("{binary}\n"),
-        ));
+        .line(PLACES)
+        .line(PLACE_OF)
+        .line("binary=$(place_of \"$binary\"); relabel \"$binary\"; write_text \"$etc/binary\" \"$binary\"");
     if let Some(token) = token {
         script = script.write_file(&FileSpec::of_root(TOKEN, 0o600, format!("{}\n", token.expose())));
     }
@@ -348,8 +357,8 @@ pub(super) fn start(
             )),
     };
     script
-        .line("umask 022; mkdir -p /usr/local/bin")
+        .line("umask 022; mkdir -p /usr/local/bin 2>/dev/null || true")
         .line("case $binary in /usr/local/lib/etcd-k3s/*) if [ -L /usr/local/bin/k3s ] || [ ! -e /usr/local/bin/k3s ]; then ln -sfn \"$binary\" /usr/local/bin/k3s; fi ;; esac")
-        .line("systemctl daemon-reload\nsystemctl reset-failed k3s.service 2>/dev/null || true")
-        .line("systemctl --quiet enable k3s.service\nsystemctl stop k3s.service 2>/dev/null || true\nsystemctl start --no-block k3s.service")
+        .line("services_reload\nservice_reset k3s.service")
+        .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true\nservice_begin start k3s.service")
 }

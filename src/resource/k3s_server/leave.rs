@@ -12,7 +12,7 @@ use super::model::K3sServerModel;
 use super::object::thing;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
-use crate::host::{Host, MOUNTS, PRIVILEGE, RunError, Script};
+use crate::host::{Host, MOUNTS, RunError, Script};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::k3s::Data;
 use crate::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
@@ -21,6 +21,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle, WithoutMember};
 use crate::reconcile::limits::Limits;
+use crate::shared::k3s::peers::delete_object;
 use crate::shared::k3s::{DATA, etcd_client, observe, unit};
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::leaving::{
@@ -277,28 +278,19 @@ impl<'a> Leave<'a> {
 
     /// Nobody else tells Kubernetes that the node is no more. That it did not hear of it is no reason to stay.
     async fn delete_node(&self) {
-        let others = self
-            .server
-            .cluster
+        let cluster = &self.server.cluster;
+        let others: Vec<&String> = cluster
             .servers
-            .iter()
-            .filter(|(name, _)| **name != self.server.server);
-        for (_, server) in others {
-            let Ok(host) = self.connections.connect(server, QUESTION, false).await else {
-                continue;
-            };
-            let script = Script::new("deleting the Kubernetes node")
-                .set("cluster", &self.server.cluster.name)
-                .set("node", self.server.node())
-                .timeout(QUESTION * 4)
-                .line(PRIVILEGE)
-                .line("binary=$(cat \"/etc/etcd-k3s/$cluster/binary\"); only_roots \"$binary\"")
-                .line(
-                    "\"$binary\" kubectl delete node \"$node\" --ignore-not-found --wait=false --request-timeout=10s",
-                );
-            if host.run_checked(&script).await.is_ok() {
-                return;
-            }
-        }
+            .keys()
+            .filter(|name| **name != self.server.server)
+            .collect();
+        delete_object(
+            self.connections,
+            cluster,
+            &others,
+            self.server.node(),
+            &format!("node/{}", self.server.node()),
+        )
+        .await;
     }
 }

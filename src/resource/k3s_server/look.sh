@@ -1,13 +1,14 @@
-# What of k3s is on the server. Needs etcd/program.sh, wal/has_log.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
+# What of k3s is on the server. Needs shared/k3s/program.sh, place.sh, wal/has_log.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
 etc=/etc/etcd-k3s/$cluster
 tell_file configuration /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml
 tell_file unit /etc/systemd/system/k3s.service
 tell_file guard "$etc/guard"
 tell_file kubeconfig /etc/rancher/k3s/k3s.yaml
 tell_file join-token /var/lib/rancher/k3s/server/token
-if [ -f "$etc/binary" ]; then tell binary "$(cat "$etc/binary")"; fi
+if [ -f "$etc/binary" ]; then tell binary "$(sed 's|^/opt/terraform-etcd-k3s/|/usr/local/lib/etcd-k3s/|' "$etc/binary")"; fi
 if [ -f "$etc/object" ]; then tell object "$(head -c 200 "$etc/object")"; fi
-if [ -f "$etc/restart-pending" ]; then tell pending yes; fi
+if [ -s /etc/rancher/node/password ]; then tell node-password yes; fi
+if [ -f "$etc/restart-pending" ] || trusts_former "$etc"; then tell pending yes; fi
 if [ ! -f "$etc/external" ]; then
   server=/var/lib/rancher/k3s/server
   if [ -e "$server/db/etcd/tombstone" ]; then tell removed yes; fi
@@ -18,13 +19,13 @@ if [ ! -f "$etc/external" ]; then
   if [ -n "$log" ]; then tell log-head "$(head -c "$head" "$log" | od -An -v -tx1 | tr -d ' \n')"; fi
 fi
 if [ -f "$etc/resting" ]; then tell resting yes; fi
-if [ -f /etc/systemd/system/k3s.service ]; then systemctl show -p ActiveState -p NRestarts k3s.service | tell_pairs ''; fi
+if [ -f /etc/systemd/system/k3s.service ]; then service_values ActiveState,NRestarts k3s.service | tell_pairs ''; fi
+wanted=$(place_of "$wanted")
 if [ -n "$wanted" ] && [ -x "$wanted" ]; then
   loose=$(others_write "$wanted")
   tell loose "$loose"
   if [ -z "$loose" ]; then
-    version_said() { head -c 4000 | sed -n 's/^k3s version \([0-9A-Za-z.+-]*\).*/\1/p' | head -n 1; }
-    known_program "$wanted" "/run/terraform-provider-etcd.program-k3s-$cluster"
+    known_k3s "$wanted"
     tell version "${version:-unknown}"
     tell sum "$sum"
   fi

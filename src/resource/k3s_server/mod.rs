@@ -3,6 +3,7 @@
 mod bring_up;
 mod complaints;
 mod errors;
+mod fitting;
 mod import;
 mod install;
 mod leave;
@@ -23,7 +24,8 @@ use tokio::time::Instant;
 
 use crate::host::Secret;
 use crate::membership::incarnation::is_superseded;
-use crate::membership::k3s::versions::follows;
+use crate::membership::k3s::tokens::{self, Fingerprint};
+use crate::membership::k3s::versions::upgrades;
 use crate::membership::leaving::{ClusterPlan, Fate};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -36,6 +38,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::import::given;
 use crate::shared::k3s::API_PORT;
 use crate::shared::k3s::model as cluster_model;
+use crate::shared::k3s::peers::peers;
 use crate::shared::model::another_server;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::download_password;
@@ -202,7 +205,17 @@ impl K3sServerResource {
         if let Some(version) = &seen.version {
             state.set("running_version", version.as_str());
         }
-        if seen.pending {
+        let rotated = tokens::differs(name, &peers(&self.connections, &whole.server.cluster).await);
+        if rotated
+            && self
+                .connections
+                .session(whole.server.cluster.id())
+                .says_first("rotated token")
+        {
+            let detail = "k3s does not start again with the former token. Write the new one into `token` or `token_wo`, and apply. The servers restart one at a time.";
+            diagnostics.push(Diagnostic::warning("The token of k3s was rotated", detail));
+        }
+        if seen.pending || rotated {
             ServiceState::RestartPending.set(&mut state);
         }
         if seen.removed {
@@ -300,6 +313,10 @@ impl Resource for K3sServerResource {
         let kept_nowhere = cluster.as_map().is_some() && cluster.get("token").is_null();
         if kept_nowhere || !config.get("token_wo").is_null() {
             planned.set("join_token", Value::Null);
+        } else if cluster.get("token").as_str().map(Fingerprint::of)
+            != planned.get("join_token").as_str().map(Fingerprint::of)
+        {
+            planned.set("join_token", Value::Unknown);
         }
         let known = |block: &Value| {
             let known = { ["server", "install", "config"].iter() }.all(|name| block.get(name).is_wholly_known());
@@ -308,7 +325,7 @@ impl Resource for K3sServerResource {
         diagnostics.append(another_server::refuse(self.name(), &request.prior, &planned));
         let version = |block: &Value, name: &str| block.get(name).as_str().map(install::version_text);
         if let (Some(from), Some(to)) = (version(&request.prior, "running_version"), version(&planned, "version")) {
-            if let Err(misstep) = follows(&from, &to) {
+            if let Err(misstep) = upgrades(&from, &to, cluster.get("datastore").is_null()) {
                 let summary = format!("k3s {from} can't be followed by {to}");
                 diagnostics.push(Diagnostic::error(summary, misstep.to_string()).at(Path::of("version")));
             }

@@ -153,6 +153,12 @@ pub fn configuration(
     if let Some(public) = place.public_ip() {
         set("node-external-ip", public.to_string());
     }
+    if place.outbound_only {
+        // Pods and agents could not reach it. k3s calls this a dedicated etcd node (https://docs.k3s.io/installation/server-roles).
+        for part in ["disable-apiserver", "disable-controller-manager", "disable-scheduler"] {
+            set(part, "true".to_owned());
+        }
+    }
     // The same on all servers, whatever addresses they have: k3s has none join that differs.
     if topology.servers().values().any(|other| other.network != place.network) {
         set("flannel-external-ip", "true".to_owned());
@@ -184,6 +190,15 @@ pub fn configuration(
             );
         } else {
             options.insert(option.clone(), values);
+        }
+    }
+    if place.outbound_only {
+        let (taints, own) = (
+            options.entry("node-taint".to_owned()).or_default(),
+            "node-role.kubernetes.io/etcd=true:NoExecute".to_owned(),
+        );
+        if !taints.contains(&own) {
+            taints.push(own);
         }
     }
     options.insert("tls-san".to_owned(), names);
@@ -331,7 +346,7 @@ pub fn schema() -> Schema {
             computed("member_address").use_state().describe("The address of its etcd member. Null with a `datastore`."),
             computed("url").describe("The URL at which agents, `kubectl` and other servers reach it."),
             computed("service").describe("The state of its service: `running`, `starting`, `stopped` or `failed`. `restart-pending`: k3s was started with \
-                another program or other options than it has now. `learner`: its etcd does not vote \
+                another program, token, authority or other options. `learner`: its etcd does not vote \
                 yet. `removed`: its member was removed from the cluster by other means. `expired`: certificates of its etcd have ended. \
                 `copied`: it has the data of another server. `taken-over`: another Terraform object has it."),
             computed("running_version").describe("The version that runs."),
@@ -402,97 +417,4 @@ pub fn validate(config: &Value) -> Diagnostics {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plugin::value::from_value;
-    use crate::topology::Pool;
-
-    fn server(config: &[(&str, &str)]) -> (K3sServerModel, Topology) {
-        let place = |name: &str, network: &str, private: &str, public: &str| {
-            Value::object([
-                ("name", name.into()),
-                ("network", network.into()),
-                ("private_address", private.into()),
-                ("public_address", public.into()),
-                ("peer_port", 2380.into()),
-                ("client_port", 2379.into()),
-            ])
-        };
-        let cluster = Value::object([
-            ("name", "main".into()),
-            (
-                "servers",
-                Value::object([
-                    ("a1", place("a1", "a", "10.0.0.11", "203.0.113.11")),
-                    ("b1", place("b1", "b", "10.0.0.11", "203.0.113.21")),
-                ]),
-            ),
-        ]);
-        let topology = model::topology(&cluster, &Path::root(), &mut Diagnostics::new()).unwrap();
-        let config = { config.iter() }.map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
-        let block = Value::object([
-            ("cluster", cluster),
-            ("server", "b1".into()),
-            ("install", Value::object([("host_path", "/opt/k3s".into())])),
-            ("config", Value::Map(config.collect())),
-        ]);
-        (from_value(&block).unwrap(), topology)
-    }
-
-    #[test]
-    fn an_import_finds_the_options_that_were_set() {
-        let written = |config: &[(&str, &str)]| {
-            let (server, topology) = server(config);
-            configuration(&server, &topology, None).unwrap()
-        };
-        let config = [
-            ("disable", r#"["traefik","servicelb"]"#),
-            ("flannel-backend", "none"),
-            ("node-name", "first"),
-            ("tls-san", "k3s.example"),
-        ];
-        let found = further_options(&written(&config), &written(&[]));
-        let set = { config.iter() }.map(|(option, value)| ((*option).to_owned(), (*value).to_owned()));
-        assert_eq!(found, set.collect());
-        assert!(further_options(&written(&[]), &written(&[])).is_empty());
-    }
-
-    #[test]
-    fn the_file_has_what_the_recipe_says() {
-        let (server, topology) = server(&[
-            ("disable", r#"["traefik","servicelb"]"#),
-            ("tls-san", "k3s.example.org"),
-            ("flannel-backend", "vxlan"),
-        ]);
-        let pool = Pool::parse(model::POOL).unwrap();
-        let all = Translation::new(&topology, pool, &BTreeMap::new(), &[]).unwrap();
-        insta::assert_snapshot!(configuration(&server, &topology, Some(&all)).unwrap());
-    }
-
-    #[test]
-    fn what_is_owned_is_refused_by_name() {
-        let config = |option: &str| {
-            Value::object([
-                ("install", Value::object([("host_path", "/k3s".into())])),
-                ("config", Value::object([(option, "x".into())])),
-            ])
-        };
-        assert!(validate(&config("disable")).is_empty());
-        for option in [
-            "server",
-            "cluster-init",
-            "node-ip",
-            "token",
-            "agent-token",
-            "server+",
-            "No Option",
-        ] {
-            assert!(validate(&config(option)).has_errors(), "{option}");
-        }
-        let both = Value::object([(
-            "install",
-            Value::object([("host_path", "/k3s".into()), ("url", "x".into())]),
-        )]);
-        assert_eq!(validate(&both).iter().count(), 2);
-    }
-}
+mod tests;

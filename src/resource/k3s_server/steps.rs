@@ -172,7 +172,7 @@ impl<'a> BringUp<'a> {
                 (Some(survey), Some(own)) if own.is_learner && own.has_started() => self.vote(survey, own.id).await?,
                 _ => {
                     let script = Script::new("waiting for k3s").line(
-                        "tell state \"$(systemctl show -p ActiveState --value k3s.service)\"; tell restarts \"$(systemctl show -p NRestarts --value k3s.service)\"",
+                        "tell state \"$(service_value ActiveState k3s.service)\"; tell restarts \"$(service_value NRestarts k3s.service)\"",
                     );
                     let output = host.run_checked(&script).await?;
                     let restarts = output.value("restarts").and_then(|count| count.parse::<u32>().ok());
@@ -267,7 +267,7 @@ impl<'a> BringUp<'a> {
             .set("db", format!("{DATA}/server/db"))
             .set("aside", format!("{DATA}/server/db.removed-{}", stamp()))
             .set("etc", directory(&self.server.cluster.name))
-            .line("systemctl stop k3s.service 2>/dev/null || true")
+            .line("service_do stop k3s.service 2>/dev/null || true")
             // It joins by a permit that it is given when it is to.
             .line("rm -f \"$etc/founding-permit\" \"$etc/joining-permit\"; sync \"$etc\" 2>/dev/null || sync")
             .line("if [ -d \"$db\" ]; then mv -T \"$db\" \"$aside\"; fi");
@@ -280,7 +280,7 @@ impl<'a> BringUp<'a> {
         let script = Script::new("clearing what the old member left")
             .set("etcd", format!("{DATA}/server/db/etcd"))
             .set("aside", format!("{DATA}/server/db/etcd.removed-{}", stamp()))
-            .line("systemctl stop k3s.service 2>/dev/null || true")
+            .line("service_do stop k3s.service 2>/dev/null || true")
             .line("if [ -d \"$etcd\" ]; then mv -T \"$etcd\" \"$aside\"; fi");
         host.run_checked(&script).await?;
         Ok(())

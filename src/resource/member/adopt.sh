@@ -5,7 +5,7 @@
 from=$(sed -n 's/^data=//p' "$note")
 owner=$(stat -c %u "$from")
 # The former service says where its data is. If it is not root's, it could name the data of others. An earlier try may have given the data to $user.
-runs_as=$(systemctl show -p User --value -- "$former")
+runs_as=$(service_value User "$former")
 if [ -n "$runs_as" ] && [ "$runs_as" != root ] && [ -d "$from/member" ]; then
   case $(stat -c %u "$from/member") in
     "$(id -u "$runs_as")" | "$(id -u "$user")") ;;
@@ -43,9 +43,9 @@ if [ -n "$moves" ]; then
 fi
 sync "$adopting" 2>/dev/null || sync
 # Whichever of the two is started at a boot from now on: never both.
-systemctl --quiet disable -- "$former" 2>/dev/null || true
-systemctl --quiet enable "$unit" 2>/dev/null
-systemctl stop -- "$former"
+service_disable "$former"
+service_enable "$unit" 2>/dev/null
+service_do stop "$former"
 if [ -n "$moves" ]; then
   case $data in
     # The folder that held the data becomes root's, and the data goes into one in it.

@@ -214,6 +214,14 @@ impl Backend for Reached<'_, '_> {
         self.member.claim.give_back(self.host, folder, before).await;
     }
 
+    fn not_kept(&self, sight: &Sight) -> BringUpError {
+        let differing = sight.plan.files.iter().filter(|file| !file.is_there(&sight.seen));
+        BringUpError::NotKept {
+            server: self.member.member.server.clone(),
+            files: differing.map(|file| file.path.clone()).collect(),
+        }
+    }
+
     fn left_running(&self, error: &BringUpError) -> bool {
         matches!(error, BringUpError::Stopped { runs: true })
     }

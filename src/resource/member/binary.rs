@@ -9,7 +9,7 @@ use tokio::io::AsyncReadExt;
 
 use super::model::{BinaryModel, MemberModel};
 use super::observe::Seen;
-use crate::etcd::layout::{PathError, ServerPath, binaries_dir};
+use crate::etcd::layout::{PathError, ServerPath, binaries_dir, other_binaries_dir};
 use crate::etcd::release::{Arch, Archive, FETCH, ReleaseError, Sha256Sum, carried_sum, fetch_arguments, official_url};
 use crate::etcd::version::Version;
 use crate::host::shell::quote;
@@ -143,12 +143,12 @@ pub(super) fn is_roots(member: &MemberModel, version: &Version, seen: &Seen) -> 
     match &seen.loose {
         None if seen.script => Err(BinaryError::IsScript {
             server: member.server.clone(),
-            path: path(member, version),
+            path: place(member, version, seen),
         }),
         None => is_as_given(member, version, seen),
         Some(loose) => Err(BinaryError::Loose {
             server: member.server.clone(),
-            path: path(member, version),
+            path: place(member, version, seen),
             loose: loose.clone(),
         }),
     }
@@ -160,7 +160,7 @@ fn is_as_given(member: &MemberModel, version: &Version, seen: &Seen) -> Result<(
     match (binary.and_then(|binary| binary.sha256.as_ref()), &seen.binary_sum) {
         (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(BinaryError::OtherSum {
             server: member.server.clone(),
-            path: path(member, version),
+            path: place(member, version, seen),
             found: found.clone(),
             wanted: wanted.clone(),
         }),
@@ -228,12 +228,26 @@ pub(super) fn path(member: &MemberModel, version: &Version) -> String {
     chosen.unwrap_or_else(|| binaries_dir(version).to_string())
 }
 
+/// The same on this server, which may have no use for the usual folder.
+pub(super) fn place(member: &MemberModel, version: &Version, seen: &Seen) -> String {
+    let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
+    chosen.unwrap_or_else(|| folder(version, seen).to_string())
+}
+
+fn folder(version: &Version, seen: &Seen) -> ServerPath {
+    if seen.other_place {
+        other_binaries_dir(version)
+    } else {
+        binaries_dir(version)
+    }
+}
+
 /// The executable on the server, as the unit names it.
 ///
 /// # Errors
 /// If its path can't stand in a unit.
 pub(super) fn executable(member: &MemberModel, version: &Version, seen: &Seen) -> Result<ServerPath, PathError> {
-    let chosen = path(member, version);
+    let chosen = place(member, version, seen);
     let within = format!("{}/etcd", chosen.trim_end_matches('/'));
     // It is what was chosen, or in it: no server can say otherwise.
     let found = seen.binary_path.as_ref().filter(|found| **found == chosen);
@@ -272,14 +286,16 @@ pub(super) async fn provide(
         }
         BinaryModel {
             upload: Some(local), ..
-        } => upload(host, member, &local, version).await,
-        _ => fetch(host, member, version, arch(&member.server, seen)?, again, within).await,
+        } => upload(host, member, &local, &folder(version, seen)).await,
+        _ => fetch(host, member, version, seen, again, within).await,
     }?;
+    let label = Script::new("labelling the binaries").set("folder", folder(version, seen).as_str());
+    host.run_checked(&label.line("relabel -R \"${folder%/*}\"")).await?;
     known.brought.store(true, Ordering::Relaxed);
     Ok(())
 }
 
-async fn upload(host: &Host, member: &MemberModel, local: &str, version: &Version) -> Result<(), BinaryError> {
+async fn upload(host: &Host, member: &MemberModel, local: &str, directory: &ServerPath) -> Result<(), BinaryError> {
     let mut files = Vec::new();
     for (from, name) in local_files(local)? {
         let sha256 = sha256_of(&from).await?;
@@ -296,7 +312,6 @@ async fn upload(host: &Host, member: &MemberModel, local: &str, version: &Versio
             wanted: wanted.clone(),
         });
     }
-    let directory = binaries_dir(version);
     let prepare = Script::new("making the folder for binaries")
         .set("directory", directory.as_str())
         .line(PRIVILEGE)
@@ -376,13 +391,17 @@ async fn fetch(
     host: &Host,
     member: &MemberModel,
     version: &Version,
-    arch: Arch,
+    seen: &Seen,
     again: bool,
     within: Duration,
 ) -> Result<(), BinaryError> {
-    let arguments = fetch_arguments(&archive(member, version, arch)?, version);
+    let directory = folder(version, seen);
+    let arguments = fetch_arguments(
+        &archive(member, version, arch(&member.server, seen)?)?,
+        version,
+        &directory,
+    );
     let arguments: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
-    let directory = binaries_dir(version);
     let forget = format!("rm -f {directory}/.archive-sha256 {directory}/.archive-url");
     let script = Script::new("fetching etcd")
         .timeout(within)

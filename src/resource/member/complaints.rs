@@ -96,7 +96,7 @@ impl Complaints<'_> {
             let script = Script::new("looking whether the member's process is the same still")
                 .timeout(QUESTION)
                 .set("unit", self.whole.layout.unit_name())
-                .line("systemctl show -p MainPID -p NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
+                .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
             if let Ok(output) = host.run_checked(&script).await
                 && Process::of(&output) != seen.process
             {

@@ -7,6 +7,7 @@ use super::wanted::WantedError;
 use crate::etcd::layout::PathError;
 use crate::host::RunError;
 use crate::membership::member::MemberRefusal;
+use crate::reconcile::bring_up::MOST_INSTALLS;
 use crate::shared::members::down::{Down, not_well};
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::members::turn::TurnError;
@@ -34,6 +35,16 @@ pub(crate) enum BringUpError {
     /// Its server is none of the cluster's.
     #[error(transparent)]
     View(#[from] ViewError),
+    /// The member's user can't use a path.
+    #[error("server {server}: {closed}. Then apply again. The member there was not changed")]
+    Closed { server: String, closed: String },
+    /// The server does not keep the files, or reports them wrongly.
+    #[error(
+        "server {server}: the member was installed {MOST_INSTALLS} times, and the server still reports differences{}. Another program may change the \
+         files, or its sha256sum is faulty. Correct that, and apply again",
+        if .files.is_empty() { String::new() } else { format!(" in {}", .files.join(", ")) }
+    )]
+    NotKept { server: String, files: Vec<String> },
     /// The decision was no.
     #[error("server {server}: {refusal}.{}", not_well(.down))]
     Refused {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{MemberResource, drift, model, plan};
 use crate::etcd::config::extra_options;
-use crate::etcd::layout::binaries_dir;
+use crate::etcd::layout::{binaries_dir, other_binaries_dir};
 use crate::etcd::version::Version;
 use crate::etcd::yaml;
 use crate::membership::incarnation::Incarnation;
@@ -110,7 +110,7 @@ fn foreign_state(server: &str, cluster: Value, found: &FoundMember) -> Value {
 /// Where the provider brings releases and uploads there is nothing to say; what lies elsewhere was there before.
 fn binary(executable: &str, version: &Version) -> Value {
     let folder = executable.trim_end_matches("/etcd");
-    if folder == binaries_dir(version).as_str() {
+    if folder == binaries_dir(version).as_str() || folder == other_binaries_dir(version).as_str() {
         Value::Null
     } else {
         Value::object([("host_path", folder.into())])

@@ -81,6 +81,12 @@ impl BringUp<'_> {
 
     /// The same for a member that is dialled at these hosts too: its certificate for peers carries them.
     pub(super) fn plan_for(&self, seen: &Seen, hosts: &[String]) -> Result<Plan, BringUpError> {
+        if let Some(closed) = &seen.closed {
+            return Err(BringUpError::Closed {
+                server: self.member.server.clone(),
+                closed: said::one_line(closed),
+            });
+        }
         binary::is_roots(self.member, self.version, seen)?;
         let texts = configurations(self.member, self.topology, self.layout, self.version)?;
         let (member, topology, layout) = (self.member, self.topology, self.layout);

@@ -5,10 +5,10 @@ if [ ! -s "$copy" ]; then
 "}"
 fi
 # Without it the guard still puts the block back at each start: it is no reason to fail.
-systemctl --quiet --no-reload enable "$names" 2>/dev/null || true
-case $(systemctl show -p ActiveState -p NeedDaemonReload "$names") in
-  *NeedDaemonReload=yes*) systemctl daemon-reload; systemctl restart "$names" || true ;;
+service_enable_new "$names" 2>/dev/null || true
+case $(service_values ActiveState,NeedDaemonReload "$names") in
+  *NeedDaemonReload=yes*) services_reload; service_do restart "$names" || true ;;
   *ActiveState=active*) ;;
-  *ActiveState=failed*) systemctl reset-failed "$names" 2>/dev/null || true; systemctl start "$names" || true ;;
-  *) systemctl start --no-block "$names" || true ;;
+  *ActiveState=failed*) service_reset "$names"; service_do start "$names" || true ;;
+  *) service_begin start "$names" || true ;;
 esac

@@ -82,7 +82,7 @@ impl BringUp<'_> {
         );
         let script = Script::new("stopping the member")
             .set("unit", self.layout.unit_name())
-            .line("systemctl stop \"$unit\"");
+            .line("service_do stop \"$unit\"");
         host.run_checked(&script).await.map(drop)
     }
 
@@ -94,7 +94,7 @@ impl BringUp<'_> {
             .set("data", self.layout.data_dir().as_str())
             .set("user", self.layout.user())
             .set("stamp", stamp())
-            .line("systemctl stop \"$unit\" 2>/dev/null || true")
+            .line("service_do stop \"$unit\" 2>/dev/null || true")
             .line(PRIVILEGE)
             .line(MOUNTS)
             .line(include_str!("../../shared/scripts/put_data_aside.sh"))

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::model::MemberModel;
-use crate::etcd::layout::Layout;
+use crate::etcd::layout::{Layout, other_binaries_dir};
 use crate::etcd::program;
 use crate::etcd::release::Sha256Sum;
 use crate::etcd::restoring::Order;
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_LOG};
 use crate::etcd::{restoring, scheduled};
-use crate::host::{Host, Output, PRIVILEGE, RunError, Script};
+use crate::host::{Host, Output, PLACES, PRIVILEGE, RunError, Script};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::member::{Data, Service};
 use crate::shared::members::etcd_client::Lent;
@@ -90,6 +90,10 @@ pub struct Seen {
     pub running_sum: Option<String>,
     /// What of the binary, the programs beside it and the folders above them others than root can change: path, owner and mode.
     pub loose: Option<String>,
+    /// Whether the provider's binaries go to their second place on this server.
+    pub other_place: bool,
+    /// A path that the member's user needs and can't use, with the remedy.
+    pub closed: Option<String>,
     /// Whether the binary is a script.
     pub script: bool,
     /// The configuration file.
@@ -137,6 +141,7 @@ impl Seen {
             binary_path: self.binary_path.or_else(|| before.binary_path.clone()),
             binary: self.binary.or_else(|| before.binary.clone()),
             binary_sum: self.binary_sum.or_else(|| before.binary_sum.clone()),
+            other_place: self.other_place || before.other_place,
             loose: self.loose.or_else(|| before.loose.clone()),
             ..self
         }
@@ -209,7 +214,16 @@ pub(super) fn append(script: Script, member: &MemberModel, layout: &Layout, look
             None => ports,
         })
         .unwrap_or_default();
+    let is_given = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
+    let version = Version::parse(&member.version).ok().filter(|_| !is_given);
     for_snapshots(script, member, layout, look)
+        .set(
+            "other_place",
+            version
+                .map(|version| other_binaries_dir(&version).to_string())
+                .unwrap_or_default(),
+        )
+        .set("obstacles", if look.obstacles { "yes" } else { "" })
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
         .set("unit", layout.unit_name())
@@ -224,6 +238,7 @@ pub(super) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .line(HAS_LOG)
         .line(include_str!("../../shared/scripts/await_start.sh"))
         .line(PRIVILEGE)
+        .line(PLACES)
         .line(program::SCRIPT)
         .line(include_str!("../../shared/scripts/lend.sh"))
         .line(include_str!("observe.sh"))
@@ -314,7 +329,9 @@ pub(super) fn seen(output: &Output) -> Seen {
         ends_again: ends_again(output),
         young: young(output),
         process: Process::of(output),
-        restart_pending: output.value("restart-pending").is_some(),
+        // Under OpenRC a killed supervisor leaves the process running, and nothing would start it again.
+        restart_pending: output.value("restart-pending").is_some()
+            || output.value("unit.SubState") == Some("unsupervised"),
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
         scheduled: SeenScheduled::of(output),
         adopting: output.value("adopting").is_some(),
@@ -341,6 +358,8 @@ pub(super) fn seen(output: &Output) -> Seen {
         binary: text("binary"),
         binary_sum: sum("binary-sum"),
         running_sum: sum("running-sum"),
+        other_place: output.value("binary-other-place").is_some(),
+        closed: text("closed"),
         script: output.value("binary-script").is_some(),
         loose: text("binary-loose").filter(|loose| !loose.is_empty()),
         configuration: decoded("config"),

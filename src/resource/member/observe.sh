@@ -1,4 +1,4 @@
-# What this server holds of the member. Changes nothing. Given: cluster, data, unit, ports, binary, files, with_key,
+# What this server holds of the member. Changes nothing. Given: cluster, data, unit, ports, binary, other_place, obstacles, files, with_key,
 # head (how many bytes of its log say whose it is), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), schedule (where it is to be
 # seen whether something is in the way of it), reader.
 # Forks are dear on a small server, so loops do without them where they can.
@@ -17,7 +17,7 @@ if [ -f "$data/member/restored" ]; then tell restored "$(as_user "$user" 20 head
 if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi
 if [ -e "$etc/adopting" ]; then tell adopting yes; fi
 if [ -n "$former" ]; then
-  systemctl show -p LoadState -p MainPID -- "$former" 2>/dev/null | tell_pairs former.
+  service_values LoadState,MainPID "$former" 2>/dev/null | tell_pairs former.
 fi
 if [ -f "/etc/sysctl.d/60-etcd-$cluster.conf" ]; then
   tell tcp-retries2 "$(cat /proc/sys/net/ipv4/tcp_retries2)"
@@ -45,11 +45,10 @@ fi
 main=0
 shown=unit
 while IFS= read -r line; do
-  case $line in '') shown=timer; continue ;; MainPID=*) main=${line#MainPID=} ;; esac
+  case $shown.$line in unit.) shown=timer; continue ;; unit.MainPID=*) main=${line#MainPID=} ;; esac
   tell "$shown.${line%%=*}" "${line#*=}"
 done <<END
-$(systemctl show -p MainPID -p ActiveState -p SubState -p Result -p UnitFileState -p NRestarts \
-  -p ExecMainStartTimestampMonotonic "$unit" "$timer" 2>/dev/null)
+$(service_values MainPID,ActiveState,SubState,Result,UnitFileState,NRestarts,ExecMainStartTimestampMonotonic "$unit" "$timer" 2>/dev/null)
 END
 read -r uptime rest </proc/uptime && tell uptime "$uptime"
 started=
@@ -71,12 +70,15 @@ if [ "$main" = 0 ] && [ $content = member ]; then
   tell log-head "$(as_user "$user" 20 head -c "$head" "$(log_of "$data")" 2>/dev/null | od -An -v -tx1 | tr -d ' \n')"
 fi
 report_ports "$ports" "$main"
-if [ -n "$files" ]; then
-  # shellcheck disable=SC2086 # a list
-  sha256sum $files 2>/dev/null | sed -n 's/^\([0-9a-f]*\) [ *]/\1 /p' | tell_lines file
+# The sha256sum of uutils 0.0.30 ends at the first missing file.
+set --
+for file in $files; do if [ -f "$file" ]; then set -- "$@" "$file"; fi; done
+if [ $# -gt 0 ]; then
+  sha256sum "$@" 2>/dev/null | sed -n 's/^\([0-9a-f]*\) [ *]/\1 /p' | tell_lines file
 fi
 tell machine "$(uname -m)"
 if [ -n "$binary" ]; then
+  if [ -n "$other_place" ] && needs_other_place "$binary" "$other_place"; then binary=$other_place; tell binary-other-place yes; fi
   if [ -d "$binary" ]; then binary=$binary/etcd; fi
   loose=$(loose_program "$binary")
   tell binary-loose "$loose"
@@ -93,12 +95,24 @@ if [ -n "$binary" ]; then
     fi
   fi
 fi
+# A member that is taken over gets its folders opened, or its data moved.
+if [ -n "$obstacles" ]; then
+  closed=
+  for path in /etc/etcd "${binary%/*}" "${data%/*}"; do
+    if [ -z "$closed" ] && [ -z "$former" ]; then closed=$(closed_to "$user" "$path"); fi
+  done
+  if [ -n "$closed" ]; then
+    tell closed "the user $user, as which etcd runs, can't get into $closed. Let it through (chmod o+x ${closed%% *})"
+  elif [ -f "$binary" ] && [ ! -x "$binary" ] && { [ -z "$other_place" ] || is_noexec "$binary"; }; then
+    if is_noexec "$binary"; then why='its file system is mounted with noexec'; else why="it has the mode $(stat -L -c %a "$binary")"; fi
+    tell closed "$binary can't be executed: $why. Correct that, or set another \`binary\`"
+  fi
+fi
 if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then tell snapshots there; fi
 if [ -n "$schedule" ]; then
-  if ! grep -qsxF "OnCalendar=$schedule" "/etc/systemd/system/$timer" && command -v systemd-analyze >/dev/null 2>&1; then
-    said=$(systemd-analyze calendar "$schedule" 2>&1) && why= || why="its systemd says: $(printf '%s\n' "$said" | tail -n 1). Set another \`schedule\`, and apply"
-    case $said in *'elapse: never'*) why="its systemd says that $schedule never comes. Set another \`schedule\`, and apply" ;; esac
-    if [ -n "$why" ]; then tell snapshots.schedule "$why"; fi
+  if ! grep -qsxF "OnCalendar=$schedule" "/etc/systemd/system/$timer"; then
+    why=$(schedule_fault "$schedule")
+    if [ -n "$why" ]; then tell snapshots.schedule "$why. Set another \`schedule\`, and apply"; fi
   fi
   if [ ! -d "$snapshot_directory" ]; then
     if [ -e "$snapshot_directory" ]; then tell snapshots.directory "$snapshot_directory is no folder"; fi

@@ -8,6 +8,7 @@ if [ ! -d "$data" ]; then
   fi
   only_roots "${data%/*}"
   mkdir "$data"
+  relabel "$data"
 fi
 (
   # What is done to `.` is done to no other folder, whatever becomes of the path.

@@ -6,7 +6,7 @@
 # Answers `stale` for connections to addresses that are none of the peers', and `missing` for peers that moved and are not dialled.
 # shellcheck disable=SC2086
 addresses=$(at_present $addresses) moved=$(at_present $moved) awaited=$(at_present $awaited)
-main=$(systemctl show -p MainPID --value "$unit")
+main=$(service_value MainPID "$unit")
 # The member's connections among those in this state, each as near and far end.
 own() {
   ss -Htnp state "$1" "$2" 2>/dev/null | sed -n "/\",pid=$main,fd=[0-9]*))[^\"]*\$/s/^ *[0-9]* *[0-9]* *\([^ ]*\) *\([^ ]*\) .*/\1 \2/p" |

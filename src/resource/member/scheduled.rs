@@ -214,9 +214,9 @@ pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
         // Enabling has systemd read its units anew, and only a timer that is started again goes by another schedule at once.
-        .line("systemctl --quiet enable \"$timer\" 2>/dev/null")
-        .line("systemctl daemon-reload")
-        .line("systemctl restart \"$timer\"");
+        .line("service_enable \"$timer\" 2>/dev/null")
+        .line("services_reload")
+        .line("service_do restart \"$timer\"");
     match wanted
         .files
         .iter()
@@ -225,7 +225,7 @@ pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
         // A snapshot may still lack its copy.
         true => script
             .set("copier", copying::service_name(cluster))
-            .line("systemctl start --no-block \"$copier\""),
+            .line("service_begin start \"$copier\""),
         false => script,
     }
 }

@@ -1,6 +1,6 @@
 # Restarts the member with the configuration for a snapshot, and waits for that. Given: unit, data, pending.
 touch "$pending"
-systemctl restart "$unit" 2>/dev/null || true
+service_do restart "$unit" 2>/dev/null || true
 tries=0
 while [ -z "$(find "$data/member/snap/" -maxdepth 1 -name '*.snap' -newer "$pending" -print -quit 2>/dev/null)" ]; do
   tries=$((tries + 1))

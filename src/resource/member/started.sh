@@ -11,4 +11,4 @@ if [ -f "$etc/etcd.yaml" ]; then
 fi
 data=${data:-/var/lib/etcd/$cluster}
 await_start "$unit" "$etc" "$data"
-if [ ! -f "$etc/founding-permit" ] && has_log "$data" && systemctl --quiet is-active "$unit"; then tell started yes; fi
+if [ ! -f "$etc/founding-permit" ] && has_log "$data" && service_runs "$unit"; then tell started yes; fi

@@ -152,11 +152,15 @@ impl ServerResource {
                             request.prior
                         } else {
                             diagnostics.append(observed.unused_lines(&server));
-                            let promised = request.planned.get("bastion_host_key").clone();
+                            if !stays {
+                                diagnostics.append(observed.weaker_sandbox(&server).into_iter().collect());
+                            }
+                            let promised = ["bastion_host_key", "sandbox_omits"]
+                                .map(|name| (name, request.planned.get(name).clone()));
                             let mut state = observed.into_state(request.planned, &server);
-                            // A bastion that became another one since the refresh is for the next refresh to pin.
-                            if !promised.is_unknown() {
-                                state.set("bastion_host_key", promised);
+                            // If they have changed since the plan, the next refresh notes that.
+                            for (name, value) in promised.into_iter().filter(|(_, value)| !value.is_unknown()) {
+                                state.set(name, value);
                             }
                             state
                         }
@@ -200,6 +204,24 @@ impl Observed {
         .into()
     }
 
+    fn weaker_sandbox(&self, server: &ServerModel) -> Option<Diagnostic> {
+        let omits = self.facts.sandbox_omits.as_ref().filter(|omits| !omits.is_empty())?;
+        let cause = match self.facts.init_system {
+            InitSystem::Systemd { .. } => format!(
+                "This container forbids: {}. To get them, allow nesting for the container.",
+                omits.join(", ")
+            ),
+            _ => "OpenRC has no sandbox for files and system calls.".to_owned(),
+        };
+        let detail = format!(
+            "{cause} The member still has a user of its own, and can't gain privileges. The attribute `sandbox_omits` records this."
+        );
+        Some(Diagnostic::warning(
+            format!("Services on server {} get a weaker sandbox", server.name),
+            detail,
+        ))
+    }
+
     fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
         let facts = self.facts;
         state.set("id", server.name.as_str());
@@ -207,6 +229,14 @@ impl Observed {
         state.set("os", facts.os_name.as_str());
         state.set("arch", facts.arch.as_str());
         state.set("init_system", init_system_name(&facts.init_system));
+        match facts.sandbox_omits {
+            Some(omits) if !omits.is_empty() => state.set(
+                "sandbox_omits",
+                Value::List(omits.into_iter().map(Value::from).collect()),
+            ),
+            None if !state.get("sandbox_omits").is_unknown() => {}
+            _ => state.set("sandbox_omits", Value::Null),
+        }
         // These would be drift though nobody has changed the server.
         let own: Option<IpAddr> = server.private_address.parse().ok();
         let is_its = |address: &IpAddr| Some(*address) == own || !facts.passing.contains(address);
@@ -259,14 +289,26 @@ fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
             format!("It has version {version}, and the provider needs {OLDEST_SYSTEMD} or later. Nothing was changed. Use a newer system, such as RHEL 8, Amazon Linux 2023 or Debian 12."),
         ));
     }
-    if !facts.has_systemd() {
+    if !facts.has_tunnels {
         diagnostics.push(Diagnostic::error(
-            format!("Server {} does not run systemd", server.name),
-            format!(
-                "Its first process is {}. Members run as systemd services, so a server needs systemd.",
-                init_system_name(&facts.init_system)
-            ),
+            format!("etcd on server {} could not be reached over SSH", server.name),
+            "Its SSH server forwards no connections. Then the provider needs bash there, and `MaxSessions 4` or more. Nothing was changed. Provide both, or \
+             write `AllowTcpForwarding local` into its sshd_config.",
         ));
+    }
+    match &facts.init_system {
+        InitSystem::Other(name) => diagnostics.push(Diagnostic::error(
+            format!("Server {} runs neither systemd nor OpenRC", server.name),
+            format!("Its first process is {name}. Members run as services, so a server needs systemd or OpenRC."),
+        )),
+        InitSystem::OpenRc { lacks } if !lacks.is_empty() => diagnostics.push(Diagnostic::error(
+            format!("Server {} lacks programs", server.name),
+            format!(
+                "Nothing was changed. Install these packages there, and apply again. On Alpine, run: apk add {}",
+                lacks.join(" ")
+            ),
+        )),
+        _ => {}
     }
     diagnostics
 }
@@ -321,7 +363,11 @@ impl Resource for ServerResource {
             ),
             fact("os", "The operating system."),
             fact("arch", "The processor architecture by Go's name, such as `amd64`."),
-            fact("init_system", "The init system, such as `systemd`."),
+            fact("init_system", "The init system: `systemd` or `openrc`."),
+            Attribute::list("sandbox_omits", Type::String).computed().use_state().describe(
+                "The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without them. With OpenRC it is \
+                 `[\"all\"]`. Null if nothing is omitted.",
+            ),
             Attribute::list("addresses", Type::String)
                 .computed()
                 .use_state()
@@ -357,10 +403,19 @@ impl Resource for ServerResource {
         let mut planned = request.planned;
         if model::is_elsewhere(&request.prior, &planned) {
             // It may be another machine, with another key. Whether that one is right known_hosts says, as for a new server.
-            for fact in ["host_key", "bastion_host_key", "os", "arch", "init_system", "addresses"] {
+            for fact in [
+                "host_key",
+                "bastion_host_key",
+                "os",
+                "arch",
+                "init_system",
+                "sandbox_omits",
+                "addresses",
+            ] {
                 planned.set(fact, Value::Unknown);
             }
         } else if !request.prior.is_null() {
+            planned.set("sandbox_omits", request.prior.get("sandbox_omits").clone());
             planned.set("bastion_host_key", model::planned_bastion_key(&request.prior, &planned));
         }
         PlanResponse {
@@ -416,6 +471,7 @@ impl Resource for ServerResource {
 fn init_system_name(init_system: &InitSystem) -> String {
     match init_system {
         InitSystem::Systemd { .. } => "systemd".to_owned(),
+        InitSystem::OpenRc { .. } => "openrc".to_owned(),
         InitSystem::Other(name) => name.clone(),
     }
 }

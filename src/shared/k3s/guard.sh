@@ -1,4 +1,4 @@
-# Starts k3s. Needs wal/has_log.sh. Left to itself k3s founds a cluster where it finds no data; here it does so once, by a permit that is
+# Starts k3s. Needs wal/has_log.sh and trust.sh. Left to itself k3s founds a cluster where it finds no data; here it does so once, by a permit that is
 # used up before it starts, and joins by a permit that stands until it has data. Without data and permit it is not started at all. Nor is it with the data
 # of a member that was removed: k3s notes that in a file, puts the data away at its next start, and founds a cluster if it is told of none to join.
 here=/etc/etcd-k3s/@CLUSTER@ start=/etc/rancher/k3s/config.yaml.d/51-etcd-k3s-start.yaml
@@ -12,7 +12,7 @@ fi
 db=/var/lib/rancher/k3s/server/db
 rm -f "$start"
 if [ -f "$here/external" ]; then
-  :
+  sha256sum 2>/dev/null <"$(datastore_authority)" >"$here/trusts" || true
 elif [ -e "$db/etcd/tombstone" ]; then
   rm -f "$here/founding-permit" "$here/joining-permit"
   sync "$here" 2>/dev/null || sync

@@ -4,6 +4,7 @@ pub mod etcd_client;
 pub mod import;
 pub mod model;
 pub mod observe;
+pub mod peers;
 pub mod unit;
 
 /// Where k3s keeps its data.
@@ -15,3 +16,6 @@ pub const API_PORT: u16 = 6443;
 pub fn directory(cluster: &str) -> String {
     format!("/etc/etcd-k3s/{cluster}")
 }
+
+/// The shell functions `datastore_authority` and `trusts_former FOLDER`.
+pub const TRUST: &str = include_str!("trust.sh");

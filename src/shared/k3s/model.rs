@@ -140,9 +140,10 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
         ("servers", block.get("servers").clone()),
     ]);
     let topology = cluster::topology(&as_cluster, at, diagnostics)?;
-    if let Some(server) = topology.servers().values().find(|server| server.outbound_only) {
-        let detail =
-            "k3s servers can't be outbound_only: k3s and pods connect to each server at more ports than links lead to.";
+    if let Some(server) = topology.servers().values().find(|server| server.outbound_only)
+        && has_etcd(block) == Some(false)
+    {
+        let detail = "Pods and agents can't reach an API server there. With a datastore, give this server only an etcd_member. Leave it out of the k3s cluster.";
         let place = at
             .attribute("servers")
             .key(server.name.as_str())
@@ -279,7 +280,11 @@ mod tests {
         let home = server("b1", vec![("outbound_only", true.into()), ("peer_port", 2390.into())]);
         let office = server("a1", vec![("public_address", "203.0.113.1".into())]);
         let servers = Value::object([("a1", office), ("b1", home)]);
-        let cluster = Value::object([("name", "main".into()), ("servers", servers)]);
+        let cluster = Value::object([
+            ("name", "main".into()),
+            ("servers", servers),
+            ("datastore", Value::object([("endpoint", "x".into())])),
+        ]);
         let mut diagnostics = Diagnostics::new();
         assert!(topology(&cluster, &Path::root(), &mut diagnostics).is_none());
         let said: Vec<&str> = diagnostics.iter().map(|one| one.summary.as_str()).collect();

@@ -29,6 +29,10 @@ pub struct Observation {
     pub resting: bool,
     /// Whether its delete left it running, since its cluster may stay.
     pub left_running: bool,
+    /// The services of its links that are stopped.
+    pub stopped: Vec<String>,
+    /// Whether its keys for links are to be replaced.
+    pub keys_due: bool,
     /// The machine that answered.
     pub machine: Machine,
 }
@@ -74,7 +78,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
             lacks: output
                 .values("lacks")
                 .next()
-                .filter(|_| cluster.datastore.is_none())
+                .filter(|what| cluster.datastore.is_none() || *what == "systemd")
                 .map(lacking),
         },
         rules: rules.map(str::to_owned),
@@ -83,6 +87,8 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         peer_authority: output.text("peer-authority").map(str::to_owned),
         resting: output.value("resting").is_some(),
         left_running: output.value("object").is_some_and(was_left_running),
+        stopped: output.values("stopped").map(said::name).collect(),
+        keys_due: output.value("link-keys-due").is_some(),
         machine: whereabouts::machine(output, |name| Some(said::name(name))),
     }
 }
@@ -93,6 +99,7 @@ fn lacking(what: &str) -> String {
             "has a kernel that does not take rules for translating addresses (nft said: {why}). To span networks, k3s' own etcd needs them. Load \
              the modules nf_tables and nft_nat, or use another kernel"
         ),
+        None if what == "systemd" => "does not run systemd. The provider runs k3s only with systemd".to_owned(),
         _ => format!(
             "has no program {what}, which translating addresses needs. Install it (packages nftables and iproute2)"
         ),

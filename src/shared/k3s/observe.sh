@@ -27,10 +27,11 @@ done
 unit=/etc/systemd/system/k3s.service
 if [ -f "$unit" ] && ! grep -q 'Managed by Terraform' "$unit"; then tell foreign "$unit"; fi
 if ! [ -f "$unit" ] && [ -f /etc/systemd/system/k3s-agent.service ]; then tell foreign /etc/systemd/system/k3s-agent.service; fi
-if [ -f "$unit" ] || systemctl is-active --quiet k3s.service 2>/dev/null; then
-  systemctl show -p ActiveState -p SubState -p MainPID k3s.service | tell_pairs unit-
+if [ -f "$unit" ] || service_runs k3s.service; then
+  service_values ActiveState,SubState,MainPID k3s.service | tell_pairs unit-
 fi
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
+[ -d /run/systemd/system ] || tell_each lacks systemd
 command -v nft >/dev/null 2>&1 || tell_each lacks nft
 command -v ip >/dev/null 2>&1 || tell_each lacks ip
 if command -v nft >/dev/null 2>&1 && ! why=$(printf 'table ip etcd_k3s_try {\n chain try { type nat hook output priority -110; policy accept; ip daddr 192.0.2.1 tcp dport { 2379, 2380 } dnat to 192.0.2.2; }\n}\n' | nft -c -f - 2>&1); then

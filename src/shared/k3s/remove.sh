@@ -2,11 +2,11 @@
 # stop_k3s: stops the server, with everything that it runs.
 stop_k3s() {
   if [ -f /etc/systemd/system/k3s.service ]; then
-    systemctl --quiet disable k3s.service 2>/dev/null || true
-    systemctl stop k3s.service 2>/dev/null || true
+    service_disable k3s.service
+    service_do stop k3s.service 2>/dev/null || true
     # Its containers outlive it (KillMode=process).
-    systemctl kill --kill-who=all --signal=KILL k3s.service 2>/dev/null || true
-    systemctl reset-failed k3s.service 2>/dev/null || true
+    service_kill k3s.service
+    service_reset k3s.service
   fi
 }
 # rest_k3s CLUSTER MODE: stops it and leaves everything where it is; whoever takes the cluster away does to its data as MODE says.
@@ -17,7 +17,7 @@ rest_k3s() {
 }
 # leave_running CLUSTER MODE: if k3s runs, notes that no object has it, and answers `runs`. The delete of the cluster stops it. If not, it rests.
 leave_running() {
-  if systemctl is-active --quiet k3s.service 2>/dev/null; then
+  if service_runs k3s.service; then
     write_text "/etc/etcd-k3s/$1/object" "left$(printf %s "$2" | tr -d _)"
     tell runs yes
   else
@@ -54,13 +54,13 @@ remove_k3s() {
   etc=/etc/etcd-k3s/$1
   stop_k3s
   unmount_pods
-  doomed="/usr/local/lib/etcd-k3s /run/k3s /var/lib/cni"
+  doomed="/usr/local/lib/etcd-k3s /opt/terraform-etcd-k3s /run/k3s /var/lib/cni"
   if [ "$3" = delete_data ]; then doomed="$doomed /var/lib/rancher/k3s /var/lib/kubelet"; fi
   # shellcheck disable=SC2086 # a list
   if ! nothing_mounted_below $doomed; then exit 0; fi
   if [ -f /etc/systemd/system/k3s.service ] && grep -q 'Managed by Terraform' /etc/systemd/system/k3s.service; then
     rm -f /etc/systemd/system/k3s.service
-    systemctl daemon-reload
+    services_reload
   fi
   for link in cni0 flannel.1 flannel-wg flannel-v6.1 flannel-wg-v6 kube-ipvs0; do
     ip link delete "$link" 2>/dev/null || true
@@ -89,5 +89,5 @@ remove_k3s() {
     fi
   fi
   rmdir /var/lib/rancher 2>/dev/null || true
-  rm -f "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/binary" "$etc/guard" "$etc/external" "$etc/restart-pending" "$etc/resting" "$etc/object"
+  rm -f "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/binary" "$etc/guard" "$etc/external" "$etc/trusts" "$etc/former-token" "$etc/restart-pending" "$etc/resting" "$etc/object"
 }

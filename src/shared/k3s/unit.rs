@@ -1,6 +1,6 @@
 //! The files that the translation and k3s need on a server.
 
-use super::directory;
+use super::{TRUST, directory};
 use crate::etcd::unit::{KEPT_FROM, KEPT_FROM_TOO};
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{FileSpec, PRIVILEGE};
@@ -28,7 +28,7 @@ fn limits() -> String {
 pub fn guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
     format!(
-        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{PRIVILEGE}{HAS_LOG}{guard}"
+        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{PRIVILEGE}{HAS_LOG}{TRUST}{guard}"
     )
 }
 

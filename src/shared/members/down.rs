@@ -194,7 +194,7 @@ pub(crate) async fn who_is_down(
         let script = Script::new("looking whether the member runs")
             .timeout(QUESTION)
             .set("unit", unit)
-            .line("tell state \"$(systemctl show -p ActiveState --value \"$unit\" 2>/dev/null)\"");
+            .line("tell state \"$(service_value ActiveState \"$unit\" 2>/dev/null)\"");
         let state = host.run_checked(&script).await.ok();
         let state = state.and_then(|output| output.value("state").map(str::to_owned));
         match (state.as_deref(), silent) {

@@ -2,13 +2,13 @@
 # etcd/program.sh and process_file.sh.
 etc=/etc/etcd/$cluster
 if [ -f "$etc/token" ]; then read -r line <"$etc/token" || true; tell token "$line"; fi
-tell load "$(systemctl show -p LoadState --value -- "$former")"
+tell load "$(service_value LoadState "$former")"
 # What is stopped with it, or would start it again.
-for unit in $(systemctl show -p RequiredBy -p BoundBy -p ConsistsOf -p TriggeredBy --value -- "$former"); do
-  if systemctl --quiet is-active "$unit"; then tell_each tied "$unit"; fi
+for unit in $(service_value RequiredBy,BoundBy,ConsistsOf,TriggeredBy "$former"); do
+  if service_runs "$unit"; then tell_each tied "$unit"; fi
 done
-main=$(systemctl show -p MainPID --value "etcd-$cluster.service")
-if [ "${main:-0}" != 0 ]; then tell ours yes; else main=$(systemctl show -p MainPID --value -- "$former"); fi
+main=$(service_value MainPID "etcd-$cluster.service")
+if [ "${main:-0}" != 0 ]; then tell ours yes; else main=$(service_value MainPID "$former"); fi
 if [ "${main:-0}" != 0 ]; then
   tell process "$main"
   executable=$(readlink "/proc/$main/exe")

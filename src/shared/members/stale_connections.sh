@@ -12,9 +12,8 @@
 dead=$(at_present $dead) lost=$(at_present $lost)
 dead=${dead% }
 # The service's processes: the main one, and what it has started.
-group=$(systemctl show -p ControlGroup --value "$unit")
-pids=" $(systemctl show -p MainPID --value "$unit") $(cat "/sys/fs/cgroup$group/cgroup.procs" 2>/dev/null | tr '\n' ' ') "
-if [ -n "$group" ] && command -v ss >/dev/null 2>&1; then
+pids=" $(service_processes "$unit" | tr '\n' ' ')"
+if [ "$pids" != ' ' ] && command -v ss >/dev/null 2>&1; then
   ss -Htnpoi state established 2>/dev/null | sed 's/\[::ffff:\([0-9.]*\)\]/\1/g' |
     awk -v pids="$pids" -v ports=" $ports " -v dead="$dead" -v lost="$lost" '
     function number(before) {

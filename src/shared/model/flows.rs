@@ -6,14 +6,14 @@ use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 use crate::shared::k3s::API_PORT;
 use crate::shared::model::server::{CLIENT_PORT, PEER_PORT};
-use crate::topology::translation::ETCD_PORTS;
+use crate::topology::links::K3S_LINK_PORT;
+use crate::topology::translation::{ETCD_PORTS, WIREGUARD_PORT};
 use crate::topology::{Address, LINK_PORT};
 
 /// SSH's own port.
 const SSH_PORT: i64 = 22;
 /// The kubelet's port, and that of flannel's WireGuard. Source: <https://docs.k3s.io/installation/requirements>.
 const KUBELET_PORT: i64 = 10250;
-const WIREGUARD_PORT: i64 = 51820;
 
 /// What listens on a server.
 pub(crate) struct Service {
@@ -54,9 +54,10 @@ const fn tcp(purpose: &'static str, port: Port) -> Service {
 pub(crate) const PEER: Service = tcp("peer", Port::Of(&["peer_port"], PEER_PORT));
 
 /// The service to which servers that are `outbound_only` connect.
-const LINK: Service = tcp("link", Port::Fixed(LINK_PORT as i64));
+pub(crate) const LINK: Service = tcp("link", Port::Fixed(LINK_PORT as i64));
 
-pub(crate) const K3S: [Service; 5] = [
+pub(crate) const K3S: [Service; 6] = [
+    tcp(LINK.purpose, Port::Fixed(K3S_LINK_PORT as i64)),
     tcp("client", Port::Fixed(ETCD_PORTS[0] as i64)),
     tcp("peer", Port::Fixed(ETCD_PORTS[1] as i64)),
     tcp("kubernetes", Port::Fixed(API_PORT as i64)),
@@ -64,7 +65,7 @@ pub(crate) const K3S: [Service; 5] = [
     Service {
         purpose: "wireguard",
         protocol: "udp",
-        port: Port::Fixed(WIREGUARD_PORT),
+        port: Port::Fixed(WIREGUARD_PORT as i64),
     },
 ];
 
@@ -135,8 +136,14 @@ pub(crate) fn between(servers: &BTreeMap<String, Value>, services: &[Service]) -
                 // Other networks do not connect to an `outbound_only` server. It connects to the servers that can be reached.
                 let by_link = !same && is_outbound_only(server);
                 let keeps = is_outbound_only(other) && !is_outbound_only(server) && needs_link(servers, other);
-                let services = services.iter().filter(|_| !by_link);
-                for service in services.chain(keeps.then_some(&LINK)) {
+                let services = services.iter().filter(|service| {
+                    if service.purpose == LINK.purpose {
+                        keeps
+                    } else {
+                        !by_link
+                    }
+                });
+                for service in services {
                     let flow = Flow {
                         from: (from, other),
                         to: (to, server),

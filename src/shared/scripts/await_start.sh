@@ -5,7 +5,7 @@ await_start() {
   tries=0
   while [ $tries -lt 200 ]; do
     if has_log "$3"; then return 0; fi
-    case $(systemctl show -p ActiveState --value "$1" 2>/dev/null) in
+    case $(service_value ActiveState "$1" 2>/dev/null) in
       activating) ;;
       active) if [ -f "$2/founding-permit" ]; then return 0; fi ;;
       *) return 0 ;;

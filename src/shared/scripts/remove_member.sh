@@ -16,24 +16,24 @@ rest_member() {
   [ -d "$etc" ] || return 0
   rest_snapshots "$1"
   if [ -f "/etc/systemd/system/$unit" ]; then
-    systemctl --quiet disable "$unit" 2>/dev/null || true
-    systemctl stop --no-block "$unit"
+    service_disable "$unit"
+    service_begin stop "$unit"
     tries=0
-    while [ "$(systemctl show -p MainPID --value "$unit")" != 0 ] && [ $tries -lt 20 ]; do
+    while [ "$(service_value MainPID "$unit")" != 0 ] && [ $tries -lt 20 ]; do
       tries=$((tries + 1))
       sleep 0.05
     done
     # Nothing is lost: what etcd has acknowledged is on the disk.
-    systemctl kill --signal=KILL "$unit" 2>/dev/null || true
-    systemctl stop "$unit"
-    systemctl reset-failed "$unit" 2>/dev/null || true
+    service_kill "$unit"
+    service_do stop "$unit"
+    service_reset "$unit"
   fi
   write_text "$etc/resting" "$2"
   if [ -n "$(data_of "$1")" ]; then tell rests yes; fi
 }
 # leave_running CLUSTER MODE: if the member runs, notes that no object has it, and answers `runs`. The delete of the cluster stops it. If not, it rests.
 leave_running() {
-  if [ "$(systemctl is-active "etcd-$1.service" 2>/dev/null)" = active ]; then
+  if service_runs "etcd-$1.service"; then
     write_text "/etc/etcd/$1/object" "left$(printf %s "$2" | tr -d _)"
     tell runs yes
   else
@@ -63,11 +63,11 @@ forget_names() {
 # stop_names CLUSTER: the same, and the copy stays for a member that comes.
 stop_names() {
   if [ -e "/etc/systemd/system/etcd-hosts@$1.path" ] || [ -e "/etc/systemd/system/etcd-hosts@$1.service" ]; then
-    systemctl --quiet disable --now "etcd-hosts@$1.path" 2>/dev/null || true
-    systemctl stop "etcd-hosts@$1.service" 2>/dev/null || true
+    service_retire "etcd-hosts@$1.path"
+    service_do stop "etcd-hosts@$1.service" 2>/dev/null || true
     rm -f "/etc/systemd/system/etcd-hosts@$1.path" "/etc/systemd/system/etcd-hosts@$1.service"
-    systemctl daemon-reload
-    systemctl reset-failed "etcd-hosts@$1.path" "etcd-hosts@$1.service" 2>/dev/null || true
+    services_reload
+    service_reset "etcd-hosts@$1.path" "etcd-hosts@$1.service"
   fi
 }
 # nothing_mounted_in CLUSTER MODE: whether nothing is mounted below what remove_member would delete. Answers `mounted` for each mount point.
@@ -107,11 +107,11 @@ remove_member() {
   if [ -f "$unit_file" ]; then
     account=$(sed -n 's/^User=//p' "$unit_file" | head -n 1)
     binaries=$(binaries_of "$unit")
-    systemctl --quiet disable "$unit" 2>/dev/null || true
-    systemctl stop "$unit"
+    service_disable "$unit"
+    service_do stop "$unit"
     rm -f "$unit_file"
-    systemctl daemon-reload
-    systemctl reset-failed "$unit" 2>/dev/null || true
+    services_reload
+    service_reset "$unit"
   fi
   # An earlier try may have removed the unit. The file is root's, and of the member's group, which has the name of its user.
   if [ -z "$account" ] && [ -f "$etc/etcd.yaml" ]; then account=$(stat -c %G "$etc/etcd.yaml"); fi
@@ -128,7 +128,7 @@ remove_member() {
     userdel "$account" >/dev/null 2>&1 || true
   fi
   remove_unused "$binaries"
-  rmdir /usr/local/lib/etcd 2>/dev/null || true
+  rmdir /usr/local/lib/etcd /opt/etcd-releases 2>/dev/null || true
   rm -f "$etc/etcd.yaml" "$etc/founding.yaml" "$etc/joining.yaml" "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml" "$etc/guard"
   delete_trees "$etc/pki" "/var/lib/etcd-restore/$1"
   rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1" "/var/lib/etcd-metrics/$1".*.prom

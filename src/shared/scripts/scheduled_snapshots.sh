@@ -2,7 +2,7 @@
 # rest_snapshots CLUSTER: takes none any more until the member is brought up again.
 rest_snapshots() {
   if [ -f "/etc/systemd/system/etcd-snapshot@$1.timer" ]; then
-    systemctl --quiet disable --now "etcd-snapshot@$1.timer" 2>/dev/null || true
+    service_retire "etcd-snapshot@$1.timer"
   fi
 }
 # has_folder CLUSTER FOLDER: whether the folder is this server's alone. Several servers may have the same network drive.
@@ -24,8 +24,8 @@ claim_folder() {
 # stop_copying CLUSTER: ends an upload, which has the settings from its start.
 stop_copying() {
   if [ -f "/etc/systemd/system/etcd-snapshot-copy@$1.service" ]; then
-    systemctl stop "etcd-snapshot-copy@$1.service" 2>/dev/null || true
-    systemctl reset-failed "etcd-snapshot-copy@$1.service" 2>/dev/null || true
+    service_do stop "etcd-snapshot-copy@$1.service" 2>/dev/null || true
+    service_reset "etcd-snapshot-copy@$1.service"
   fi
 }
 # remove_snapshots CLUSTER MODE: takes away timer, service and script. The snapshots stay (MODE keep_data), or go too (delete_data).
@@ -36,12 +36,12 @@ remove_snapshots() {
   units="/etc/systemd/system/etcd-snapshot@$1.timer /etc/systemd/system/etcd-snapshot@$1.service"
   # shellcheck disable=SC2086 # a list
   if [ -n "$(ls $units 2>/dev/null)" ]; then
-    systemctl --quiet disable --now "etcd-snapshot@$1.timer" 2>/dev/null || true
-    systemctl stop "etcd-snapshot@$1.service" 2>/dev/null || true
+    service_retire "etcd-snapshot@$1.timer"
+    service_do stop "etcd-snapshot@$1.service" 2>/dev/null || true
     stop_copying "$1"
     rm -f $units "/etc/systemd/system/etcd-snapshot-copy@$1.service"
-    systemctl daemon-reload
-    systemctl reset-failed "etcd-snapshot@$1.timer" "etcd-snapshot@$1.service" 2>/dev/null || true
+    services_reload
+    service_reset "etcd-snapshot@$1.timer" "etcd-snapshot@$1.service"
   fi
   rm -f "$taker" "/etc/etcd/$1/s3-copy" "/etc/etcd/$1/s3-secret-key" "/etc/etcd/$1/s3-ca.crt" "/var/lib/systemd/timers/stamp-etcd-snapshot@$1.timer"
   for place in $places; do

@@ -1,26 +1,26 @@
 # Starts or restarts the member and waits until it is under way: its process runs and its write-ahead log is there. Whether it
 # serves is not for this script to see. Given: verb, unit, data, pending. Needs has_log.
-now=$(systemctl show -p MainPID -p ActiveState -p LoadState -p NeedDaemonReload -p NRestarts "$unit")
+now=$(service_values MainPID,ActiveState,LoadState,NeedDaemonReload,NRestarts "$unit")
 # How often it was started again before says nothing of this start.
-case $now in *ActiveState=failed* | *NRestarts=[1-9]*) systemctl reset-failed "$unit" 2>/dev/null || true ;; esac
+case $now in *ActiveState=failed* | *NRestarts=[1-9]*) service_reset "$unit" ;; esac
 # It has another unit in mind than the one that lies there, or none.
-case $now in *NeedDaemonReload=yes* | *LoadState=not-found*) systemctl daemon-reload ;; esac
+case $now in *NeedDaemonReload=yes* | *LoadState=not-found*) services_reload ;; esac
 # One that systemd has started again meanwhile may run with the files that there were: the mark stays, and it is restarted in its turn.
 ran=0
 if [ "$verb" = start ]; then
   case $now in *MainPID=0*) ;; *MainPID=*) ran=yes ;; esac
 fi
 # The unit is under way once its program is executed; a refusal of the guard shows right after.
-systemctl "$verb" "$unit" 2>/dev/null || true
+service_do "$verb" "$unit" 2>/dev/null || true
 tries=0
 while :; do
   if has_log "$data" || [ $((tries % 25)) = 24 ]; then
-    active=$(systemctl show -p ActiveState --value "$unit")
+    active=$(service_value ActiveState "$unit")
     if [ "$active" = active ] && has_log "$data"; then break; fi
     again=0
-    if [ "$active" = activating ]; then again=$(systemctl show -p NRestarts --value "$unit"); fi
+    if [ "$active" = activating ]; then again=$(service_value NRestarts "$unit"); fi
     if [ "$active" = failed ] || [ "${again:-0}" -ge 5 ] || [ $tries -gt 2000 ]; then
-      journalctl -u "$unit" -n 12 -o cat --no-pager >&2 || true
+      service_log "$unit" 12 >&2 || true
       echo "the service $unit did not start (it is $active)" >&2
       exit 3
     fi

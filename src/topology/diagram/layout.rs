@@ -192,7 +192,7 @@ fn row(cards: usize, card: f64) -> f64 {
 fn card_width(diagram: &Diagram) -> f64 {
     let places = diagram.networks.values().flatten();
     let longest = places.flat_map(|place| {
-        let public = place.public.as_ref().map_or(0, |address| address.to_string().len());
+        let public = place.public.as_ref().map_or(0, String::len);
         [place.private.to_string().len() + 8, public + 8, place.name.len() + 10]
     });
     (count(longest.max().unwrap_or(0)) * 7.3 + 20.0).max(150.0)

@@ -11,8 +11,9 @@ mod svg;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::address::Address;
 use super::cluster::Topology;
+use super::links::relays;
+use super::names::ServerName;
 
 /// What is drawn.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,8 +33,8 @@ pub struct Place {
     pub name: String,
     /// The address for its own network.
     pub private: IpAddr,
-    /// The address for other networks.
-    pub public: Option<Address>,
+    /// How other networks reach it: its address, or the servers that take its links.
+    pub public: Option<String>,
     /// How its member is; `None` where nobody looked.
     pub condition: Option<Condition>,
 }
@@ -81,12 +82,19 @@ impl Diagram {
     /// The picture of a topology as it is meant to be.
     #[must_use]
     pub fn of(topology: &Topology, title: &str) -> Self {
+        let relays = relays(topology);
         let mut networks: BTreeMap<String, Vec<Place>> = BTreeMap::new();
         for (name, server) in topology.servers() {
             networks.entry(server.network.to_string()).or_default().push(Place {
                 name: name.to_string(),
                 private: server.private_address,
-                public: server.public_address.clone(),
+                public: match relays.get(name).filter(|relays| !relays.is_empty()) {
+                    Some(relays) => Some(format!(
+                        "via {}",
+                        relays.iter().map(ServerName::as_str).collect::<Vec<_>>().join(", ")
+                    )),
+                    None => server.public_address.as_ref().map(ToString::to_string),
+                },
                 condition: None,
             });
         }
@@ -138,11 +146,11 @@ impl Diagram {
     }
 
     /// The address by which a server is dialled by this other one.
-    fn address(&self, of: &str, by: &str) -> Option<Address> {
+    fn address(&self, of: &str, by: &str) -> Option<String> {
         let inside = self.network_of(of)? == self.network_of(by)?;
         let place = self.networks.values().flatten().find(|place| place.name == of)?;
         if inside {
-            Some(place.private.into())
+            Some(place.private.to_string())
         } else {
             place.public.clone()
         }

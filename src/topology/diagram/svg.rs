@@ -145,12 +145,7 @@ fn card(svg: &mut String, place: &Place, area: Area) {
         );
     };
     address("in", "inside", Some(place.private.to_string()), y + 44.0);
-    address(
-        "out",
-        "outside",
-        place.public.as_ref().map(ToString::to_string),
-        y + 63.0,
-    );
+    address("out", "outside", place.public.clone(), y + 63.0);
 }
 
 /// Where lines to other networks begin, and which way they leave.

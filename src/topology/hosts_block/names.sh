@@ -18,11 +18,18 @@ names_hold() {
     echo "$1 gives a member's name another address in line $others. Remove that line" >&2
     exit 1
   fi
-  first=$(printf '%s\n' "$2" | awk '!/^#/ && NF > 1 && $1 !~ /:/ { print $1, $2; exit }')
-  if [ "$1" != /etc/hosts ] || [ -z "$first" ] || ! command -v getent >/dev/null 2>&1; then return 0; fi
-  found=$(without_root 65534 65534 '' 10 getent ahostsv4 "${first#* }" 2>/dev/null | head -n 1)
-  if [ "$readable" = 0 ] && [ "${found%% *}" != "${first% *}" ]; then
-    echo "programs on this server do not use $1: there is no \"files\" in $(grep '^hosts:' /etc/nsswitch.conf 2>/dev/null || echo 'the line hosts:') of /etc/nsswitch.conf. Add it as the first word behind hosts:" >&2
+  if [ "$1" != /etc/hosts ] || [ "$readable" != 0 ] || ! command -v getent >/dev/null 2>&1; then return 0; fi
+  # On a machine with IPv6 alone, getent hides loopback addresses of IPv4.
+  # shellcheck disable=SC2016,SC2046 # for the other shell; addresses and names
+  wrong=$(without_root 65534 65534 '' 60 sh -c '
+    while [ $# -gt 0 ]; do
+      found=$(getent ahosts "$2")
+      found=${found%% *}
+      if [ "$found" != "$1" ]; then echo "$2 has ${found:-no address}, and not $1"; exit; fi
+      shift 2
+    done' sh $(printf '%s\n' "$2" | awk '!/^(#|127\.)/ { print $1, $2 }')) || wrong='a name was not found within 60 s'
+  if [ -n "$wrong" ]; then
+    echo "programs on this server do not use $1: $wrong. /etc/nsswitch.conf has $(grep '^hosts:' /etc/nsswitch.conf 2>/dev/null || echo 'no line hosts:'). Write \"files\" as the first word behind hosts:" >&2
     exit 1
   fi
 }

@@ -70,6 +70,20 @@ pub(crate) fn etcdctl(endpoint: &str, tls: &[Option<String>; 3], arguments: &[&s
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+fn ctl(endpoint: &str, arguments: &[&str]) -> Result<String> {
+    let file = |name| Some(format!("{SERVER}/tls/etcd/{name}"));
+    etcdctl(
+        endpoint,
+        &[file("server-ca.crt"), file("client.crt"), file("client.key")],
+        arguments,
+    )
+}
+
+/// Runs `etcdctl` as a client of this server's member.
+pub(crate) fn local(arguments: &[&str]) -> Result<String> {
+    ctl("https://127.0.0.1:2379", arguments)
+}
+
 impl Etcd {
     /// The name is kept, with the eight characters that k3s appends.
     pub(crate) fn new(node: &str, address: &str) -> Result<Self> {
@@ -93,15 +107,6 @@ impl Etcd {
 
     fn peer_url(&self) -> String {
         format!("https://{}:2380", self.address)
-    }
-
-    fn ctl(&self, endpoint: &str, arguments: &[&str]) -> Result<String> {
-        let file = |name| Some(format!("{SERVER}/tls/etcd/{name}"));
-        etcdctl(
-            endpoint,
-            &[file("server-ca.crt"), file("client.crt"), file("client.key")],
-            arguments,
-        )
     }
 
     /// Adds itself as a learner through the first member's client URL, as often as it takes. Returns the initial cluster.
@@ -133,7 +138,7 @@ impl Etcd {
                 .find(|one| !one.learner)
                 .and_then(|one| one.client_url.clone());
             let first = first.context("no member to join through")?;
-            let added = self.ctl(
+            let added = ctl(
                 &first,
                 &[
                     "member",
@@ -203,7 +208,7 @@ impl Etcd {
     }
 
     pub(crate) fn members(&self) -> Result<Vec<Member>> {
-        let text = self.ctl("https://127.0.0.1:2379", &["member", "list", "-w", "json"])?;
+        let text = local(&["member", "list", "-w", "json"])?;
         let listed: Value = serde_json::from_str(&text)?;
         let members = listed["members"].as_array().cloned().unwrap_or_default();
         let first = |value: &Value| value[0].as_str().map(str::to_owned);
@@ -219,18 +224,16 @@ impl Etcd {
 
     /// Whether it answers with a quorum behind it; learners don't.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.ctl("https://127.0.0.1:2379", &["get", "health"]).is_ok()
+        local(&["get", "health"]).is_ok()
     }
 
     pub(crate) fn promote_learners(&self) {
-        let leads = self
-            .ctl("https://127.0.0.1:2379", &["endpoint", "status", "-w", "json"])
-            .is_ok_and(|text| {
-                let status: Value = serde_json::from_str(&text).unwrap_or_default();
-                status[0]["Status"]["leader"] == status[0]["Status"]["header"]["member_id"]
-            });
+        let leads = local(&["endpoint", "status", "-w", "json"]).is_ok_and(|text| {
+            let status: Value = serde_json::from_str(&text).unwrap_or_default();
+            status[0]["Status"]["leader"] == status[0]["Status"]["header"]["member_id"]
+        });
         for one in self.members().into_iter().flatten().filter(|one| leads && one.learner) {
-            let _ = self.ctl("https://127.0.0.1:2379", &["member", "promote", &one.id]);
+            let _ = local(&["member", "promote", &one.id]);
         }
     }
 }

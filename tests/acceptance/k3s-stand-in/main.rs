@@ -23,6 +23,8 @@ use etcd::{Etcd, Initial};
 use terraform_provider_etcd::etcd::yaml;
 
 const SERVER: &str = "/var/lib/rancher/k3s/server";
+/// The key with the token, after `k3s token rotate`.
+const ROTATED: &str = "/stand-in/token";
 const VERSION: &str = "v1.36.3+stand-in";
 
 /// k3s' options, from its files.
@@ -126,7 +128,18 @@ fn main() -> Result<()> {
             Ok(())
         }
         Some("server") => serve(arguments.iter().any(|one| one == "--cluster-reset")),
-        Some("kubectl") => Ok(()),
+        Some("kubectl") if arguments.contains(&"get".to_owned()) => Ok(()),
+        Some("kubectl") => {
+            etcd::local(&["del", &format!("/stand-in/{}", arguments.get(2).context("no object")?)]).map(drop)
+        }
+        Some("token") => {
+            let new = arguments.last().context("no token")?;
+            etcd::local(&["put", ROTATED, new])?;
+            Ok(fs::write(
+                format!("{SERVER}/token"),
+                Authorities::load()?.token(new) + "\n",
+            )?)
+        }
         _ => bail!("this only plays `k3s server`"),
     }
 }
@@ -144,10 +157,7 @@ fn serve(reset: bool) -> Result<()> {
     let was_removed = put_away_what_was_removed()?;
     let has_log = fs::read_dir(format!("{SERVER}/db/etcd/member/wal")).is_ok_and(|mut files| files.next().is_some());
     let kept = fs::read_to_string(format!("{SERVER}/token")).unwrap_or_default();
-    ensure!(
-        !has_log || kept.is_empty() || password(kept.trim()) == password(&token),
-        "level=fatal bootstrap data already found and encrypted with different token"
-    );
+    let kept = if has_log { kept } else { String::new() };
     ensure!(
         !reset || (has_log && options.one("server").is_none()),
         "level=fatal cannot perform cluster-reset while server URL is set - remove server from configuration before resetting"
@@ -200,10 +210,6 @@ fn serve(reset: bool) -> Result<()> {
         });
     }
     fs::write(
-        format!("{SERVER}/token"),
-        format!("{}\n", authorities.token(password(&token))),
-    )?;
-    fs::write(
         "/etc/rancher/k3s/k3s.yaml",
         "apiVersion: v1\nclusters:\n- cluster:\n    server: https://127.0.0.1:6443\n",
     )?;
@@ -225,6 +231,11 @@ fn serve(reset: bool) -> Result<()> {
         }
         if !ready && etcd.is_healthy() {
             ready = true;
+            check_secrets(&options, &kept)?;
+            fs::write(
+                format!("{SERVER}/token"),
+                format!("{}\n", authorities.token(password(&token))),
+            )?;
             if reset {
                 child.kill()?;
                 child.wait()?;
@@ -240,6 +251,37 @@ fn serve(reset: bool) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(250));
     }
+}
+
+/// Refuses another token than the cluster's, and a node that comes with another password than before.
+fn check_secrets(options: &Options, kept: &str) -> Result<()> {
+    let get = |key: &str| etcd::local(&["get", "--consistency=s", "--print-value-only", key]);
+    let rotated = get(ROTATED)?;
+    let right = [rotated.trim(), kept.trim()]
+        .into_iter()
+        .find(|token| !token.is_empty());
+    let given = options.token()?;
+    ensure!(
+        right.is_none_or(|right| password(right) == password(&given)),
+        "level=fatal bootstrap data already found and encrypted with different token"
+    );
+    if options.one("disable-agent") == Some("true") {
+        return Ok(());
+    }
+    let own = fs::read_to_string("/etc/rancher/node/password")
+        .or_else(|_| fs::read_to_string("/proc/sys/kernel/random/uuid"))?;
+    fs::create_dir_all("/etc/rancher/node")?;
+    fs::write("/etc/rancher/node/password", &own)?;
+    let secret = format!(
+        "/stand-in/secret/{}.node-password.k3s",
+        options.one("node-name").unwrap_or_default()
+    );
+    let known = get(&secret)?;
+    ensure!(
+        known.is_empty() || known.trim() == own.trim(),
+        "level=error Node password rejected"
+    );
+    etcd::local(&["put", &secret, own.trim()]).map(drop)
 }
 
 /// Puts away the data of a member that was removed, as k3s does wherever it finds its note of that.

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Keeps one host running: boots it, boots it again when it asks for a reboot, ends when it is powered off.
-#   boot.sh CGROUP GROUP FOLDER ROOT NAMESPACE HOST MACHINE systemd|ssh-only ETCD
+#   boot.sh CGROUP GROUP FOLDER ROOT NAMESPACE HOST MACHINE boot|ssh-only ETCD
 # CGROUP is this machine's cgroup2 mount and GROUP the host's group in it. Runs in a mount namespace of its own.
 set -u
 cgroup=$1 group=$2 folder=$3 root=$4 namespace=$5 host=$6 machine=$7 init=$8 etcd=$9

@@ -31,11 +31,15 @@ pub fn private_key_file() -> PathBuf {
 
 impl System {
     /// Debian's name of the release, and the packages that only this system has.
-    fn release(self) -> (&'static str, &'static str) {
+    fn release(self) -> (&'static str, String) {
+        let with_systemd = |packages| format!("systemd,systemd-sysv,dbus,libpam-systemd,{packages}");
         match self {
-            Self::Debian12 => ("bookworm", "sudo"),
-            Self::Debian13 => ("trixie", "sudo"),
-            Self::DebianNext => ("sid", "sudo-rs,rust-coreutils"),
+            Self::Debian12 => ("bookworm", with_systemd("sudo")),
+            Self::Debian13 => ("trixie", with_systemd("sudo")),
+            Self::Debian13Uutils => ("trixie", with_systemd("sudo,rust-coreutils")),
+            Self::DebianNext => ("sid", with_systemd("sudo-rs,rust-coreutils")),
+            Self::CloudInit => ("bookworm", with_systemd("sudo,cloud-init")),
+            Self::OpenRc => ("bookworm", "sudo,sysvinit-core,openrc,socat".to_owned()),
         }
     }
 }
@@ -47,7 +51,7 @@ pub(crate) fn ensure(system: System) -> Result<PathBuf> {
     let (release, packages) = system.release();
     let named = || -> Result<PathBuf> {
         let key = fs::read_to_string(&public_key).context("reading the lab's public key")?;
-        let made_of = checksum(&[SCRIPT, &key, PASSWORD, packages]);
+        let made_of = checksum(&[SCRIPT, &key, PASSWORD, &packages]);
         Ok(folder.join(format!("{release}-{made_of:016x}")))
     };
     // Another run may be making one for another system, which takes minutes.
@@ -70,7 +74,7 @@ pub(crate) fn ensure(system: System) -> Result<PathBuf> {
     }
     let root = named()?;
     if !root.is_dir() {
-        build(&folder, &root, &public_key, (release, packages))?;
+        build(&folder, &root, &public_key, (release, &packages))?;
     }
     Ok(root)
 }

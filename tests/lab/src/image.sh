@@ -7,7 +7,7 @@ root=$1 key=$2 password=$3 release=$4 packages=$5
 
 # A mirror may be behind, which is all the same here.
 mmdebstrap --quiet --variant=minbase --mode=root --aptopt='Acquire::Check-Valid-Until "false"' \
-  --include=systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,iproute2,iputils-ping,ca-certificates,procps,curl,netcat-openbsd,nftables,"$packages" \
+  --include=openssh-server,iproute2,iputils-ping,ca-certificates,procps,curl,netcat-openbsd,nftables,"$packages" \
   --aptopt='Acquire::Languages "none"' \
   --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
   "$release" "$root"
@@ -27,16 +27,30 @@ rm -f "$root"/etc/ssh/ssh_host_* "$root/etc/resolv.conf" "$root/etc/hostname"
 : >"$root/etc/default/locale" # PAM complains in the log without it
 mkdir -p "$root/opt/etcd"
 printf 'UseDNS no\nPermitRootLogin prohibit-password\nPasswordAuthentication yes\n' >"$root/etc/ssh/sshd_config.d/lab.conf"
-chroot "$root" systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer \
-  dpkg-db-backup.timer systemd-pstore.service getty@tty1.service console-getty.service
+if [ -x "$root/sbin/openrc" ]; then
+  # A container has no terminals, clock or disks of its own.
+  sed -i '/getty/d' "$root/etc/inittab"
+  rm -f "$root"/etc/runlevels/*/hwclock* "$root"/etc/runlevels/*/check* "$root"/etc/runlevels/*/umount*
+else
+  chroot "$root" systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer \
+    dpkg-db-backup.timer systemd-pstore.service getty@tty1.service console-getty.service
 
-# With ten hosts on two cores these take a fifth of all processor time: a user manager for each login, and generators at each daemon-reload,
-# which find nothing here.
-chroot "$root" systemctl --quiet mask user@.service user-runtime-dir@.service
-mkdir -p "$root/etc/systemd/system-generators"
-for generator in "$root"/lib/systemd/system-generators/*; do
-  ln -s /dev/null "$root/etc/systemd/system-generators/${generator##*/}"
-done
+  # With ten hosts on two cores these take a fifth of all processor time: a user manager for each login, and generators at each daemon-reload,
+  # which find nothing here.
+  chroot "$root" systemctl --quiet mask user@.service user-runtime-dir@.service
+  mkdir -p "$root/etc/systemd/system-generators"
+  for generator in "$root"/lib/systemd/system-generators/*; do
+    case $generator in *cloud-init*) continue ;; esac
+    ln -s /dev/null "$root/etc/systemd/system-generators/${generator##*/}"
+  done
+fi
+if [ -d "$root/etc/cloud" ]; then
+  seed=$root/var/lib/cloud/seed/nocloud
+  mkdir -p "$seed"
+  echo 'instance-id: lab' >"$seed/meta-data"
+  printf '#cloud-config\nmanage_etc_hosts: true\npreserve_hostname: true\nssh_deletekeys: false\nssh_genkeytypes: [ed25519]\ndisable_root: false\nusers: []\nlocale: false\n' >"$seed/user-data"
+  printf 'datasource_list: [NoCloud]\nnetwork: {config: disabled}\n' >"$root/etc/cloud/cloud.cfg.d/lab.cfg"
+fi
 
 # admin: sudo without a password. ops: sudo with one. guest: no sudo.
 for user in admin ops guest; do

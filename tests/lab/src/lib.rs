@@ -24,6 +24,7 @@ mod machine;
 mod network;
 mod operate;
 pub mod spec;
+mod traits;
 mod wan;
 
 pub use command::Output;
@@ -31,6 +32,7 @@ pub use hold::hold_packets;
 pub use image::{cache_folder, private_key_file};
 pub use lab::Lab;
 pub use spec::{Builder, Hairpin, HostSpec, Init, Ipv6, Public, Site, System};
+pub use traits::Trait;
 pub use wan::{CONTROLLER, Delay};
 
 /// The password of the users `admin`, `ops` and `guest` on every host, for SSH and (for `ops`) for sudo.

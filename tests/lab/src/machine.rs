@@ -98,7 +98,7 @@ impl Machine<'_> {
             .arg(namespace(self.prefix, &self.spec.name));
         command.args([&self.spec.name, &format!("etcdlab-{}-{}", self.prefix, self.spec.name)]);
         command.arg(match self.spec.init {
-            Init::Systemd => "systemd",
+            Init::Systemd | Init::OpenRc => "boot",
             Init::SshOnly => "ssh-only",
         });
         command.arg(cache_folder().join("etcd"));
@@ -119,6 +119,7 @@ impl Machine<'_> {
         let question = match self.spec.init {
             // A system that is stuck must not be waited for beyond our own patience.
             Init::Systemd => "timeout 5 systemctl is-system-running --wait",
+            Init::OpenRc => "ss -Hltn sport = :22 | grep -q . && ! pgrep -x openrc >/dev/null && echo running",
             Init::SshOnly => "ss -Hltn sport = :22 | grep -q . && echo running",
         };
         let until = Instant::now() + BOOT_TIME;

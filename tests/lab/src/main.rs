@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
-use etcd_lab::{Builder, Delay, Lab, hold_packets};
+use etcd_lab::{Builder, Delay, Lab, System, hold_packets};
 
 /// Local virtual machines in separate networks behind NAT. Ends of a link are sites (A, B, C) or ctl, where Terraform runs.
 #[derive(Parser)]
@@ -33,6 +33,9 @@ enum Action {
         /// Give everything IPv6 addresses too.
         #[arg(long)]
         dual_stack: bool,
+        /// The system of all hosts.
+        #[arg(long, value_enum, default_value_t)]
+        system: System,
     },
     /// Take the lab down and remove all that it left.
     Down,
@@ -108,7 +111,12 @@ fn main() -> Result<()> {
     let Arguments { prefix, action } = Arguments::parse();
     let attach = || Lab::attach(&prefix);
     match action {
-        Action::Up { hosts, rtt, dual_stack } => up(&prefix, &hosts, rtt, dual_stack),
+        Action::Up {
+            hosts,
+            rtt,
+            dual_stack,
+            system,
+        } => up(&prefix, &hosts, rtt, dual_stack, system),
         Action::Down => Lab::down(&prefix),
         Action::Status => {
             print!("{}", attach()?.status()?);
@@ -167,8 +175,8 @@ fn main() -> Result<()> {
     }
 }
 
-fn up(prefix: &str, hosts: &[String], rtt: f64, dual_stack: bool) -> Result<()> {
-    let mut lab = Builder::standard(prefix);
+fn up(prefix: &str, hosts: &[String], rtt: f64, dual_stack: bool, system: System) -> Result<()> {
+    let mut lab = Builder::standard(prefix).all_with(system);
     if dual_stack {
         lab = lab.dual_stack();
     }

@@ -186,11 +186,15 @@ impl Lab {
     /// Asks systemd for a reboot, and waits until the host is up again.
     pub fn reboot(&self, host: &str) -> Result<()> {
         let machine = self.machine(host)?;
-        if machine.spec.init != Init::Systemd {
-            bail!("{host} has no systemd that could reboot it");
+        if machine.spec.init == Init::SshOnly {
+            bail!("{host} has no init system that could reboot it");
         }
         let before = machine.leader();
-        machine.exec("systemctl reboot", b"")?;
+        // System V's script would take the interfaces down, which only the lab sets up.
+        machine.exec(
+            "sed -i '/reboot /s/ -i//; s/^NETDOWN=.*/NETDOWN=no/' /etc/init.d/reboot; reboot",
+            b"",
+        )?;
         machine.wait_until_up(before)
     }
 

@@ -48,20 +48,28 @@ pub enum Public {
 pub enum Init {
     /// A full systemd.
     Systemd,
+    /// System V's init, which starts OpenRC.
+    OpenRc,
     /// sshd and nothing else: a host without a service manager.
     SshOnly,
 }
 
 /// The Linux release of a host, with its programs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 pub enum System {
     /// Debian 12.
     #[default]
     Debian12,
     /// Debian 13.
     Debian13,
+    /// Debian 13 with its core utilities in Rust, version 0.0.30.
+    Debian13Uutils,
     /// Debian's next release as it is today, with sudo and the core utilities in Rust, as Ubuntu has them from 25.10 on.
     DebianNext,
+    /// Debian 12 with cloud-init, which writes `/etc/hosts` at each boot.
+    CloudInit,
+    /// Debian 12 with OpenRC in place of systemd.
+    OpenRc,
 }
 
 /// What happens inside a site to packets for one of the site's own public addresses.
@@ -203,8 +211,17 @@ impl Builder {
     pub fn system(mut self, name: &str, system: System) -> Self {
         for host in self.hosts.iter_mut().filter(|host| host.name == name) {
             host.system = system;
+            if system == System::OpenRc {
+                host.init = Init::OpenRc;
+            }
         }
         self
+    }
+
+    /// Installs another system on all hosts.
+    pub fn all_with(self, system: System) -> Self {
+        let hosts = self.hosts.clone();
+        hosts.iter().fold(self, |lab, host| lab.system(&host.name, system))
     }
 
     /// Gives IPv6 addresses to everything, beside those of IPv4.

@@ -2,6 +2,7 @@
 
 mod carrier;
 mod lane;
+mod security_keys;
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use ssh2::{ErrorCode, KeyboardInteractivePrompt, MethodType, Prompt, Session};
 
 use super::transport::{Attempt, Channels, Fault, Methods, Transport};
 use crate::host::identity::Identity;
+use crate::host::known_hosts::HostKey;
 use crate::host::methods::{CIPHERS, KEY_EXCHANGES, MACS};
 use crate::host::secret::Secret;
 use crate::host::target::Credential;
@@ -126,6 +128,16 @@ fn with_key(
     passphrase: Option<&Secret>,
     certificate: Option<&str>,
 ) -> Attempt {
+    if key.expose().starts_with("PuTTY-User-Key-File") {
+        return Attempt::Unusable(
+            "private key: it has PuTTY's format. Convert it: puttygen KEY.ppk -O private-openssh-new -o KEY".to_owned(),
+        );
+    }
+    if Identity::of_private(key.expose()).is_some_and(|identity| identity.is_of_security_key()) {
+        return Attempt::Unusable(
+            "private key: it needs its security key. Run `ssh-add` for it, and set `agent = true`".to_owned(),
+        );
+    }
     let result = session.userauth_pubkey_memory(user, certificate, key.expose(), passphrase.map(Secret::expose));
     match result {
         // libssh2 says "unable to extract public key" for a wrong passphrase and for what isn't a key.
@@ -177,7 +189,10 @@ fn with_agent(
     for identity in offered {
         let result = attempt(
             &format!("agent's key \"{}\"", identity.comment()),
-            agent.userauth(user, identity),
+            match HostKey::from_blob(identity.blob()).is_some_and(|key| key.is_of_security_key()) {
+                true => security_keys::log_in(session, user, socket, identity),
+                false => agent.userauth(user, identity),
+            },
         );
         let last = matches!(result, Attempt::In | Attempt::Broken(_));
         attempts.push(result);

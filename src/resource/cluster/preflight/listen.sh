@@ -7,20 +7,10 @@ is_listening() {
   fi
 }
 start_preflight() {
-  if ! command -v systemd-socket-activate >/dev/null 2>&1 || ! command -v systemd-run >/dev/null 2>&1; then
-    tell not-listening 'systemd-socket-activate is not there'
-    return 0
-  fi
-  if [ "$port" -lt 1024 ]; then privilege=CAP_NET_BIND_SERVICE; else privilege=; fi
   # Every user can read argument lists, and ask systemd for a unit's properties; the file is root's.
   secret=$(mktemp /run/terraform-provider-etcd.preflight.XXXXXX)
   printf 'PREFLIGHT_NONCE=%s\n' "$nonce" >"$secret"
-  # A dollar sign would be systemd's.
-  said=$(systemd-run --quiet --collect --unit="$preflight_unit" --description='Answers the preflight of an etcd cluster' \
-    --property=RuntimeMaxSec=45 --property=TimeoutStopSec=1 --property=DynamicUser=yes --property=AmbientCapabilities="$privilege" \
-    --property=TasksMax=500 --property=MemoryMax=200M --property=StandardError=null --property=EnvironmentFile="$secret" \
-    systemd-socket-activate --accept --inetd --listen="$listen" --setenv=PREFLIGHT_NONCE \
-    /bin/sh -c "$(printf '%s' "$answer" | sed 's/\$/$$/g')" 2>&1) || { rm -f "$secret"; tell not-listening "$(printf %s "$said" | tail -n 1)"; return 0; }
+  said=$(service_listen "$preflight_unit" "$listen" "$answer" "$secret" 2>&1) || { rm -f "$secret"; tell not-listening "$(printf %s "$said" | tail -n 1)"; return 0; }
   tries=0
   until is_listening; do
     tries=$((tries + 1))

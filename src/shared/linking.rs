@@ -6,29 +6,35 @@ mod files;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::host::{FileSpec, Host, MOUNTS, PRIVILEGE, RunError, Script, said};
 use crate::membership::preflight::{Findings, Outcome};
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::model::server::ServerModel;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, StepError, on_each};
-use crate::topology::links::{Links, links};
+use crate::topology::links::{Links, Traffic, links, relays};
 use crate::topology::{Endpoint, ServerName, Topology};
 use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units};
 
 /// What takes links away from a server.
 const FORGET: &str = include_str!("linking/forget.sh");
+const KEYS_DUE: &str = include_str!("linking/keys_due.sh");
 /// How long waiting for links may take, beside the connection to the server.
 const AWAITING: Duration = Duration::from_secs(30);
 
 /// The links of one cluster.
-pub(super) struct Linking<'a> {
+pub(crate) struct Linking<'a> {
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
+    pub traffic: Traffic<'a>,
     /// The servers that had links before.
     pub before: BTreeSet<String>,
     pub within: Duration,
@@ -36,7 +42,7 @@ pub(super) struct Linking<'a> {
 
 /// A link that did not come up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Down {
+pub(crate) struct Down {
     /// The server whose member can't be reached.
     pub to: String,
     /// The server that does not reach it.
@@ -48,23 +54,19 @@ pub(super) struct Down {
     pub why: String,
 }
 
-/// The attribute `links`.
-pub(super) fn attribute() -> Attribute {
-    Attribute::map("links", Type::List(Box::new(Type::String))).computed().describe(
+/// The attribute that says which server carries which.
+pub(crate) fn attribute(name: &'static str) -> Attribute {
+    Attribute::map(name, Type::List(Box::new(Type::String))).computed().describe(
         "For each server that is `outbound_only`: the servers that take its links. Null if there is no such server.",
     )
 }
 
 /// Its value.
-pub(super) fn value(topology: &Topology) -> Value {
-    let all = links(topology);
-    let outbound = topology.servers().values().filter(|server| server.outbound_only);
-    let relays = |name: &ServerName| {
-        let relays = { all.iter() }.filter(|(_, links)| links.takes.contains_key(name));
-        Value::List(relays.map(|(relay, _)| relay.as_str().into()).collect())
-    };
-    let taken: BTreeMap<String, Value> = outbound
-        .map(|server| (server.name.to_string(), relays(&server.name)))
+pub(crate) fn value(topology: &Topology) -> Value {
+    let list = |relays: Vec<ServerName>| Value::List(relays.iter().map(|relay| relay.as_str().into()).collect());
+    let taken: BTreeMap<String, Value> = relays(topology)
+        .into_iter()
+        .map(|(name, relays)| (name.to_string(), list(relays)))
         .collect();
     if taken.is_empty() {
         Value::Null
@@ -73,85 +75,138 @@ pub(super) fn value(topology: &Topology) -> Value {
     }
 }
 
+/// The name in the folder and the units. No cluster's name has an underscore.
+fn name_of(topology: &Topology, traffic: Traffic<'_>) -> String {
+    match traffic {
+        Traffic::Peers => topology.cluster().to_string(),
+        Traffic::K3s(_) => format!("k3s_{}", topology.cluster()),
+    }
+}
+
+/// Has a script answer `link-keys-due`, if this server's keys are to be replaced.
+pub(crate) fn observe_keys(script: Script, topology: &Topology, traffic: Traffic<'_>) -> Script {
+    let script = script.set("links", format!("{FOLDER}/{}", name_of(topology, traffic)));
+    script
+        .line(KEYS_DUE)
+        .line("if keys_are_due; then tell link-keys-due yes; fi")
+}
+
+/// The warnings for a server with stopped services, or with keys that are to be replaced.
+pub(crate) fn drift(server: &str, stopped: &[String], keys_due: bool) -> Vec<Diagnostic> {
+    let mut warnings = Vec::new();
+    if !stopped.is_empty() {
+        let detail = format!(
+            "Members find each other by these services: {}. `terraform apply` starts them.",
+            stopped.join(", ")
+        );
+        warnings.push(Diagnostic::warning(
+            format!("Services of server {server} are stopped"),
+            detail,
+        ));
+    }
+    if keys_due {
+        let detail = "They are a year old, or their replacement was not finished. If `terraform apply` reaches all servers with links, it replaces them.";
+        warnings.push(Diagnostic::warning(
+            format!("The keys of server {server} for links are to be replaced"),
+            detail,
+        ));
+    }
+    warnings
+        .into_iter()
+        .map(|warning| warning.at(Path::of("servers").key(server)))
+        .collect()
+}
+
 /// The services of the links of a server.
-pub(super) fn units_of(topology: &Topology, server: &str) -> Vec<String> {
-    let all = links(topology);
+pub(crate) fn units_of(topology: &Topology, traffic: Traffic<'_>, server: &str) -> Vec<String> {
+    let all = links(topology, traffic);
     let Some((name, links)) = all.iter().find(|(name, _)| name.as_str() == server) else {
         return Vec::new();
     };
-    let units = units(topology.cluster(), links, &topology.servers()[name]);
+    let units = units(&name_of(topology, traffic), links, &topology.servers()[name]);
     units.into_iter().map(|unit| unit.name).collect()
 }
 
 /// The servers that have to do with links.
-pub(super) fn linked(topology: &Topology) -> BTreeSet<String> {
-    links(topology).keys().map(ToString::to_string).collect()
+pub(crate) fn linked(topology: &Topology) -> BTreeSet<String> {
+    links(topology, Traffic::Peers)
+        .keys()
+        .map(ToString::to_string)
+        .collect()
 }
 
 impl Linking<'_> {
     /// Makes all links as they are to be, and takes away those that are not. Returns those that did not come up.
-    pub(super) async fn make(&self) -> Vec<Down> {
-        let all = links(self.topology);
-        if all.is_empty() && self.before.is_empty() {
-            return Vec::new();
+    ///
+    /// Keys are replaced in two rounds. All servers accept the next keys, before any server uses them.
+    pub(crate) async fn make(&self) -> Vec<Down> {
+        let all = links(self.topology, self.traffic);
+        let former =
+            self.servers(|name| self.before.contains(name) && all.keys().all(|linked| linked.as_str() != name));
+        on_each(self.connections, &former, self.within, false, |_, host| async move {
+            self.forget(&host).await
+        })
+        .await;
+        match self.round(&all, false).await {
+            (down, true) if down.is_empty() => self.round(&all, true).await.0,
+            (down, _) => down,
         }
-        let linked = |name: &str| all.iter().find(|(server, _)| server.as_str() == name);
+    }
+
+    /// Returns the links that are down, and whether there are next keys that all servers accept.
+    async fn round(&self, all: &BTreeMap<ServerName, Links>, switch: bool) -> (Vec<Down>, bool) {
+        let of: &BTreeMap<&str, _> = &all.iter().map(|(name, links)| (name.as_str(), (name, links))).collect();
+        let servers = self.servers(|name| of.contains_key(name));
+        let keys = &on_each(self.connections, &servers, self.within, false, |_, host| async move {
+            self.keys(&host, switch).await
+        })
+        .await;
+        let having_keys = |relays: bool| {
+            self.servers(|name| keys.get(name).is_some_and(Result::is_ok) && of[name].1.takes.is_empty() != relays)
+        };
+        let (keepers, relays) = (having_keys(false), having_keys(true));
+        let (mut put, mut down) = (Each::new(), Each::new());
+        // A connection keeps the rights that it began with, so relays come first. But with other keys they end links, and SSH to a keeper may use one.
+        for servers in if switch {
+            [&keepers, &relays]
+        } else {
+            [&relays, &keepers]
+        } {
+            let work = |name, host| async move { self.put(&host, of[name].0, of[name].1, keys).await };
+            put.extend(on_each(self.connections, servers, self.within, false, work).await);
+        }
+        for servers in [&relays, &keepers] {
+            let work = |name, host| async move { Self::down(&host, of[name].1).await };
+            down.extend(on_each(self.connections, servers, self.within, false, work).await);
+        }
+        let accepted = put.values().flatten().count() == all.len()
+            && keys
+                .values()
+                .flatten()
+                .any(|keys| keys.key.len() > 1 || keys.host_key.len() > 1);
+        (self.explain(all, keys, &put, &down).await, accepted)
+    }
+
+    fn name(&self) -> String {
+        name_of(self.topology, self.traffic)
+    }
+
+    fn servers(&self, wanted: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
         let mut servers = self.cluster.servers.clone();
-        servers.retain(|name, _| linked(name).is_some() || self.before.contains(name));
-        let keys = on_each(
-            self.connections,
-            &servers,
-            self.within,
-            false,
-            |name, host| async move {
-                match linked(name) {
-                    Some(_) => self.keys(&host).await,
-                    None => self.forget(&host).await.map(|()| Keys::default()),
-                }
-            },
-        );
-        let keys = &keys.await;
-        servers.retain(|name, _| linked(name).is_some() && keys.get(name).is_some_and(Result::is_ok));
-        let put = on_each(
-            self.connections,
-            &servers,
-            self.within,
-            false,
-            |name, host| async move {
-                match linked(name) {
-                    Some((server, links)) => self.put(&host, server, links, keys).await,
-                    None => Ok(()),
-                }
-            },
-        );
-        let put = put.await;
-        let down = on_each(
-            self.connections,
-            &servers,
-            self.within,
-            false,
-            |name, host| async move {
-                match linked(name) {
-                    Some((server, links)) => self.down(&host, server, links).await,
-                    None => Ok(BTreeSet::new()),
-                }
-            },
-        );
-        self.explain(&all, keys, &put, &down.await).await
+        servers.retain(|name, _| wanted(name));
+        servers
     }
 
     /// Takes everything away that links need on these servers: first where they are kept, as we may come by them.
-    pub(super) async fn unmake(&self, on: impl Fn(&str) -> bool) {
-        let all = links(self.topology);
+    pub(crate) async fn unmake(&self, on: impl Fn(&str) -> bool) {
+        let all = links(self.topology, self.traffic);
         let taking = |name: &str| {
             all.iter()
                 .any(|(server, links)| server.as_str() == name && !links.takes.is_empty())
         };
         for relays in [false, true] {
-            let mut servers = self.cluster.servers.clone();
-            servers.retain(|name, _| {
-                on(name) && taking(name) == relays && all.keys().any(|server| server.as_str() == name)
-            });
+            let servers = self
+                .servers(|name| on(name) && taking(name) == relays && all.keys().any(|server| server.as_str() == name));
             on_each(self.connections, &servers, self.within, false, |_, host| async move {
                 self.forget(&host).await
             })
@@ -161,17 +216,21 @@ impl Linking<'_> {
 
     async fn forget(&self, host: &Host) -> Result<(), RunError> {
         let script = Script::new("taking links away")
-            .set("cluster", self.topology.cluster().as_str())
+            .set("cluster", self.name())
             .line(MOUNTS)
             .line(FORGET)
             .line("forget_links \"$cluster\"");
         host.run_checked(&script).await.map(drop)
     }
 
-    async fn keys(&self, host: &Host) -> Result<Keys, RunError> {
+    async fn keys(&self, host: &Host, switch: bool) -> Result<Keys, RunError> {
+        let generation = self.cluster.tls.as_ref().and_then(|tls| tls.ca_rotation.as_deref());
         let script = Script::new("making keys for links")
-            .set("cluster", self.topology.cluster().as_str())
+            .set("cluster", self.name())
+            .set("generation", format!("({})", generation.unwrap_or_default()))
+            .set("switch", if switch { "yes" } else { "" })
             .line(PRIVILEGE)
+            .line(KEYS_DUE)
             .line(include_str!("linking/keys.sh"));
         let output = host.run_checked(&script).await?;
         let mut known = keys_in(output.text("let-in").unwrap_or_default(), Kind::LetIn);
@@ -180,33 +239,37 @@ impl Linking<'_> {
             Kind::Believed,
         ));
         Ok(Keys {
-            key: output.value("key").and_then(public_key),
-            host_key: output.value("host-key").and_then(public_key),
+            key: output.values("key").filter_map(public_key).take(2).collect(),
+            host_key: output.values("host_key").filter_map(public_key).take(2).collect(),
             known,
+            selinux: output.value("selinux") == Some("Enforcing"),
             lacks: output.value("lacks").map(said::name),
         })
     }
 
     async fn put(&self, host: &Host, server: &ServerName, links: &Links, keys: &Each<Keys>) -> Result<(), RunError> {
-        let cluster = self.topology.cluster();
+        let cluster = &self.name();
         let Some(place) = self.topology.servers().get(server) else {
             return Ok(());
         };
         // A server that could not be asked keeps what others know of it.
         let key = |kind: Kind, name: &str| {
             let own = keys.get(name).and_then(|keys| keys.as_ref().ok());
-            let fresh = own.and_then(|keys| match kind {
+            let fresh = own.map(|keys| match kind {
                 Kind::LetIn => keys.key.clone(),
                 Kind::Believed => keys.host_key.clone(),
             });
             let here = keys.get(server.as_str()).and_then(|keys| keys.as_ref().ok());
-            fresh.or_else(|| here?.known.get(&(kind, name.to_owned())).cloned())
+            fresh
+                .filter(|keys| !keys.is_empty())
+                .or_else(|| here?.known.get(&(kind, name.to_owned())).cloned())
+                .unwrap_or_default()
         };
         let relays: BTreeSet<&ServerName> = { links.keeps.keys() }
-            .chain(links.reaches.values().flat_map(|path| path.relays.keys()))
+            .chain(links.reaches.values().flat_map(BTreeMap::keys))
             .collect();
         let believed = relays.into_iter().fold(String::new(), |mut text, relay| {
-            if let Some(key) = key(Kind::Believed, relay.as_str()) {
+            for key in key(Kind::Believed, relay.as_str()) {
                 let _ = writeln!(text, "{relay} {key}");
             }
             text
@@ -221,7 +284,7 @@ impl Linking<'_> {
             .line(FORGET)
             .line("# shellcheck disable=SC2086\ndrop_links \"$cluster\" $units; again=; settings=")
             .write_file(&FileSpec::of_root(
-                at("link"),
+                at("run"),
                 0o755,
                 format!("#!/bin/sh\n# Managed by Terraform.\n{link}"),
             ))
@@ -237,7 +300,7 @@ impl Linking<'_> {
             .write_file(&FileSpec::of_root(
                 at("sshd_config"),
                 0o644,
-                sshd_config(cluster, links),
+                sshd_config(cluster, self.traffic.port(), links),
             ))
             .line("if [ $changed = 1 ]; then settings=\"etcd-links@$cluster.service\"; fi");
         for unit in &units {
@@ -253,18 +316,17 @@ impl Linking<'_> {
     }
 
     /// The near ends that don't listen on a server.
-    async fn down(&self, host: &Host, server: &ServerName, links: &Links) -> Result<BTreeSet<u16>, RunError> {
-        let ports: BTreeSet<u16> = links.near_ends(self.topology, server).into_values().collect();
-        if ports.is_empty() {
-            return Ok(ports);
+    async fn down(host: &Host, links: &Links) -> Result<BTreeSet<SocketAddr>, RunError> {
+        let places: Vec<String> = links.near_ends.values().map(ToString::to_string).collect();
+        if places.is_empty() {
+            return Ok(BTreeSet::new());
         }
-        let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         let script = Script::new("waiting for links")
             .timeout(AWAITING)
-            .set("ports", ports.join(" "))
+            .set("places", places.join(" "))
             .line(include_str!("linking/await.sh"));
         let output = host.run_checked(&script).await?;
-        Ok(output.values("down").filter_map(|port| port.parse().ok()).collect())
+        Ok(output.values("down").filter_map(|place| place.parse().ok()).collect())
     }
 
     /// Each link that is not up, with the reason.
@@ -273,23 +335,27 @@ impl Linking<'_> {
         all: &BTreeMap<ServerName, Links>,
         keys: &Each<Keys>,
         put: &Each<()>,
-        down: &Each<BTreeSet<u16>>,
+        down: &Each<BTreeSet<SocketAddr>>,
     ) -> Vec<Down> {
         let mut missing = Vec::new();
         // A server that is down keeps no link, which is no fault of the link.
         let is_reached = |name: &str| !matches!(keys.get(name), Some(Err(StepError::Connections(_))));
         for (from, links) in all {
-            let Some(Ok(ports)) = down.get(from.as_str()) else {
+            let Some(Ok(places)) = down.get(from.as_str()) else {
                 continue;
             };
-            let near_ends = links.near_ends(self.topology, from);
-            for (to, _) in near_ends.into_iter().filter(|(_, port)| ports.contains(port)) {
+            // A relay that was not written to may still accept keys that it should not.
+            let unwritten = !links.takes.is_empty() && matches!(put.get(from.as_str()), Some(Err(_)));
+            for (to, _) in links
+                .near_ends
+                .iter()
+                .filter(|(_, place)| unwritten || places.contains(place))
+            {
                 // On a relay it is the other one that keeps the link.
-                let path = links.reaches.get(&to).and_then(|path| path.relays.first_key_value());
-                let kept = || all.get(&to)?.keeps.get(from).cloned();
-                let (keeper, relay, at) = match (path, kept()) {
-                    (Some((relay, (at, _))), _) => (from, relay, at.clone()),
-                    (None, Some(at)) => (&to, from, at),
+                let reached = links.reaches.get(to).and_then(BTreeMap::first_key_value);
+                let (keeper, relay, route) = match (reached, all.get(to).and_then(|links| links.keeps.get(from))) {
+                    (Some((relay, route)), _) => (from, relay, route),
+                    (None, Some(route)) => (to, from, route),
                     (None, None) => continue,
                 };
                 if !is_reached(keeper.as_str()) || !is_reached(to.as_str()) {
@@ -300,7 +366,7 @@ impl Linking<'_> {
                     from: from.to_string(),
                     keeper: keeper.to_string(),
                     relay: relay.to_string(),
-                    at,
+                    at: route.at.clone(),
                     why: String::new(),
                 });
             }
@@ -323,12 +389,19 @@ impl Linking<'_> {
                 "no link: {}",
                 why.unwrap_or_else(|| "it did not come up within 10 s".to_owned())
             );
+            if matches!(keys.get(&one.relay), Some(Ok(Keys { selinux: true, .. }))) {
+                let _ = write!(
+                    one.why,
+                    ". SELinux on {} may forbid the port. Run there: semanage port -a -t ssh_port_t -p tcp {}",
+                    one.relay, one.at.port
+                );
+            }
         }
         missing
     }
 
     fn unit_of(&self, down: &Down) -> String {
-        let cluster = self.topology.cluster();
+        let cluster = &self.name();
         match down.keeper == down.from {
             true => reaches_unit(cluster, &down.to),
             false => keeps_unit(cluster, &down.relay),
@@ -341,8 +414,7 @@ impl Linking<'_> {
         for one in missing {
             units.entry(&one.keeper).or_default().push(self.unit_of(one));
         }
-        let mut servers = self.cluster.servers.clone();
-        servers.retain(|name, _| units.contains_key(name.as_str()));
+        let servers = self.servers(|name| units.contains_key(name));
         let units = &units;
         let asked = on_each(
             self.connections,
@@ -371,7 +443,7 @@ impl Linking<'_> {
 }
 
 /// Notes in what the preflight found which pairs lack their link.
-pub(super) fn note(down: &[Down], findings: &mut Findings) {
+pub(crate) fn note(down: &[Down], findings: &mut Findings) {
     for pair in &mut findings.pairs {
         let link = down.iter().find(|one| one.from == pair.from && one.to == pair.to);
         if let Some(link) = link {

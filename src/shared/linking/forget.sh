@@ -7,12 +7,12 @@ drop_links() {
     link_unit=${link_file##*/}
     case " $* " in *" $link_unit "*) continue ;; esac
     [ -f "$link_file" ] || continue
-    systemctl --quiet disable --now "$link_unit" 2>/dev/null || true
+    service_retire "$link_unit"
     rm -f "$link_file"
-    systemctl reset-failed "$link_unit" 2>/dev/null || true
+    service_reset "$link_unit"
     dropped=yes
   done
-  if [ -n "$dropped" ]; then systemctl daemon-reload; fi
+  if [ -n "$dropped" ]; then services_reload; fi
 }
 # forget_links CLUSTER: takes away everything that this server has for links of the cluster. Needs host/mounts.sh.
 forget_links() {
@@ -20,9 +20,9 @@ forget_links() {
   ending=
   for link_file in /etc/systemd/system/etcd-link-*@"$1.service"; do
     # It leads to the SSH server here, so this connection may go by it: it is ended a second later.
-    if grep -qs '^ExecStart=.* keep .* .* .* .* .* .' "$link_file"; then
+    if grep -qs '^ExecStart=.* keep .* .' "$link_file"; then
       ending="$ending ${link_file##*/}"
-      systemctl --quiet disable "${link_file##*/}" 2>/dev/null || true
+      service_disable "${link_file##*/}"
       rm -f "$link_file"
     fi
   done
@@ -31,7 +31,7 @@ forget_links() {
   user=
   if rmdir /etc/etcd-links 2>/dev/null; then user=etcd-link; fi
   if [ -n "$ending" ]; then
-    systemd-run --quiet --collect --on-active=1 /bin/sh -c "systemctl stop$ending; systemctl daemon-reload; systemctl reset-failed$ending; userdel ${user:-none}"
+    services_stop_soon "$ending" "userdel ${user:-none}"
   elif [ -n "$user" ]; then
     userdel "$user" >/dev/null 2>&1 || true
   fi

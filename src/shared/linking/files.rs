@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 
 use crate::etcd::unit::{KEPT_FROM, KEPT_FROM_TOO};
 use crate::host::FileSpec;
-use crate::topology::links::{Links, near_end};
-use crate::topology::{ClusterName, LINK_PORT, Server, ServerName};
+use crate::topology::links::{Links, Route, near_end};
+use crate::topology::{Server, ServerName};
 
 /// The folder with the keys and the settings of links.
 pub(super) const FOLDER: &str = "/etc/etcd-links";
@@ -15,10 +14,12 @@ pub(super) const FOLDER: &str = "/etc/etcd-links";
 /// The keys of one server.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
-    pub key: Option<String>,
-    pub host_key: Option<String>,
+    /// The one in use, and the next one while it is replaced.
+    pub key: Vec<String>,
+    pub host_key: Vec<String>,
+    pub selinux: bool,
     /// By the names of servers: whose keys it lets in, and which host keys it believes.
-    pub known: BTreeMap<(Kind, String), String>,
+    pub known: BTreeMap<(Kind, String), Vec<String>>,
     pub lacks: Option<String>,
 }
 
@@ -36,7 +37,7 @@ pub(super) fn public_key(text: &str) -> Option<String> {
 }
 
 /// The keys of a file, each by the name of its server: the last word of a line in `authorized_keys`, and the first one in `known_hosts`.
-pub(super) fn keys_in(text: &str, kind: Kind) -> BTreeMap<(Kind, String), String> {
+pub(super) fn keys_in(text: &str, kind: Kind) -> BTreeMap<(Kind, String), Vec<String>> {
     let keys = text.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (name, key) = match (kind, words.as_slice()) {
@@ -45,7 +46,11 @@ pub(super) fn keys_in(text: &str, kind: Kind) -> BTreeMap<(Kind, String), String
         };
         Some(((kind, ServerName::parse(name).ok()?.to_string()), public_key(&key)?))
     });
-    keys.collect()
+    let mut all: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for (of, key) in keys {
+        all.entry(of).or_default().push(key);
+    }
+    all
 }
 
 /// A service of systemd's that keeps or takes links.
@@ -56,14 +61,14 @@ pub(super) struct Unit {
 }
 
 impl Unit {
-    pub(super) fn file(&self, cluster: &ClusterName) -> FileSpec {
+    pub(super) fn file(&self, cluster: &str) -> FileSpec {
         FileSpec::of_root(format!("/etc/systemd/system/{}", self.name), 0o644, self.text(cluster))
     }
 
-    fn text(&self, cluster: &ClusterName) -> String {
+    fn text(&self, cluster: &str) -> String {
         format!(
             "# Managed by Terraform.\n[Unit]\nDescription={}\nAfter=network-online.target\nWants=network-online.target\nStartLimitIntervalSec=0\n\n\
-             [Service]\nUser=etcd-link\nExecStart=/bin/sh {FOLDER}/{cluster}/link {}\nExecReload=/bin/kill -HUP $MAINPID\nRestart=always\nRestartSec=1\n\
+             [Service]\nUser=etcd-link\nExecStart=/bin/sh {FOLDER}/{cluster}/run {}\nExecReload=/bin/kill -HUP $MAINPID\nRestart=always\nRestartSec=1\n\
              CapabilityBoundingSet=\n{KEPT_FROM}\nRestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX\n{KEPT_FROM_TOO}\n\n\
              [Install]\nWantedBy=multi-user.target\n",
             self.description, self.arguments
@@ -72,11 +77,15 @@ impl Unit {
 }
 
 /// The services of one server.
-pub(super) fn units(cluster: &ClusterName, links: &Links, server: &Server) -> Vec<Unit> {
-    let own = SocketAddr::new(server.private_address.to_canonical(), server.peer_port);
+pub(super) fn units(cluster: &str, links: &Links, server: &Server) -> Vec<Unit> {
+    let route = |relay: &ServerName, Route { at, forwards }: &Route| {
+        let forwards: Vec<String> = forwards.iter().map(|(listen, to)| format!("{listen}:{to}")).collect();
+        format!(" {relay},{},{},{}", at.address, at.port, forwards.join("+"))
+    };
     let ssh = server
         .ssh_near_end()
-        .map_or_else(String::new, |port| format!(" {port}"));
+        .map(|port| format!(" {}:[{}]", near_end(port), server.private_address.to_canonical()))
+        .unwrap_or_default();
     let mut units = Vec::new();
     if !links.takes.is_empty() {
         units.push(Unit {
@@ -85,36 +94,34 @@ pub(super) fn units(cluster: &ClusterName, links: &Links, server: &Server) -> Ve
             arguments: "serve".to_owned(),
         });
     }
-    for (relay, at) in &links.keeps {
+    for (relay, kept) in &links.keeps {
         units.push(Unit {
             name: keeps_unit(cluster, relay.as_str()),
             description: format!("Link of the etcd cluster {cluster} to {relay}"),
-            arguments: format!("keep {relay} {} {} {} {own}{ssh}", at.address, at.port, own.port()),
+            arguments: format!("keep{}{ssh}", route(relay, kept)),
         });
     }
-    for (peer, path) in &links.reaches {
-        let relays = { path.relays.iter() }.fold(String::new(), |text, (relay, (at, end))| {
-            format!("{text} {relay},{},{},{end}", at.address, at.port)
-        });
+    for (peer, routes) in &links.reaches {
+        let routes: String = routes.iter().map(|(relay, one)| route(relay, one)).collect();
         units.push(Unit {
             name: reaches_unit(cluster, peer.as_str()),
             description: format!("Way of the etcd cluster {cluster} to {peer}"),
-            arguments: format!("reach {}{relays}", path.listen),
+            arguments: format!("reach{routes}"),
         });
     }
     units
 }
 
-pub(super) fn keeps_unit(cluster: &ClusterName, relay: &str) -> String {
+pub(super) fn keeps_unit(cluster: &str, relay: &str) -> String {
     format!("etcd-link-{relay}@{cluster}.service")
 }
 
-pub(super) fn reaches_unit(cluster: &ClusterName, peer: &str) -> String {
+pub(super) fn reaches_unit(cluster: &str, peer: &str) -> String {
     format!("etcd-reach-{peer}@{cluster}.service")
 }
 
 /// The settings of a relay's sshd. It is no root's, and nobody can do anything there but what links need.
-pub(super) fn sshd_config(cluster: &ClusterName, links: &Links) -> String {
+pub(super) fn sshd_config(cluster: &str, port: u16, links: &Links) -> String {
     // Either all who keep links may connect to others, or none: see the test.
     let open: BTreeSet<String> = { links.takes.values() }
         .flat_map(|rights| rights.open.iter().map(ToString::to_string))
@@ -124,7 +131,7 @@ pub(super) fn sshd_config(cluster: &ClusterName, links: &Links) -> String {
         false => open.into_iter().collect::<Vec<_>>().join(" "),
     };
     format!(
-        "# Managed by Terraform.\nPort {LINK_PORT}\nHostKey {FOLDER}/{cluster}/host_key\nAuthorizedKeysFile {FOLDER}/{cluster}/authorized_keys\n\
+        "# Managed by Terraform.\nPort {port}\nHostKey {FOLDER}/{cluster}/host_key\nAuthorizedKeysFile {FOLDER}/{cluster}/authorized_keys\n\
          AllowUsers etcd-link\nAuthenticationMethods publickey\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM no\n\
          PermitTTY no\nPermitUserRC no\nForceCommand /bin/false\nX11Forwarding no\nAllowAgentForwarding no\nAllowStreamLocalForwarding no\n\
          AllowTcpForwarding yes\nGatewayPorts no\nPermitOpen {open}\nClientAliveInterval 3\nClientAliveCountMax 3\nLoginGraceTime 20\n\
@@ -133,9 +140,9 @@ pub(super) fn sshd_config(cluster: &ClusterName, links: &Links) -> String {
 }
 
 /// Whom a relay lets in, and for what.
-pub(super) fn authorized_keys(links: &Links, key: impl Fn(&str) -> Option<String>) -> String {
+pub(super) fn authorized_keys(links: &Links, key: impl Fn(&str) -> Vec<String>) -> String {
     links.takes.iter().fold(String::new(), |mut text, (name, rights)| {
-        if let Some(key) = key(name.as_str()) {
+        for key in key(name.as_str()) {
             text.push_str("restrict,port-forwarding");
             for port in &rights.listen {
                 let _ = write!(text, ",permitlisten=\"{}\"", near_end(*port));
@@ -161,6 +168,6 @@ mod tests {
             description: "Takes links of the etcd cluster main".to_owned(),
             arguments: "serve".to_owned(),
         };
-        may_do_at_most(1.9, &unit.text(&ClusterName::parse("main").unwrap()));
+        may_do_at_most(1.9, &unit.text("main"));
     }
 }

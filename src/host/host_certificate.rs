@@ -1,0 +1,141 @@
+//! Certificates of hosts, as OpenSSH has them (`ssh-keygen(1)`, "CERTIFICATES"). PURE.
+
+use aws_lc_rs::signature::{self as checks, RsaPublicKeyComponents, UnparsedPublicKey};
+use ssh_key::public::KeyData;
+use ssh_key::{Algorithm, Certificate, EcdsaCurve, HashAlg, PublicKey};
+
+use super::identity::take;
+use super::known_hosts::HostKey;
+use super::said::one_line;
+
+/// The certificate that a machine showed in the handshake.
+pub(super) struct HostCertificate {
+    /// The machine has proven that it has this key.
+    pub(super) key: HostKey,
+    pub(super) authority: HostKey,
+    certificate: Certificate,
+    signed: Vec<u8>,
+}
+
+/// Why a certificate does not vouch for a machine.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Flaw {
+    #[error("has a signature that is wrong, or uses SHA-1 or a security key")]
+    Signature,
+    #[error("is for a user, or has critical options")]
+    NotForHosts,
+    #[error("has expired, or is not valid yet")]
+    Time,
+    #[error("is for other names: {0}")]
+    Names(String),
+}
+
+impl HostCertificate {
+    /// `None` if this is a plain key, or can't be read.
+    pub(super) fn parse(blob: &[u8]) -> Option<Self> {
+        let certificate = Certificate::from_bytes(blob).ok()?;
+        let plain = |key: &KeyData| HostKey::from_blob(&PublicKey::from(key.clone()).to_bytes().ok()?);
+        // The signature is the last field: a length, and two strings with theirs.
+        let signature = certificate.signature();
+        let tail = 12 + signature.algorithm().as_str().len() + signature.as_bytes().len();
+        Some(Self {
+            key: plain(certificate.public_key())?,
+            authority: plain(certificate.signature_key())?,
+            signed: blob.get(..blob.len().checked_sub(tail)?)?.to_vec(),
+            certificate,
+        })
+    }
+
+    /// Whether its authority vouches for `host`. `now` is in seconds since 1970.
+    pub(super) fn check(&self, host: &str, now: u64) -> Result<(), Flaw> {
+        let certificate = &self.certificate;
+        self.verify().ok_or(Flaw::Signature)?;
+        if !certificate.cert_type().is_host() || !certificate.critical_options().is_empty() {
+            return Err(Flaw::NotForHosts);
+        }
+        if !(certificate.valid_after()..certificate.valid_before()).contains(&now) {
+            return Err(Flaw::Time);
+        }
+        match certificate.valid_principals() {
+            names if names.iter().any(|name| name.eq_ignore_ascii_case(host)) => Ok(()),
+            // With such a certificate, one machine could pass for every other.
+            [] => Err(Flaw::Names("it names none".to_owned())),
+            names => Err(Flaw::Names(one_line(&names.join(", ")))),
+        }
+    }
+
+    fn verify(&self) -> Option<()> {
+        let (signature, signed) = (self.certificate.signature(), &self.signed);
+        let mut bytes = signature.as_bytes();
+        match (self.certificate.signature_key(), signature.algorithm()) {
+            (KeyData::Ed25519(key), Algorithm::Ed25519) => UnparsedPublicKey::new(&checks::ED25519, key.0)
+                .verify(signed, bytes)
+                .ok(),
+            (KeyData::Ecdsa(key), Algorithm::Ecdsa { curve }) if key.curve() == curve => {
+                let (check, size) = match curve {
+                    EcdsaCurve::NistP256 => (&checks::ECDSA_P256_SHA256_FIXED, 32_usize),
+                    EcdsaCurve::NistP384 => (&checks::ECDSA_P384_SHA384_FIXED, 48),
+                    EcdsaCurve::NistP521 => (&checks::ECDSA_P521_SHA512_FIXED, 66),
+                };
+                let mut fixed = Vec::new();
+                for number in [take(&mut bytes)?, take(&mut bytes)?] {
+                    let number = unsigned(number);
+                    fixed.extend(std::iter::repeat_n(0, size.checked_sub(number.len())?));
+                    fixed.extend(number);
+                }
+                UnparsedPublicKey::new(check, key.as_sec1_bytes())
+                    .verify(signed, &fixed)
+                    .ok()
+            }
+            (KeyData::Rsa(key), Algorithm::Rsa { hash }) => {
+                let check = match hash? {
+                    HashAlg::Sha256 => &checks::RSA_PKCS1_2048_8192_SHA256,
+                    HashAlg::Sha512 => &checks::RSA_PKCS1_2048_8192_SHA512,
+                    _ => return None,
+                };
+                let (n, e) = (unsigned(key.n().as_bytes()), unsigned(key.e().as_bytes()));
+                RsaPublicKeyComponents { n, e }.verify(check, signed, bytes).ok()
+            }
+            _ => None,
+        }
+    }
+}
+
+/// SSH puts a zero before a number whose first bit is set (RFC 4251, 5).
+fn unsigned(number: &[u8]) -> &[u8] {
+    number.strip_prefix(&[0]).unwrap_or(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_byte_of_a_certificate_can_change() {
+        for kind in ["ed25519", "ecdsa -b 256", "ecdsa -b 384", "ecdsa -b 521", "rsa -b 2048"] {
+            let folder = tempfile::tempdir().unwrap();
+            let make = format!(
+                "ssh-keygen -qN '' -f ca -t {kind}; ssh-keygen -qN '' -f key -t ed25519
+                for of in -h ''; do ssh-keygen -qs ca $of -I test -n a1 key.pub; cat key-cert.pub; done"
+            );
+            let made = std::process::Command::new("sh")
+                .args(["-c", &make])
+                .current_dir(&folder)
+                .output()
+                .unwrap();
+            let made: Vec<HostKey> = String::from_utf8(made.stdout)
+                .unwrap()
+                .lines()
+                .filter_map(HostKey::from_line)
+                .collect();
+            let check = |blob: &[u8]| HostCertificate::parse(blob).map(|certificate| certificate.check("a1", 1));
+            assert_eq!(check(made[0].blob()), Some(Ok(())), "{kind}");
+            assert_eq!(check(made[1].blob()), Some(Err(Flaw::NotForHosts)), "{kind}");
+            for at in 0..made[0].blob().len() {
+                let mut forged = made[0].blob().to_vec();
+                forged[at] ^= 1;
+                assert_ne!(check(&forged), Some(Ok(())), "{kind}, byte {at}");
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use super::*;
+
+#[test]
+fn both_init_systems_have_every_documented_function() {
+    let table = include_str!("../init.rs")
+        .lines()
+        .filter_map(|line| line.strip_prefix("//! | `")?.split('|').next());
+    let names: BTreeSet<&str> = table
+        .flat_map(|cell| cell.split(", `"))
+        .filter_map(|call| call.split([' ', '`']).next())
+        .collect();
+    assert!(names.len() > 20, "{names:?}");
+    for init in [Init::Systemd, Init::OpenRc] {
+        for name in &names {
+            assert!(
+                init.functions().contains(&format!("\n{name}() {{")),
+                "{init:?} lacks {name}"
+            );
+        }
+    }
+}
+
+/// Each time that systemd names is due, and no minute between two of them.
+#[test]
+fn the_calendar_of_openrc_agrees_with_systemd() {
+    let compare = r#"before=1800000000 count=0
+        for time in $(systemd-analyze calendar --iterations=9 --base-time=@$before "$1" | sed -n 's/^ *\(Next elapse\|Iter.*[0-9]\): //p' | date -f - +%s); do
+          calendar_due "$1" $((time - 60)) "$time" || echo "misses $time"
+          if calendar_due "$1" "$before" $((time - 60)); then echo "early for $time"; fi
+          before=$time count=$((count + 1))
+        done
+        [ $count = 9 ] || echo "$count times""#;
+    let script = [include_str!("openrc/calendar.sh"), compare].concat();
+    let shorthands = "minutely hourly daily weekly monthly quarterly semi-annually Yearly".split(' ');
+    for expression in shorthands.chain([
+        "*:0/15",
+        "08,09:08",
+        "0/6:30:10",
+        "9..17/3:5..7",
+        "Mon..Fri 03:00",
+        "Saturday,Sun, 1:1",
+        "Tue-Thu *-*-1..7 4:00",
+        "*-02-29",
+        "28..40-3/4-31",
+        "*-*~1",
+        "Mon *-05~07/1",
+        "*-*~2..7/2",
+        "daily UTC",
+    ]) {
+        for shell in crate::host::shells() {
+            let ran = Command::new(shell[0])
+                .args(&shell[1..])
+                .args(["-c", &script, "sh", expression])
+                .env("TZ", "UTC")
+                .output()
+                .unwrap();
+            assert!(
+                ran.stdout.is_empty() && ran.stderr.is_empty(),
+                "{expression}, {shell:?}: {ran:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The token that a k3s server may start with.
+//!
+//! k3s encrypts its authorities with the token, and does not start with another one. `k3s token rotate` encrypts them again, and stores the new token on
+//! that one server (<https://docs.k3s.io/cli/token>).
+
+use std::collections::BTreeMap;
+
+use sha2::{Digest as _, Sha256};
+
+/// Compares tokens, and does not show them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint([u8; 32]);
+
+impl Fingerprint {
+    /// The same for the short form and for `K10<sum>::server:<secret>`.
+    pub fn of(token: &str) -> Self {
+        let token = token.trim();
+        let long = token
+            .strip_prefix("K10")
+            .and_then(|rest| rest.split_once("::")?.1.split_once(':'));
+        Self(Sha256::digest(long.map_or(token, |(_, secret)| secret)).into())
+    }
+}
+
+/// A server that has k3s.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    /// The version of its program, if that runs.
+    pub version: Option<String>,
+    /// The token that the provider gave it.
+    pub given: Option<Fingerprint>,
+    /// The token that the provider gave it before that one.
+    pub former: Option<Fingerprint>,
+    /// The token that k3s has stored.
+    pub stored: Option<Fingerprint>,
+    /// Whether k3s stored its token after the provider gave one.
+    pub stored_later: bool,
+}
+
+/// Why the configuration's token is not the cluster's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Mismatch {
+    /// The cluster has a newer one.
+    #[error(
+        "The token was rotated on server {0}, and k3s would not start with the former one. Nothing was changed. Write the new one into `token` or \
+         `token_wo`, and apply. It is in /var/lib/rancher/k3s/server/token there. If the rotation failed, write the former token into that file"
+    )]
+    Rotated(String),
+    /// An earlier apply has replaced it.
+    #[error(
+        "An earlier apply replaced this token on server {0}. Nothing was changed. Write the new token again. If the rotation had failed, delete \
+         /etc/etcd-k3s/*/former-token on all servers"
+    )]
+    Replaced(String),
+    /// The cluster does not know it.
+    #[error(
+        "No server that was reached has this token, and k3s would not start with it. Nothing was changed. Write the cluster's token again, or run \
+         `k3s token rotate` on one server first"
+    )]
+    NotRotated,
+}
+
+/// Whether k3s has stored this token on some server.
+pub fn is_stored(token: &str, peers: &BTreeMap<String, Peer>) -> bool {
+    peers.values().any(|peer| peer.stored == Some(Fingerprint::of(token)))
+}
+
+/// Whether a server was given another token than k3s has stored somewhere.
+pub fn differs(server: &str, peers: &BTreeMap<String, Peer>) -> bool {
+    let given = peers.get(server).and_then(|own| own.given);
+    given.is_some() && peers.values().any(|peer| peer.stored.is_some() && peer.stored != given)
+}
+
+/// Whether a server has to get the configuration's token.
+///
+/// # Errors
+/// If k3s would not start with that token.
+pub fn is_new(token: Option<&str>, server: &str, peers: &BTreeMap<String, Peer>) -> Result<bool, Mismatch> {
+    let wanted = token.map(Fingerprint::of);
+    let mut rotated = peers
+        .iter()
+        .filter(|(_, peer)| peer.stored_later && peer.stored != peer.given && peer.stored != wanted);
+    if let Some((name, _)) = rotated.next() {
+        return Err(Mismatch::Rotated(name.clone()));
+    }
+    // A server that has not restarted yet still stores the former token.
+    if let Some((name, _)) = peers.iter().find(|(_, peer)| wanted.is_some() && peer.former == wanted) {
+        return Err(Mismatch::Replaced(name.clone()));
+    }
+    match (token, peers.get(server).and_then(|own| own.given)) {
+        (Some(token), given @ Some(_)) if given != wanted => {
+            let fits = is_stored(token, peers) || peers.values().all(|peer| peer.stored.is_none());
+            fits.then_some(true).ok_or(Mismatch::NotRotated)
+        }
+        _ => Ok(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peers(all: [(&str, &str, bool); 2]) -> BTreeMap<String, Peer> {
+        let peer = |(given, stored, stored_later)| Peer {
+            version: None,
+            former: None,
+            given: Some(Fingerprint::of(given)),
+            stored: Some(Fingerprint::of(&format!("K10abc::server:{stored}\n"))),
+            stored_later,
+        };
+        ["a1", "b1"].map(String::from).into_iter().zip(all.map(peer)).collect()
+    }
+
+    #[test]
+    fn a_server_starts_only_with_the_clusters_token() {
+        let steady = peers([("old", "old", true); 2]);
+        assert_eq!(is_new(Some("old"), "b1", &steady), Ok(false));
+        assert_eq!(is_new(Some("new"), "b1", &steady), Err(Mismatch::NotRotated));
+        let rotated = peers([("old", "new", true), ("old", "old", true)]);
+        assert!(differs("b1", &rotated) && !differs("b1", &steady));
+        assert_eq!(
+            is_new(Some("old"), "b1", &rotated),
+            Err(Mismatch::Rotated("a1".to_owned()))
+        );
+        assert_eq!(is_new(Some("new"), "b1", &rotated), Ok(true));
+        let interrupted = peers([("old", "new", true), ("new", "old", false)]);
+        assert_eq!(is_new(Some("new"), "a1", &interrupted), Ok(true));
+        let mut reverted = peers([("new", "new", true), ("new", "old", false)]);
+        reverted.get_mut("a1").unwrap().former = Some(Fingerprint::of("old"));
+        assert_eq!(
+            is_new(Some("old"), "b1", &reverted),
+            Err(Mismatch::Replaced("a1".to_owned()))
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! The links of k3s servers that are `outbound_only`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::WholeResource;
+use crate::host::{Host, RunError};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::shared::k3s::observe::{self, Observation};
+use crate::shared::linking::{self, Linking, linked};
+use crate::shared::servers::connections::Connections;
+
+impl WholeResource {
+    fn linking<'a>(
+        &'a self,
+        connections: &'a Connections,
+        before: Option<&Self>,
+        within: Duration,
+    ) -> Option<Linking<'a>> {
+        Some(Linking {
+            connections,
+            cluster: &self.etcd,
+            topology: &self.topology,
+            traffic: self.translation.as_ref()?.traffic(),
+            before: before.map_or_else(BTreeSet::new, |before| linked(&before.topology)),
+            within,
+        })
+    }
+
+    /// Makes the links. If one does not come up, all are put back as they were.
+    pub(super) async fn link(&self, connections: &Connections, before: Option<&Self>, within: Duration) -> Diagnostics {
+        let Some(linking) = self.linking(connections, before, within) else {
+            return Diagnostics::new();
+        };
+        let down = linking.make().await;
+        let Some(first) = down.first() else {
+            return Diagnostics::new();
+        };
+        linking
+            .unmake(|name| before.is_none_or(|before| !before.cluster.servers.contains_key(name)))
+            .await;
+        if let Some(former) = before.and_then(|before| before.linking(connections, Some(self), within)) {
+            former.make().await;
+        }
+        let causes: BTreeSet<String> = { down.iter() }
+            .map(|one| {
+                format!(
+                    "Allow TCP from {} to {} port {} ({}).\n",
+                    one.keeper, one.relay, one.at.port, one.why
+                )
+            })
+            .collect();
+        let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
+        Diagnostic::error("Links did not come up", detail)
+            .at(Path::of("servers").key(&first.keeper))
+            .into()
+    }
+
+    pub(super) async fn unlink(&self, connections: &Connections, within: Duration, on: impl Fn(&str) -> bool) {
+        if let Some(linking) = self.linking(connections, None, within) {
+            linking.unmake(on).await;
+        }
+    }
+
+    /// Observes a server, and its links.
+    pub(super) async fn observe(&self, host: &Host, server: &str) -> Result<Observation, RunError> {
+        let mut script = observe::script(&self.cluster);
+        if let Some(all) = &self.translation {
+            script = linking::observe_keys(script, &self.topology, all.traffic())
+                .set(
+                    "units",
+                    linking::units_of(&self.topology, all.traffic(), server).join(" "),
+                )
+                .line(include_str!("../../shared/scripts/stopped.sh"));
+        }
+        Ok(observe::observation(&host.run_checked(&script).await?, &self.cluster))
+    }
+}

@@ -1,0 +1,90 @@
+//! The refresh of a k3s cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{FOUNDED, K3sClusterResource, PREPARED, READ, STRANDED, rules, whole};
+use crate::membership::k3s::{is_stranded, known};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+use crate::shared::k3s::observe;
+use crate::shared::linking;
+use crate::shared::servers::blind::{self, Unseen};
+use crate::shared::servers::each::{StepError, on_each};
+
+impl K3sClusterResource {
+    pub(super) async fn refresh(&self, mut state: Value, unwritten: &BTreeSet<String>) -> (Value, Diagnostics) {
+        let mut diagnostics = Diagnostics::new();
+        let kept = state.get("addresses").clone();
+        let Some(whole) = whole(&state, &kept, &mut diagnostics) else {
+            return (state, diagnostics);
+        };
+        let (cluster, whole) = (&whole.cluster, &whole);
+        let observed = on_each(
+            &self.connections,
+            &cluster.servers,
+            READ,
+            false,
+            |name, host| async move { whole.observe(&host, name).await },
+        )
+        .await;
+        let mut rules = state.get("rules").as_map().cloned().unwrap_or_default();
+        let mut unreached = BTreeMap::new();
+        for (name, outcome) in &observed {
+            match outcome {
+                Ok(seen) if whole.translation.is_some() => {
+                    let drift = linking::drift(name, &seen.stopped, seen.keys_due);
+                    // Without rules in the state, the plan has an update.
+                    let active = seen.rules.as_deref().filter(|_| drift.is_empty()).unwrap_or_default();
+                    diagnostics.append(drift.into_iter().collect());
+                    rules.insert(name.clone(), rules::digest(active).into());
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    if unwritten.contains(name) {
+                        rules.insert(name.clone(), "".into());
+                    }
+                    let what = "The last known state of its translation is kept.".to_owned();
+                    let server = cluster.servers.get(name);
+                    unreached.insert(name.as_str(), blind::why(&self.connections, server, error));
+                    if let StepError::Connections(error) = error {
+                        let unseen = Unseen {
+                            connections: &self.connections,
+                            name,
+                            server,
+                            what,
+                        };
+                        diagnostics.append(unseen.explain(error));
+                        continue;
+                    }
+                    diagnostics.push(
+                        Diagnostic::warning(
+                            format!("Server {name} could not be observed"),
+                            format!("{what} {error}"),
+                        )
+                        .at(Path::of("servers").key(name)),
+                    );
+                }
+            }
+        }
+        if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
+            return (state, error.into());
+        }
+        state.set("rules", rules);
+        state.set("links", linking::value(&whole.topology));
+        let servers = observe::seen(&observed);
+        let founded = known(&servers);
+        if let Some(founded) = founded {
+            self.connections.session(cluster.id()).saw_founded(founded);
+        }
+        if founded == Some(true) {
+            // The first refresh after a create finds nothing changed.
+            if state.get("founding").as_str() != Some(PREPARED) {
+                state.set("founding", FOUNDED);
+            }
+        } else if state.get("founding").as_str() != Some(FOUNDED) && is_stranded(&servers) {
+            state.set("founding", STRANDED);
+        }
+        (state, diagnostics)
+    }
+}

@@ -1,0 +1,14 @@
+# Waits until these places of the own loopback listen: the near ends of links. Answers `down` for each that does not. Given: places.
+is_near_end() {
+  if command -v ss >/dev/null 2>&1; then [ -n "$(ss -Hltn "src $1" 2>/dev/null)" ]
+  else grep -qs "7F:$(printf %04X "${1#*:}") 0*:0000 0A " /proc/net/tcp
+  fi
+}
+tries=0
+for place in $places; do
+  until is_near_end "$place"; do
+    tries=$((tries + 1))
+    if [ $tries -gt 100 ]; then tell_each down "$place"; break; fi
+    sleep 0.1
+  done
+done

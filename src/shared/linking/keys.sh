@@ -1,0 +1,52 @@
+# The user that keeps links on this server, and its keys. Answers `key` and `host_key` (public), what is let in and believed already, or `lacks` (a
+# program). Given: cluster, generation (another text has the keys replaced), switch (whether all servers accept the next keys). Needs host/privilege.sh
+# and keys_due.sh.
+links=/etc/etcd-links/$cluster
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
+for program in ssh sshd ssh-keygen; do
+  if ! command -v "$program" >/dev/null 2>&1; then tell lacks "$program"; exit 0; fi
+done
+if ! id etcd-link >/dev/null 2>&1; then
+  useradd --system --user-group --no-create-home --home-dir /nonexistent --shell "$(command -v nologin || echo /bin/false)" etcd-link
+  # sshd lets nobody in whose password is locked. This is none that anybody could give.
+  usermod -p '*' etcd-link
+fi
+services_prepare
+umask 022
+mkdir -p "$links"
+only_roots "$links"
+make_key() {
+  if ! [ -s "$1" ]; then
+    rm -f "$1.new" "$1.new.pub"
+    (umask 077; ssh-keygen -q -t ed25519 -N '' -C etcd-link -f "$1.new")
+    rm -f "$1.new.pub"
+    mv -fT "$1.new" "$1"
+  fi
+  chown etcd-link: "$1"
+}
+due=
+if keys_are_due || { [ -e "$links/key" ] && [ "$(cat "$links/generation" 2>/dev/null || echo '()')" != "$generation" ]; }; then due=yes; fi
+# It stays until this server has dropped the former keys of the others.
+if [ -n "$switch" ]; then : >"$links/switching"; fi
+for kind in key host_key; do
+  key=$links/$kind
+  # ssh refuses a key beside the public part of a former one.
+  rm -f "$key.pub"
+  make_key "$key"
+  if [ -z "$switch" ]; then
+    if [ -n "$due" ]; then make_key "$key.next"; fi
+  elif [ -e "$key.next" ]; then
+    mv -fT "$key.next" "$key"
+    if [ $kind = host_key ] && service_runs "etcd-links@$cluster.service"; then service_do reload "etcd-links@$cluster.service"; fi
+  fi
+  for one in "$key" "$key.next"; do
+    if [ -e "$one" ]; then tell_each "$kind" "$(as_user etcd-link 20 ssh-keygen -y -f "$one" | cut -d ' ' -f 1,2)"; fi
+  done
+done
+write_text "$links/generation" "$generation"
+tell selinux "$(getenforce 2>/dev/null)"
+ssh_port=$(sshd -T 2>/dev/null | sed -n 's/^port //p' | head -n 1)
+write_text "$links/ssh-port" "${ssh_port:-22}"
+chmod 644 "$links/ssh-port"
+tell_file let-in "$links/authorized_keys"
+tell_file believed "$links/known_hosts"

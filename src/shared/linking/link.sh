@@ -1,0 +1,46 @@
+# Keeps the links of this server, as a user of its own. A ROUTE is RELAY,ADDRESS,PORT,FORWARDS. The forwards are in ssh's form, joined by plus signs.
+#   serve             takes links, as a relay
+#   keep ROUTE [SSH]  keeps one: the relay listens. SSH is a further forward without its last port, which is that of the SSH server here
+#   reach ROUTE...    listens here, and connects through the first relay that reaches the member
+set -f
+here=/etc/etcd-links/@CLUSTER@
+PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+# connect -L|-R ROUTE: an SSH connection that is given up when nothing has come for nine seconds.
+connect() {
+  way=$1 IFS=,+
+  # shellcheck disable=SC2086 # fields
+  set -- $2
+  relay=$1 address=$2 port=$3
+  shift 3
+  for forward in "$@"; do shift; set -- "$@" "$way" "$forward"; done
+  exec ssh -N -T -F none -i "$here/key" -p "$port" -o BatchMode=yes -o IdentitiesOnly=yes -o IdentityAgent=none -o ExitOnForwardFailure=yes \
+    -o ConnectTimeout=5 -o ServerAliveInterval=3 -o ServerAliveCountMax=3 -o StrictHostKeyChecking=yes -o GlobalKnownHostsFile=/dev/null \
+    -o UserKnownHostsFile="$here/known_hosts" -o HostKeyAlias="$relay" -o UpdateHostKeys=no "$@" "etcd-link@$address"
+}
+# reach ROUTE: until the connection ends, or the relay does not reach the member. Only ssh's log tells that.
+reach() {
+  # The first line is the process that becomes ssh. The relay writes into what follows.
+  (
+    exec 2>&1
+    sh -c 'echo "$PPID"'
+    connect -L "$1"
+  ) | {
+    read -r process
+    while IFS= read -r said; do
+      case $said in *'open failed'*) kill "$process" ;; esac
+      echo "$said" >&2
+    done
+  }
+}
+case $1 in
+  serve) exec "$(command -v sshd)" -D -e -f "$here/sshd_config" ;;
+  keep) connect -R "$2${3:++$3:$(cat "$here/ssh-port")}" ;;
+  reach)
+    shift
+    if [ $# = 1 ]; then connect -L "$1"; fi
+    for route in "$@"; do
+      reach "$route"
+      sleep 1
+    done
+    ;;
+esac

@@ -1,0 +1,40 @@
+//! Changes that make a running host behave as another kind of server.
+
+use anyhow::Result;
+
+use crate::Lab;
+
+/// One such change.
+#[derive(Clone, Copy, Debug)]
+pub enum Trait {
+    /// As CIS has it: SSH forwards nothing, shells log out, `/tmp` runs no programs, and bash is `sh`.
+    Hardened,
+    /// The shell and the small programs are busybox's, as on Alpine.
+    Busybox,
+    /// systemd can't make mount namespaces, as in LXC without nesting. It lasts until the next boot.
+    NoNamespaces,
+    /// As on Flatcar. It lasts until the next boot.
+    ReadOnlyUsr,
+}
+
+impl Lab {
+    /// Changes a host.
+    ///
+    /// # Errors
+    /// If the host is off.
+    pub fn give(&self, host: &str, change: Trait) -> Result<()> {
+        let script = match change {
+            Trait::Hardened => "printf 'DisableForwarding yes\nMaxSessions 4\nSetEnv TMOUT=1\n' >/etc/ssh/sshd_config.d/00-hardened.conf
+                echo TMOUT=1 >>/etc/environment; ln -sf bash /bin/sh; mount -o remount,bind,noexec /tmp; systemctl restart ssh",
+            Trait::Busybox => {
+                self.write_file(host, "/bin/busybox", &std::fs::read("/bin/busybox")?)?;
+                "chmod 755 /bin/busybox
+                for program in sh awk base64 cat chmod chown cp cut date dd df env find grep gzip head id ln mkdir mktemp mv od readlink rm rmdir sed \
+                  sha256sum sleep sort stat sync tail tar timeout tr uniq wc; do ln -s /bin/busybox /usr/local/bin/$program; done"
+            }
+            Trait::NoNamespaces => "rm -rf /run/systemd/unit-root; : >/run/systemd/unit-root",
+            Trait::ReadOnlyUsr => "rm -rf /usr/local/lib; mount --bind -o ro /usr /usr",
+        };
+        self.exec(host, &format!("set -e; {script}"))?.ok().map(drop)
+    }
+}

@@ -1,0 +1,106 @@
+//! Hosts with certificates, and `@cert-authority`.
+
+use std::process::Command;
+
+use terraform_provider_etcd::host::HostKeyPolicy;
+
+use crate::connect;
+use crate::sshd::{Sshd, make_key, succeed};
+
+/// Connects with `accept_new` to a server whose key was signed with these options. `AUTHORITY` and `SIGNED` in `known` stand for the keys.
+async fn outcome(kind: &str, options: &str, known: &str) -> Result<(), String> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let at = |name: &str| folder.path().join(name);
+    let read = |name: &str| std::fs::read_to_string(at(name)).expect("read");
+    make_key(&at("authority"), kind, "");
+    make_key(&at("host"), kind, "");
+    succeed(
+        Command::new("ssh-keygen")
+            .args(["-q", "-I", "test", "-s"])
+            .arg(at("authority"))
+            .args(options.split(' '))
+            .arg(at("host.pub")),
+    );
+    let server = Sshd::start(&format!(
+        "HostKey {0}\nHostCertificate {0}-cert.pub",
+        at("host").display()
+    ));
+    let file = server.known_hosts(known);
+    let lines = server
+        .read("known_hosts")
+        .replace(" AUTHORITY", &format!(" {}", read("authority.pub")))
+        .replace(" SIGNED", &format!(" {}", read("host.pub")));
+    std::fs::write(&file, lines).expect("written");
+    let mut target = server.target();
+    target.host_keys = HostKeyPolicy::AcceptNew {
+        known_hosts: vec![file.clone()],
+        pinned: None,
+    };
+    let shown = connect(&target)
+        .await
+        .map_err(|error| error.to_string())?
+        .host_key()
+        .line();
+    // The plain key is pinned, so a renewed certificate is no change.
+    assert!(read("host.pub").starts_with(&shown));
+    target.host_keys = HostKeyPolicy::Strict {
+        known_hosts: vec![file],
+        pinned: Some(shown),
+    };
+    connect(&target).await.expect("pinned");
+    Ok(())
+}
+
+const TRUSTED: &str = "@cert-authority 127.0.* AUTHORITY";
+const RIGHT: &str = "-h -n other,127.0.0.1";
+
+#[tokio::test]
+async fn an_authority_vouches_for_a_host() {
+    for kind in ["ed25519", "ecdsa", "rsa"] {
+        assert_eq!(outcome(kind, RIGHT, TRUSTED).await, Ok(()), "{kind}");
+    }
+    assert_eq!(
+        outcome("ed25519", "-h -n other", &format!("{TRUSTED}\nHOST SIGNED")).await,
+        Ok(())
+    );
+}
+
+#[tokio::test]
+async fn a_flawed_certificate_is_refused_even_with_accept_new() {
+    for (options, known, words) in [
+        ("-h -n other", TRUSTED, "is for other names: other"),
+        ("-h", TRUSTED, "it names none"),
+        ("-h -n 127.0.0.1 -V -2d:-1d", TRUSTED, "has expired"),
+        ("-h -n 127.0.0.1 -V +1d:+2d", TRUSTED, "not valid yet"),
+        ("-n 127.0.0.1", TRUSTED, "is for a user"),
+        (RIGHT, "@cert-authority * KEY", "from another authority"),
+        (RIGHT, &format!("{TRUSTED}\n@revoked * AUTHORITY"), "revoked"),
+        (RIGHT, &format!("{TRUSTED}\n@revoked * SIGNED"), "revoked"),
+    ] {
+        let error = outcome("ed25519", options, known).await.expect_err(words);
+        assert!(error.to_lowercase().contains(words), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_host_without_a_certificate_is_told_how_to_be_pinned() {
+    let server = Sshd::start("");
+    let (mut target, key) = (server.target(), server.host_key_line("ed25519"));
+    for (known, words) in [
+        ("@cert-authority * KEY", "showed no certificate".to_owned()),
+        (
+            "",
+            format!("]:{} {key}\nWith `ssh.host_key_checking = \"accept_new", server.port),
+        ),
+    ] {
+        target.host_keys = HostKeyPolicy::Strict {
+            known_hosts: vec![server.known_hosts(known)],
+            pinned: None,
+        };
+        let error = connect(&target).await.expect_err("unknown").to_string();
+        assert!(
+            error.contains(&words) && error.contains(&format!("host_key = \"{key}\"")),
+            "{error}"
+        );
+    }
+}
