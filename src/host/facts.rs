@@ -109,7 +109,7 @@ read -r init </proc/1/comm && tell init "$init"
 if [ -d /run/systemd/system ]; then tell systemd "$(systemctl --version 2>/dev/null | { read -r _ version _; echo "$version"; })"
 elif [ -f /run/openrc/softlevel ]; then
   tell openrc yes
-  setpriv --reuid=65534 --ambient-caps=-all true 2>/dev/null && flock --help 2>&1 | grep -q timeout || tell_each lacks util-linux
+  setpriv --reuid=65534 --ambient-caps=-all true 2>/dev/null && ! flock 2>&1 | grep -q BusyBox || tell_each lacks util-linux
   command -v useradd >/dev/null || tell_each lacks shadow
   command -v ss >/dev/null || tell_each lacks iproute2
 fi

@@ -348,7 +348,7 @@ mod tests {
             assert_eq!(String::from_utf8_lossy(&out), "", "cut at {cut}");
         }
         let frame = Frame::new(9);
-        let packed = frame.pack(&"echo ran\n".repeat(1000)).expect("it is long");
+        let packed = frame.pack(&"echo ran\n".repeat(2000)).expect("it is long");
         for cut in [packed.len() - 1, packed.len() - 9, packed.len() / 2] {
             let (out, err) = converse(&["sh"], &[b"\n", &packed[..cut]].concat());
             assert!(!String::from_utf8_lossy(&out).contains("ran"), "cut at {cut}");

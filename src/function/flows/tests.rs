@@ -137,7 +137,7 @@ fn k3s_servers_need_more_than_etcd_between_them() {
         .unwrap()
         .values()
         .filter(|flow| flow.get("to").as_str() == Some("b1"));
-    assert_eq!(to_b1.count(), 2 * K3S.len());
+    assert_eq!(to_b1.count(), 2 * 5);
     assert_eq!(flows.get("b1 wireguard from a1").get("protocol").as_str(), Some("udp"));
 }
 
