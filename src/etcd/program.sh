@@ -31,6 +31,11 @@ version_of_process() {
 }
 # loose_program PROGRAM: as others_write, for a program of etcd's and those that lie beside it.
 loose_program() {
+  # Mostly those are plain files of root's, and the folders above are the same.
+  if [ -z "$(find "${1%/*}/etcdctl" "${1%/*}/etcdutl" -prune '(' ! -type f -o ! -user 0 -o -perm -002 -o -perm -020 ')' 2>/dev/null)" ]; then
+    others_write "$1"
+    return
+  fi
   for each in "$1" "${1%/*}/etcdctl" "${1%/*}/etcdutl"; do others_write "$each"; done | head -n 1
 }
 # is_script FILE: whether a file is a script, which takes another program to run.

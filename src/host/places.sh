@@ -1,15 +1,16 @@
-# closed_to USER PATH: the first folder on the way to PATH that this user can't enter, with owner and mode. A user that is not there yet counts as nobody.
+# closed_to USER PATH...: the first folder on these paths that this user can't enter, with owner and mode. A user that is not there yet counts as nobody.
 # Needs host/privilege.sh.
 closed_to() (
-  who=$1 path=$2
-  set --
-  while [ -n "$path" ]; do
-    if [ -d "$path" ]; then set -- "$path/." "$@"; fi
-    path=${path%/*}
+  who=$1 folders=
+  shift
+  for path in "$@"; do
+    while [ -n "$path" ]; do
+      if [ -d "$path" ]; then folders="$path/. $folders"; fi
+      path=${path%/*}
+    done
   done
-  [ $# -gt 0 ] || exit 0
-  # shellcheck disable=SC2044 # The paths of a configuration have no spaces.
-  for folder in $(find "$@" -prune ! -perm -001); do
+  # shellcheck disable=SC2044,SC2086 # The paths of a configuration have no spaces.
+  for folder in $(find /. $folders -prune ! -perm -001); do
     id "$who" >/dev/null 2>&1 || who=nobody
     if ! as_user "$who" 5 test -x "$folder"; then echo "${folder%/.} ($(stat -c '%U:%G, mode %a' "$folder"))"; break; fi
   done

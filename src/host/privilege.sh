@@ -6,22 +6,24 @@ without_root() {
   case $as_uid in '' | 0 | *[!0-9]*) echo "no user to run $5 as" >&2; return 126 ;; esac
   if [ -n "$3" ]; then as_groups=--groups=$3; fi
   shift 4
-  if [ "$(id -u)" != 0 ]; then
+  # shellcheck disable=SC3067 # dash and busybox have -O. It spares root a process.
+  if [ ! -O / ] && [ "$(id -u)" != 0 ]; then
     timeout -s KILL "$as_seconds" "$@" </dev/null 9>&-
-  elif setpriv --reuid=65534 --no-new-privs true 2>/dev/null; then
+  elif command -v setpriv >/dev/null 2>&1; then
     timeout -s KILL "$as_seconds" setpriv --reuid="$as_uid" --regid="$as_gid" "$as_groups" --no-new-privs \
       env -i PATH="$PATH" LC_ALL=C "$@" </dev/null 9>&-
   else
-    echo "there is no setpriv on this server that can run a program as another user; install util-linux" >&2
+    echo "there is no setpriv on this server; install util-linux" >&2
     return 126
   fi
 }
 # as_user USER SECONDS COMMAND...: the same as the user of this name. A folder of that user's is worked in so: links and pipes in it lead that
 # user nowhere where root alone may go.
 as_user() {
-  as_name=$1 as_limit=$2
+  as_ids=$(id "$1" 2>/dev/null) || as_ids=
+  as_limit=$2 as_rest=${as_ids#* gid=} as_ids=${as_ids#uid=}
   shift 2
-  without_root "$(id -u "$as_name" 2>/dev/null)" "$(id -g "$as_name" 2>/dev/null)" '' "$as_limit" "$@"
+  without_root "${as_ids%%[!0-9]*}" "${as_rest%%[!0-9]*}" '' "$as_limit" "$@"
 }
 # as_process PID SECONDS COMMAND...: the same as the user of a process, with its groups. A process that is about to become another user is none, and
 # nor is root's.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::quorum;
+use super::{may_pause, quorum};
 
 pub mod shared;
 pub mod tokens;
@@ -389,11 +389,10 @@ pub enum Restart {
     Refuse(String),
 }
 
-/// Decides on a restart of a voter. With one or two voters there is no quorum without it: a pause can't be helped then.
+/// Decides on a restart of a voter.
 pub fn restart(others: Others, leads: bool, others_wait: bool, moved: bool) -> Restart {
     let voters = others.voters + 1;
-    let unavoidable = voters <= 2 && others.healthy == others.voters;
-    if others.healthy < quorum(voters) && !unavoidable {
+    if !may_pause(voters, others.healthy) {
         return Restart::Refuse(format!(
             "of {voters} voting members {} have to stay healthy while it is restarted, and of the others only {} are. Bring back {} first",
             quorum(voters),

@@ -19,7 +19,7 @@ put_names() {
   [ -s "$etc/hosts" ] || return 1
   # Mostly they are there, once.
   names=$(cat "$etc/hosts")
-  begin=$(head -n 1 "$etc/hosts")
+  read -r begin <"$etc/hosts"
   case $(cat "$hosts_file" 2>/dev/null) in
     *"$begin"*"$begin"*) ;;
     *"$names"*) return 1 ;;

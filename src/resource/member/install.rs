@@ -342,7 +342,7 @@ impl BringUp<'_> {
         if let Some(order) = restores {
             script = self.restoring(script, order, seen)?.timeout(self.remaining());
         }
-        script = self.keeping_names(script.line(include_str!("enable.sh")));
+        script = script.line(include_str!("enable.sh"));
         if start == Start::Found {
             script = script.line(format!("sleep {:.2}", self.head_start().as_secs_f64()));
         }
@@ -353,6 +353,8 @@ impl BringUp<'_> {
                 .line(HAS_LOG)
                 .line(include_str!("../../shared/scripts/start.sh"));
         }
+        // After the start, while etcd elects a leader.
+        script = self.keeping_names(script);
         if start == Start::Restart {
             script = script.line("remove_unused \"$before\"");
         }

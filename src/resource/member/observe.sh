@@ -98,9 +98,7 @@ fi
 # A member that is taken over gets its folders opened, or its data moved.
 if [ -n "$obstacles" ]; then
   closed=
-  for path in /etc/etcd "${binary%/*}" "${data%/*}"; do
-    if [ -z "$closed" ] && [ -z "$former" ]; then closed=$(closed_to "$user" "$path"); fi
-  done
+  if [ -z "$former" ]; then closed=$(closed_to "$user" /etc/etcd "${binary%/*}" "${data%/*}"); fi
   if [ -n "$closed" ]; then
     tell closed "the user $user, as which etcd runs, can't get into $closed. Let it through (chmod o+x ${closed%% *})"
   elif [ -f "$binary" ] && [ ! -x "$binary" ] && { [ -z "$other_place" ] || is_noexec "$binary"; }; then

@@ -191,10 +191,7 @@ impl Lab {
         }
         let before = machine.leader();
         // System V's script would take the interfaces down, which only the lab sets up.
-        machine.exec(
-            "sed -i 's/ ${netdown}//' /etc/init.d/reboot; reboot",
-            b"",
-        )?;
+        machine.exec("sed -i 's/ ${netdown}//' /etc/init.d/reboot; reboot", b"")?;
         machine.wait_until_up(before)
     }
 

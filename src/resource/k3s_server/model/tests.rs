@@ -1,4 +1,3 @@
-
 use super::*;
 use crate::plugin::value::from_value;
 use crate::topology::Pool;
