@@ -4,7 +4,7 @@ closed_to() (
   who=$1 folders=
   shift
   for path in "$@"; do
-    while [ -n "$path" ]; do
+    while [ "$path" != "${path%/*}" ]; do
       if [ -d "$path" ]; then folders="$path/. $folders"; fi
       path=${path%/*}
     done
@@ -18,7 +18,7 @@ closed_to() (
 is_noexec() { case ,$(findmnt -n -o OPTIONS -T "$1" 2>/dev/null | tail -n 1), in *,noexec,*) ;; *) return 1 ;; esac; }
 # needs_other_place USUAL OTHER: whether a program goes to the second place. One that is there stays. Flatcar, for one, has /usr read-only.
 needs_other_place() (
-  if [ -e "$2" ]; then exit 0; elif [ -e "$1" ]; then exit 1; fi
+  if [ -e "$1" ]; then exit 1; elif [ -e "$2" ]; then exit 0; fi
   above=$1
   while [ ! -d "$above/" ]; do above=${above%/*}; done
   [ ! -w "$above/" ] || is_noexec "$above/" || [ -n "$(closed_to nobody "$above")" ]

@@ -101,6 +101,7 @@ fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
             "/etc/hosts is mounted read-only",
             "umount /etc/hosts",
         ),
+        ("chattr +i /etc/hosts", "it is immutable", "chattr -i /etc/hosts"),
         ("chmod 600 /etc/hosts", "has the mode 600", "chmod 644 /etc/hosts"),
         (
             "sed -i 's/^hosts:.*/hosts: dns/' /etc/nsswitch.conf",

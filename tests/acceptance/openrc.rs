@@ -5,7 +5,7 @@ use etcd_lab::{Builder, Lab, System, Trait};
 
 use crate::configuration::{Configuration, STATUS};
 use crate::lost_quorum::recovery;
-use crate::outside::{ctl, eventually, hosts_block, nothing_left, on, one_cluster};
+use crate::outside::{ctl, eventually, hosts_block, nothing_left, on, one_cluster, with_stand_in};
 use crate::prefix;
 use crate::scaling::VERSION;
 use crate::terraform::Terraform;
@@ -85,6 +85,10 @@ fn links_status_and_recovery_work_under_openrc() -> Result<()> {
     let three = Configuration::new(&lab, &hosts, VERSION)?
         .server("b1", "outbound_only", "true")
         .server("b1", "peer_port", "2390");
+    terraform.configure(&three.render())?;
+    with_stand_in(&lab, "a1", "flock", "BusyBox", || {
+        terraform.refuses(&["apk add util-linux"])
+    })?;
     terraform.converge(&three.render())?;
     ctl(&lab, "b1", "put kept yes")?;
     // A supervisor that was killed leaves its etcd running. The apply restarts it, and must not make a second one.
