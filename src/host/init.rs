@@ -35,7 +35,7 @@ pub const SERVICE_STATE: &str = "service_state() { if [ -d /run/etcd-services ];
 /// The command with which a user stops these units for good. The init system of a server that was not reached is unknown.
 pub fn retire_by_hand(units: &[String]) -> String {
     format!(
-        "for u in {}; do systemctl disable --now $u 2>/dev/null || {{ u=${{u%.service}}; rc-service $u stop; rc-update del $u; rm /etc/init.d/$u; }}; done",
+        "systemctl disable --now {0} || for u in {0}; do u=${{u%.service}}; rc-service $u stop && rc-update del $u && rm /etc/init.d/$u; done",
         units.join(" ")
     )
 }

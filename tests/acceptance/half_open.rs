@@ -20,6 +20,7 @@ const FILE: &str = "/etc/sysctl.d/60-etcd-main.conf";
 pub(crate) const HANG_UP: &str = concat!(
     "unit=etcd-main.service ports=2380 dead= lost=\n",
     include_str!("../../src/host/answers.sh"),
+    include_str!("../../src/host/init/systemd.sh"),
     include_str!("../../src/shared/members/stale_connections.sh")
 );
 
