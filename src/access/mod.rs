@@ -1,6 +1,6 @@
-//! PURE. Who may do what in etcd: ranges of keys, roles, users, and the calls that lead from what there is to what is wanted.
+//! PURE. Access control in etcd: ranges of keys, roles, users, and the calls that lead from what there is to what is wanted.
 //!
-//! A call that gives comes before one that takes away: whoever keeps an access that is only written down in another way is never
+//! A call that gives comes before one that takes away: a user that keeps an access that is only written down in another way is never
 //! without it.
 
 mod range;
@@ -59,7 +59,7 @@ pub enum Call {
     Grant(String, KeyRange, Access),
     /// No longer allows it.
     Revoke(String, KeyRange),
-    /// Adds a user without roles; with a password, which whoever performs this has, or without any.
+    /// Adds a user without roles; with a password, which the caller has, or without any.
     AddUser {
         /// Its name.
         user: String,
@@ -68,7 +68,7 @@ pub enum Call {
     },
     /// Takes a user away.
     DeleteUser(String),
-    /// Gives a user its new password, which whoever performs this has.
+    /// Gives a user its new password, which the caller has.
     ChangePassword(String),
     /// Gives a user a role.
     GrantRole(String, String),
@@ -194,7 +194,7 @@ pub fn user(
     if !ours && !observed.is_subset(&wanted.roles) {
         return Err(AccessRefusal::SomebodyElses("user", name()));
     }
-    // etcd gives no password to a user that was made without one, and does not say so. Root can't be made anew while it is needed.
+    // etcd gives no password to a user that was made without one, and does not say so. Root can't be made again while it is needed.
     if (!ours || wanted.old_data) && wanted.password && !(wanted.name == ROOT && enabled) {
         return Ok([vec![Call::DeleteUser(name()), add], grants(&BTreeSet::new())].concat());
     }

@@ -1,4 +1,4 @@
-//! `etcd_defragment`: every member's database is written anew without its free space, one after the other, the leader last.
+//! `etcd_defragment`: every member's database is written again without its free space, one after the other, the leader last.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

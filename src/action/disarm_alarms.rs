@@ -73,7 +73,7 @@ impl DisarmAlarms {
     }
 }
 
-/// Who raised the alarm of a member that isn't listed.
+/// The name for the alarm of a member that isn't listed.
 fn whose(id: u64) -> String {
     if id == NOBODY_KNOWS_WHOSE {
         "the whole cluster".to_owned()

@@ -51,7 +51,7 @@ impl Restart {
     }
 }
 
-/// Who is next: the leader is the last one.
+/// The next member: the leader is the last one.
 async fn first(
     site: &Site<'_>,
     etcd_client: &EtcdClient<'_>,

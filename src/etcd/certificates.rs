@@ -372,7 +372,7 @@ impl LeafRequest {
     }
 }
 
-/// Why a certificate must be issued anew.
+/// Why a certificate must be issued again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RenewalReason {
     /// It isn't valid any more.
@@ -405,7 +405,7 @@ impl fmt::Display for RenewalReason {
     }
 }
 
-/// Whether a certificate must be issued anew, and why: it isn't what `request` asks for, `ca` didn't sign it, or it
+/// Whether a certificate must be issued again, and why: it isn't what `request` asks for, `ca` didn't sign it, or it
 /// ends within `window` from `now`. One that lives as long as its authority is not renewed early: that would win
 /// nothing.
 #[must_use]

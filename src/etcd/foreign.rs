@@ -105,9 +105,9 @@ pub enum Obstacle {
         .with, .without
     )]
     HalfSecured {
-        /// Who is served with TLS.
+        /// The side that has TLS.
         with: &'static str,
-        /// Who is not.
+        /// The side that has none.
         without: &'static str,
     },
     /// TLS that is not mutual, or not by files.

@@ -299,7 +299,7 @@ impl Layout {
         self.etc.join("adopting")
     }
 
-    /// Which service ran the member before this provider, and where its data was: for whoever wants to go back. `root`, 0600.
+    /// Which service ran the member before this provider, and where its data was, for a user who wants to go back. `root`, 0600.
     #[must_use]
     pub fn adopted_from(&self) -> ServerPath {
         self.etc.join("adopted-from")

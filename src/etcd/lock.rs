@@ -30,7 +30,7 @@ pub enum LockError {
         humantime::format_duration(OUTLIVES)
     )]
     Held {
-        /// Who says to have it.
+        /// The lock holder, by its own word.
         holder: String,
     },
     /// No member took it.

@@ -56,7 +56,7 @@ pub struct Hosts {
     cancelled: CancellationToken,
 }
 
-/// One machine of [`Hosts`]. Cheap to clone. A connection that ended is made anew at the next call (one attempt, 30 s).
+/// One machine of [`Hosts`]. Cheap to clone. A connection that ended is made again at the next call (one attempt, 30 s).
 #[derive(Clone)]
 pub struct Host {
     target: Arc<Target>,

@@ -77,7 +77,7 @@ async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut qu
     let mut init = Init::default();
     while let Some(job) = queue.recv().await {
         if cancelled.is_cancelled() {
-            // Whoever asked may have gone.
+            // The caller may have gone.
             let _ = job.reply.send(Err(ShellError::Cancelled));
             continue;
         }

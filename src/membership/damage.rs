@@ -145,7 +145,7 @@ pub fn by_list(
     other.or_else(|| doubled(server, own, copies).filter(|_| !runs))
 }
 
-/// Who runs as the member with this ID while that one does not run, by the servers that answer as another one and the IDs that they answer with.
+/// The server that runs as the member with this ID while that one does not run, by the servers that answer as another one and the IDs that they answer with.
 pub fn doubled(server: &str, id: Option<u64>, copies: &BTreeMap<String, u64>) -> Option<Damage> {
     let mut doubles = copies.iter().filter(|(at, one)| *at != server && Some(**one) == id);
     let (at, _) = doubles.next()?;

@@ -78,7 +78,7 @@ pub fn found(token: &str, servers: &BTreeMap<String, Seen>) -> Founding {
 /// Decides again for a cluster whose permits were issued before: an apply may have been interrupted anywhere. `founders` are the servers
 /// that they were issued for, `servers` those that are wanted, and `removed` the founders that are not among these.
 ///
-/// Permits are issued anew only while no server holds data. They are good for exactly the servers that they were issued for, at the peer ports
+/// Permits are issued again only while no server holds data. They are good for exactly the servers that they were issued for, at the peer ports
 /// that these had then: members that start with different ones would be of different clusters. `other_ports`: whether any port has changed.
 pub fn found_again(
     token: &str,

@@ -97,9 +97,9 @@ pub enum Standing {
 /// What was seen of one directed pair.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Pair {
-    /// Who dials.
+    /// The server that connects.
     pub from: String,
-    /// Who is dialled.
+    /// The server that it connects to.
     pub to: String,
     /// The address that `from` has for `to`, as its hosts file says.
     pub address: Option<String>,

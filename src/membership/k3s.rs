@@ -121,7 +121,7 @@ impl fmt::Display for K3sRefusal {
 /// permit moves if another one is created before it.
 ///
 /// # Errors
-/// Who is in the way, and why.
+/// The servers that are in the way, and why.
 pub fn found(id: &str, servers: &BTreeMap<String, Seen>) -> Result<String, BTreeMap<String, K3sRefusal>> {
     let mut refused = BTreeMap::new();
     for (name, seen) in servers {
@@ -291,6 +291,54 @@ pub enum Listed {
     },
 }
 
+/// Why a server has to wait. It may pass.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotNow {
+    /// Its etcd is a cluster of its own.
+    #[error(
+        "its etcd runs, and the other servers' cluster does not list it. It is a cluster of its own, with data that the others don't have. If \
+             you need that data, save it there with `k3s etcd-snapshot save`. Then run `systemctl stop k3s` there, and apply again. The apply \
+             keeps the data aside, and the server joins the others"
+    )]
+    Apart,
+    /// Too few of the others are healthy to remove its old member.
+    #[error("its old member has no data any more, and can't be removed. {} of the {voters} other voters have to agree, and {healthy} are healthy. \
+             Bring the others back first", quorum(*.voters))]
+    Removal {
+        /// How many members vote.
+        voters: usize,
+        /// How many of the others are healthy.
+        healthy: usize,
+    },
+    /// Too few are healthy to add a member.
+    #[error(
+        "only {healthy} of {voters} voters are healthy, so none can be added. Bring the others back first, or remove the dead one from the \
+             configuration"
+    )]
+    Addition {
+        /// How many members vote.
+        voters: usize,
+        /// How many of the others are healthy.
+        healthy: usize,
+    },
+    /// Another server's learner does not answer.
+    #[error(
+        "another server was added, has no vote yet, and does not answer. etcd takes no second one meanwhile. Repair that server, or remove \
+                 it from the configuration"
+    )]
+    SilentLearner,
+    /// The others would have no quorum.
+    #[error("of {voters} voting members {} have to stay healthy while it is restarted, and of the others only {healthy} are. Bring back {} first", quorum(*.voters), .down.join(", "))]
+    Restart {
+        /// How many members vote.
+        voters: usize,
+        /// How many of the others are healthy.
+        healthy: usize,
+        /// The others that are not healthy.
+        down: Vec<String>,
+    },
+}
+
 /// The step for a server that holds data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resume {
@@ -299,19 +347,14 @@ pub enum Resume {
     /// Its member was removed: the data is kept aside, and it joins again.
     SetAside,
     /// Not now.
-    Refuse(String),
+    Refuse(NotNow),
 }
 
 /// Decides on that. `listed` is how a quorum of the cluster has it, if one answers: without one nothing says that it was removed. `apart`: its etcd
 /// answers, and none of the others knows it.
 pub fn resume(listed: Option<Listed>, apart: bool) -> Resume {
     match listed {
-        Some(Listed::Not) if apart => Resume::Refuse(
-            "its etcd runs, and the other servers' cluster does not list it. It is a cluster of its own, with data that the others don't have. If \
-             you need that data, save it there with `k3s etcd-snapshot save`. Then run `systemctl stop k3s` there, and apply again. The apply \
-             keeps the data aside, and the server joins the others"
-                .to_owned(),
-        ),
+        Some(Listed::Not) if apart => Resume::Refuse(NotNow::Apart),
         Some(Listed::Not) => Resume::SetAside,
         _ => Resume::GoOn,
     }
@@ -340,7 +383,7 @@ pub enum Join {
     /// Another server's learner gets its vote: etcd has room for one learner.
     PromoteOther,
     /// Not now.
-    Refuse(String),
+    Refuse(NotNow),
 }
 
 /// Decides on joining.
@@ -352,25 +395,16 @@ pub fn join(listed: Listed, others: Others) -> Join {
         ..
     } = others;
     match listed {
-        Listed::Started { voter: true } if healthy < quorum(voters) => Join::Refuse(format!(
-            "its old member has no data any more, and can't be removed. {} of the {voters} other voters have to agree, and {healthy} are healthy. \
-             Bring the others back first",
-            quorum(voters)
-        )),
+        Listed::Started { voter: true } if healthy < quorum(voters) => {
+            Join::Refuse(NotNow::Removal { voters, healthy })
+        }
         Listed::Started { .. } => Join::RemoveOld,
         // etcd's `isConnectedToQuorumAfterAddingNewMemberSince`.
-        Listed::Not if voters > 1 && healthy < quorum(voters + 1) => Join::Refuse(format!(
-            "only {healthy} of {voters} voters are healthy, so none can be added. Bring the others back first, or remove the dead one from the \
-             configuration"
-        )),
+        Listed::Not if voters > 1 && healthy < quorum(voters + 1) => Join::Refuse(NotNow::Addition { voters, healthy }),
         Listed::Not => match learner {
             None => Join::Start,
             Some(true) => Join::PromoteOther,
-            Some(false) => Join::Refuse(
-                "another server was added, has no vote yet, and does not answer. etcd takes no second one meanwhile. Repair that server, or remove \
-                 it from the configuration"
-                    .to_owned(),
-            ),
+            Some(false) => Join::Refuse(NotNow::SilentLearner),
         },
         Listed::Unstarted => Join::Start,
     }
@@ -386,19 +420,18 @@ pub enum Restart {
     /// Its leadership is moved first.
     MoveLeader,
     /// Not now.
-    Refuse(String),
+    Refuse(NotNow),
 }
 
 /// Decides on a restart of a voter.
 pub fn restart(others: Others, leads: bool, others_wait: bool, moved: bool) -> Restart {
     let voters = others.voters + 1;
     if !may_pause(voters, others.healthy) {
-        return Restart::Refuse(format!(
-            "of {voters} voting members {} have to stay healthy while it is restarted, and of the others only {} are. Bring back {} first",
-            quorum(voters),
-            others.healthy,
-            others.down.join(", ")
-        ));
+        return Restart::Refuse(NotNow::Restart {
+            voters,
+            healthy: others.healthy,
+            down: others.down,
+        });
     }
     if leads && others_wait {
         return Restart::LetOthersFirst;

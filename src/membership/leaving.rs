@@ -57,7 +57,7 @@ pub struct InThisRun<'a> {
 /// What to do about a member that is to leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Leaving {
-    /// The cluster rests with it: stop it, without membership changes, and leave its data where it is. Only whoever destroys the cluster
+    /// The cluster rests with it: stop it, without membership changes, and leave its data where it is. Only the delete of the cluster
     /// knows that nobody comes back to it.
     Rest,
     /// The reconciler says this in place of [`Self::Rest`] if the cluster may stay: leave the member running. The delete of the cluster stops it.
@@ -84,7 +84,7 @@ pub enum LeavingRefusal {
     },
     /// Nobody answers, and others may still run.
     NoQuorum,
-    /// It is the last one, and its cluster is to stay: whoever comes would find nothing to join.
+    /// It is the last one, and its cluster is to stay: a new member would find nothing to join.
     LastOne,
     /// It is to be replaced, and no other server of its cluster runs.
     LastServer,
@@ -146,7 +146,7 @@ impl fmt::Display for LeavingRefusal {
 /// Decides how `name` leaves. `members` is the member list as a quorum confirms it, `None` if nobody could give one; `others_run` whether any server of a
 /// member that is to stay runs it, or could not be asked.
 ///
-/// No cluster ends here. Who is to be there and who goes is said member by member, in any order, and that the cluster is to end is not
+/// No cluster ends here. Terraform says which members stay member by member, in any order, and that the cluster is to end is not
 /// said to its members at all.
 pub fn decide(name: &str, fate: Fate, run: &InThisRun<'_>, members: Option<&[Peer]>, others_run: bool) -> Leaving {
     let Some(members) = members else {
@@ -172,7 +172,7 @@ pub fn decide(name: &str, fate: Fate, run: &InThisRun<'_>, members: Option<&[Pee
     }
     let voters = others.iter().filter(|peer| peer.voter).count();
     let healthy = others.iter().filter(|peer| peer.voter && peer.healthy).count();
-    // One that is gone had no part in the quorum that confirms the list, and its absence takes nothing from that. Who of the others can't be
+    // One that is gone had no part in the quorum that confirms the list, and its absence takes nothing from that. A member that can't be
     // asked does not matter then: a member may have joined that the state of this one does not know.
     let had_a_vote = own.voter && !run.gone.contains(name);
     if had_a_vote && healthy < quorum(voters) {
@@ -394,7 +394,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever else leaves: who stays is a quorum after every single step, unless nobody stays.
+        /// However many leave, the remaining members are a quorum after every single step, unless nobody stays.
         #[test]
         fn what_remains_is_a_quorum(
             healthy in prop::collection::vec(any::<bool>(), 1..9),

@@ -331,7 +331,7 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
 }
 
 /// A member with data goes on with it, unless the cluster says that it was taken out: then it would end by itself, and
-/// joins anew.
+/// joins again.
 fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
     let minor = desired.minor;
     let unfit = observed.last_minor.filter(|last| minor < *last || minor > last + 1);

@@ -30,7 +30,7 @@ pub const ROUND_TRIP_WARNS_MS: f64 = 150.0;
 pub const LOSS_WARNS_PERCENT: f64 = 0.5;
 /// So few may be lost by chance.
 const LOST_BY_CHANCE: u64 = 2;
-/// Who has no name among the servers.
+/// A machine that has no name among the servers.
 const TERRAFORM: &str = "the machine that runs Terraform";
 
 /// What was found, as far as it was looked for.
@@ -73,9 +73,9 @@ pub struct Disk {
 /// One server dialled another one's peer port.
 #[derive(Clone, Debug)]
 pub struct Pair {
-    /// Who dialled.
+    /// The server that connected.
     pub from: String,
-    /// Who was dialled.
+    /// The server that it connected to.
     pub to: String,
     /// Where: address or name, and port.
     pub address: String,
@@ -161,9 +161,9 @@ pub struct Verdict {
 pub enum PreflightRefusal {
     /// One server does not reach another one as it should.
     Pair {
-        /// Who dials.
+        /// The server that connects.
         from: String,
-        /// Who is dialled.
+        /// The server that it connects to.
         to: String,
         /// Where.
         address: String,

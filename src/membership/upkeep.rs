@@ -148,7 +148,7 @@ pub fn defragment(
     Next::Defragment(next.id)
 }
 
-/// Who is to lead: the one that is asked for, or else the healthy voter that has applied most and does not lead yet.
+/// The next leader: the one that is asked for, or else the healthy voter that has applied most and does not lead yet.
 ///
 /// # Errors
 /// Why nobody can, in words.
@@ -216,8 +216,8 @@ pub fn has_room(name: &str, size: u64, quota: u64) -> Result<(), String> {
 pub const NOBODY_KNOWS_WHOSE: u64 = 0;
 
 /// The members whose data differ from the others', and that keep `own` from being restarted, removed or added: all but itself, as long as
-/// they are listed. One that comes anew in the place of such a member fetches the data of the others. With [`NOBODY_KNOWS_WHOSE`] among
-/// them nobody may be disturbed: whoever it is may have the only right ones.
+/// they are listed. One that joins in the place of such a member fetches the data of the others. With [`NOBODY_KNOWS_WHOSE`] among
+/// them nobody may be disturbed: any of them may have the only right ones.
 #[must_use]
 pub fn differing(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
     if corrupt.contains(&NOBODY_KNOWS_WHOSE) {
@@ -347,7 +347,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever is down, a defragmentation never leaves fewer healthy voters than a quorum, but where one or two are all there are.
+        /// With any members down, a defragmentation never leaves fewer healthy voters than a quorum, but where one or two are all there are.
         #[test]
         fn a_quorum_always_stays(voters in 1_usize..8, down in proptest::collection::btree_set(0_u64..8, 0..8), leader in 0_u64..8) {
             let voters = u64::try_from(voters).unwrap_or_default();

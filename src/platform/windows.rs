@@ -78,7 +78,7 @@ impl PrivateSocket {
     }
 }
 
-/// Makes a folder, and those above it. Who may enter is inherited.
+/// Makes a folder, and those above it. It inherits its permissions.
 ///
 /// # Errors
 /// If one can't be made.

@@ -42,7 +42,7 @@ pub enum Kind {
     Map(Vec<Attribute>),
 }
 
-/// Who sets an attribute.
+/// Whether the user or the provider sets an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// The configuration must.
@@ -71,7 +71,7 @@ pub struct Attribute {
     pub name: &'static str,
     /// What it holds.
     pub kind: Kind,
-    /// Who sets it.
+    /// Whether the user or the provider sets it.
     pub presence: Presence,
     /// What it means, in Markdown.
     pub description: &'static str,

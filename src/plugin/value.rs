@@ -185,7 +185,7 @@ impl From<i64> for Value {
     }
 }
 
-/// What is no number is unknown to whoever measured it: null. Terraform would refuse all of the answer that it is in.
+/// A measurement that is no number becomes null. Terraform would refuse all of the answer that it is in.
 impl From<f64> for Value {
     fn from(number: f64) -> Self {
         if number.is_finite() {

@@ -15,9 +15,9 @@ pub enum ViewError {
          other by private address, put both in the same network"
     )]
     NoPublicAddress {
-        /// Who has to dial.
+        /// The server that has to connect.
         viewer: ServerName,
-        /// Who can't be dialled.
+        /// The server that can't be reached.
         peer: ServerName,
     },
     /// There is no server of that name.

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     fn domains(layout: &str) -> FailureDomains {
-        // Who is written large can be reached only through links.
+        // A server in capitals can be reached only through links.
         FailureDomains::new(layout.chars().map(|c| Voter {
             network: NetworkName::parse(&c.to_lowercase().to_string()).unwrap(),
             outbound_only: c.is_uppercase(),

@@ -189,7 +189,7 @@ impl Ephemeral for Tunnel {
     }
 
     async fn close(&self, _context: &Context, private: Vec<u8>) -> Diagnostics {
-        // Whoever drops the guard ends the listener and every stream.
+        // Dropping the guard ends the listener and every stream.
         self.all().remove(String::from_utf8_lossy(&private).as_ref());
         Diagnostics::new()
     }

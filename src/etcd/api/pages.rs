@@ -37,7 +37,7 @@ impl Pages {
         })
     }
 
-    /// Connects, TLS included, if there is no connection. Whoever asks meanwhile waits for this one.
+    /// Connects, TLS included, if there is no connection. Other callers wait for this one.
     ///
     /// # Errors
     /// [`ApiError`] but `NoLeader` and `Rejected`.
@@ -67,7 +67,7 @@ impl Pages {
 
     async fn ask(&self, path: &str, call: &str) -> Result<String, ApiError> {
         let mut open = self.open.lock().await;
-        // Whoever gave up in the middle of an answer leaves nothing behind that the next answer could be taken for.
+        // A caller that gave up in the middle of an answer leaves nothing behind that the next answer could be taken for.
         if let Some(mut kept) = open.take()
             && kept.ready().await.is_ok()
             && let Ok(text) = self.exchange(&mut kept, path, call).await

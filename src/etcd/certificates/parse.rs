@@ -52,7 +52,7 @@ pub struct CertificateInfo {
 
 impl CertificateInfo {
     /// Whether this certificate names `ca` as its issuer, by name and, where both tell, by key identifier. The
-    /// signature isn't computed: it is checked by whoever is shown the certificate.
+    /// signature isn't computed: the TLS peer checks it.
     #[must_use]
     pub fn was_signed_by(&self, ca: &Self) -> bool {
         let same_key = match (&self.authority_key_id, &ca.subject_key_id) {

@@ -1,4 +1,4 @@
-//! The lock as a file on the servers of the voters, for as long as etcd takes no key: while an alarm is raised. Whoever has it on
+//! The lock as a file on the servers of the voters, for as long as etcd takes no key: while an alarm is raised. The process that has it on
 //! most of them has it; all count the same servers, since they are those of the member list. On each it ends by itself.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub struct Servers {
     pub cluster: String,
 }
 
-/// Who holds it there.
+/// The lock holder on one server.
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
     /// A word that nobody else has.

@@ -317,7 +317,7 @@ mod tests {
         }
         for text in BAD {
             assert!(check(text).is_err(), "{text:?}");
-            // That one would be once, and a line break is cut off by whoever writes it down.
+            // That one would be once, and a line break is cut off when the unit is written.
             if !["@daily", "hourly\nUser=root"].contains(&text) {
                 assert_ne!(systemd(text), Some(true), "{text:?}");
             }

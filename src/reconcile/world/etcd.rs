@@ -124,7 +124,7 @@ impl World {
     pub(super) fn tell(&mut self, what: impl FnOnce() -> String) {
         if let Some(told) = &mut self.told {
             let what = what();
-            // Who waits says the same again and again.
+            // A waiting call says the same again and again.
             let recent = &told[told.len().saturating_sub(16)..];
             if !recent.contains(&what) {
                 told.push(what);
@@ -256,7 +256,7 @@ impl World {
         Ok(())
     }
 
-    /// Raft's election: whoever has at least as much of the log as a quorum of the voters that it knows of.
+    /// Raft's election: a voter wins if it has at least as much of the log as a quorum of the voters that it knows of.
     fn elect(&mut self, history: usize) -> Result<(), Violation> {
         let of = &self.histories[history];
         let running: Vec<(Server, Log)> = { self.connected(history) }

@@ -1,5 +1,5 @@
 //! What the members of one cluster agree on: etcd's replicated log as far as its members and its length go. Only what is committed
-//! is in it; whoever is elected without all of it has lost writes.
+//! is in it; a leader that is elected without all of it has lost writes.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ pub(super) struct History {
     lists: Vec<(usize, List)>,
     /// How many entries are committed.
     pub length: usize,
-    /// Who leads, as far as it is a leader still.
+    /// The leader, if it still leads.
     pub leader: Option<Id>,
     /// Whether it ever had a leader.
     pub led: bool,

@@ -60,7 +60,7 @@ pub(super) enum Process {
 pub(super) struct Machine {
     /// Whether it runs and can be reached over SSH.
     pub up: bool,
-    /// Who is in the same place can be reached by its etcd.
+    /// Its etcd reaches the servers in the same place.
     pub place: u8,
     /// A script on it is cut off half-way by the machine's going down.
     pub cut: bool,

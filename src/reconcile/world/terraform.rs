@@ -422,7 +422,7 @@ impl Run {
                             .addresses
                             .extend(kept.map(|(server, address)| (*server, *address)));
                         cluster.views_differ = !made.unwritten.is_empty();
-                        // Terraform makes anew what it could not create.
+                        // Terraform makes again what it could not create.
                         cluster.tainted = !well && prior.is_none();
                     }
                 }

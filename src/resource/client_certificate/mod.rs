@@ -76,7 +76,7 @@ fn is_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool {
     let (Some(end), Ok(before)) = (end, model::renew_before(planned)) else {
         return true;
     };
-    // One that ends with its authority gains nothing by being issued anew.
+    // One that ends with its authority gains nothing by being issued again.
     let authority = authority(planned).as_str().and_then(|text| parse(text).ok());
     let last = authority.is_some_and(|authority| end >= authority.not_after);
     end <= now || (end - before <= now && !last)

@@ -2,7 +2,7 @@
 #
 # What the member knows to be committed may be in its log alone, as after a crash, and only etcd brings it into the database. So it is started
 # once more, with options for this start alone: every entry is written into the database at once, since without a quorum it does not end in order;
-# and it measures for whoever asks on this server, since without a quorum it serves no clients. It says how far it has committed, and up to
+# and it serves metrics on this server, since without a quorum it serves no clients. It says how far it has committed, and up to
 # where its last raft snapshot goes: `process`, `port`, `committed`, `from`.
 alone_on "restoring-$cluster" 600
 if to_make; then

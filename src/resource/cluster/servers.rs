@@ -227,7 +227,7 @@ pub async fn prepare(
                 "rm -f \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"; sync \"$directory\"",
             );
         if let Some(order) = order {
-            // Before the permit: whoever is to start with a snapshot's data must never found without.
+            // Before the permit: a member that is to start with a snapshot's data must never found without.
             script = script.write_file(&root_file(format!("{directory}/restore"), &order.render()));
         }
         // The peer URLs make the cluster's ID: with others this permit is void.

@@ -1,4 +1,4 @@
-//! How the survivor of a cluster that lost its quorum becomes a cluster of its own: it reads its log to the end, its data is made anew, and it
+//! How the survivor of a cluster that lost its quorum becomes a cluster of its own: it reads its log to the end, its data is made again, and it
 //! starts and leads.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::shared::servers::each::{root_file, stamp};
 use crate::shared::servers::ports;
 use crate::topology::Topology;
 
-/// How long the survivor may take to read its log, and how long until its data is made anew: it is read and written once.
+/// How long the survivor may take to read its log, and how long until its data is made again: it is read and written once.
 const REMAKE: Duration = Duration::from_secs(1800);
 /// How long it may take until it leads itself.
 const LEADS: Duration = Duration::from_secs(60);

@@ -33,7 +33,7 @@ pub(super) async fn prepare(host: &Host, whole: &WholeResource, server: &str, pe
             .line("service_do start \"$unit.service\"\nsh \"$etc/translation\" check\nservice_do start \"$unit-check.timer\"")
             // The rules that are in force may be the former ones.
             .line("if [ $changed = 1 ]; then service_do reload \"$unit.service\"; fi")
-            // The machine may have had another name, with another address: packets for whoever gets that one must not end here.
+            // The machine may have had another name, with another address: packets for the next owner of that one must not end here.
             .line(
                 "PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; own=$(cat \"$etc/address\")\n\
                  if [ -n \"$former\" ] && [ \"$former\" != \"$own\" ]; then ip address del \"$former/32\" dev lo 2>/dev/null || true; fi",

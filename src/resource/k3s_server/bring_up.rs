@@ -266,7 +266,7 @@ impl BringUp<'_> {
         }
         match self.resumes(survey) {
             Resume::GoOn => Ok(None),
-            Resume::Refuse(why) => self.yield_or(&why).await.map(Some),
+            Resume::Refuse(why) => self.yield_or(&why.to_string()).await.map(Some),
             Resume::SetAside => {
                 let locked = turn.lock(take_lock(survey, self.deadline)).await;
                 if locked.map_err(|source| self.not_its_turn(source))? {
@@ -336,7 +336,7 @@ impl BringUp<'_> {
                 self.vote(&survey, id).await?;
                 return Ok(Next::Again);
             }
-            Join::Refuse(why) => return self.yield_or(&why).await,
+            Join::Refuse(why) => return self.yield_or(&why.to_string()).await,
         }
         if !self.fits_in(&survey, through)? {
             return Ok(Next::Yield);

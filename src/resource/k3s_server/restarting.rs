@@ -68,7 +68,7 @@ impl BringUp<'_> {
                 Restart::Refuse(_) if !seen.ended.is_empty() && self.others().await.contains(&Other::Expired) => {
                     return self.begin_without_quorum(host, binary).await;
                 }
-                Restart::Refuse(why) => return self.yield_or(&why).await,
+                Restart::Refuse(why) => return self.yield_or(&why.to_string()).await,
             }
         }
         let outcome = async {

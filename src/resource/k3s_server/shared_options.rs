@@ -116,7 +116,7 @@ mod tests {
         let differs = config("flannel-backend", "host-gw");
         let said = compare("b1", Some(&differs), &of(&differs), None, &others);
         assert!(said.has_errors() && said.iter().count() == 1);
-        // Who is planned later has not written it.
+        // A server that is planned later has not written it.
         let said = compare(
             "b1",
             None,

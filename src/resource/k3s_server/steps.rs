@@ -27,7 +27,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 const LINKS: Duration = Duration::from_secs(40);
 
 impl<'a> BringUp<'a> {
-    /// Who talks to the cluster's etcd, with this certificate.
+    /// The client for the cluster's etcd, with this certificate.
     pub(super) fn etcd_client(&self, tls: Option<&TlsMaterial>) -> Option<EtcdClient<'a>> {
         let etcd_client = EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls?.clone()));
         Some(etcd_client.with_peer_urls(self.translation?.peer_urls()))

@@ -48,7 +48,7 @@ pub(super) struct BringUp<'a> {
     pub deadline: Instant,
     /// The object that is to have it.
     pub claim: &'a Claim,
-    /// Who talks to the members, once that is needed.
+    /// The client for the members, once that is needed.
     pub etcd_client: OnceLock<EtcdClient<'a>>,
     /// Says that the member is about to start with the other founders.
     pub founding: Notify,

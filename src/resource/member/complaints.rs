@@ -39,7 +39,7 @@ pub(super) struct Complaints<'a> {
     pub connections: &'a Connections,
     /// The member.
     pub whole: &'a WholeResource,
-    /// Who talks to the members.
+    /// The client for the members.
     pub etcd_client: &'a EtcdClient<'a>,
 }
 

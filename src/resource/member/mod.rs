@@ -122,7 +122,7 @@ impl MemberResource {
         let keys = self.keys(&request.config, &whole.member);
         // A change of a member that runs and was verified before is none of its links'.
         let verified = ServiceState::Running.is_in(&prior) && !private.has(Note::Unverified);
-        // One that may have joined anew is asked who it is now.
+        // One that may have joined again is asked who it is now.
         let verify = !verified || request.planned.get("member_id").is_unknown() || drift::is_copied(&prior);
         let bring_up = BringUp {
             connections: &self.connections,

@@ -45,7 +45,7 @@ pub struct MemberModel {
     /// What becomes of the data when it is destroyed.
     #[serde(default)]
     pub on_destroy: Option<String>,
-    /// How long before their end certificates are issued anew.
+    /// How long before their end certificates are issued again.
     #[serde(default)]
     pub renew_before: Option<String>,
     /// Snapshots that its server takes by itself.
@@ -106,7 +106,7 @@ impl MemberModel {
             .unwrap_or_else(|| default_data_dir(&self.cluster.name))
     }
 
-    /// How long before their end certificates are issued anew.
+    /// How long before their end certificates are issued again.
     pub fn renew_before(&self) -> time::Duration {
         self.renew_before.as_deref().and_then(window).unwrap_or(RENEW_BEFORE)
     }
@@ -134,7 +134,7 @@ impl MemberModel {
     }
 }
 
-/// How long before their end certificates are issued anew, unless the configuration says otherwise.
+/// How long before their end certificates are issued again, unless the configuration says otherwise.
 const RENEW_BEFORE: time::Duration = time::Duration::days(60);
 
 /// What `tcp_retries2` may be.
@@ -145,7 +145,7 @@ fn window(text: &str) -> Option<time::Duration> {
     time::Duration::try_from(MEMBER_RENEWAL.parse(text).ok()?).ok()
 }
 
-/// How long before their end a block wants certificates issued anew; `None` while that is not known.
+/// How long before their end a block wants certificates issued again; `None` while that is not known.
 pub fn renew_before(block: &Value) -> Option<time::Duration> {
     window(block.get("renew_before").as_str()?)
 }

@@ -250,7 +250,7 @@ pub(super) fn layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Dia
         .map_err(|error| Diagnostic::error("Invalid data directory", error.to_string()).at(Path::of("data_dir")))
 }
 
-/// Whether the member's server may be another machine by now, where it would join anew.
+/// Whether the member's server may be another machine by now, where it would join again.
 fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
     let Some(name) = planned.get("server").as_str() else {
         return false;

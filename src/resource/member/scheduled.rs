@@ -213,7 +213,7 @@ pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
         .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
-        // Enabling has systemd read its units anew, and only a timer that is started again goes by another schedule at once.
+        // Enabling has systemd read its units again, and only a timer that is started again goes by another schedule at once.
         .line("service_enable \"$timer\" 2>/dev/null")
         .line("services_reload")
         .line("service_do restart \"$timer\"");

@@ -188,7 +188,7 @@ impl BringUp<'_> {
             .iter()
             .map(|(from, to)| self.describe_link(from, to, reached.contains_key(from)))
             .collect();
-        // Who was not asked is said once, and not for each of the others.
+        // A server that was not asked is named once, and not for each of the others.
         lines.dedup();
         missing(asked, Missing::Links(lines))
     }
@@ -231,7 +231,7 @@ impl BringUp<'_> {
         }
     }
 
-    /// How the clock and the lines of the server are. Who has just been founded was looked at by the preflight.
+    /// How the clock and the lines of the server are. A member that has just been founded was looked at by the preflight.
     async fn look_around(&self, host: &Host) -> Option<(Output, SystemTime)> {
         if !self.existed {
             return None;

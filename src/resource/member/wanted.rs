@@ -304,7 +304,7 @@ fn leaves(
         ),
         leaf("peer_client", "peer-client", LeafRequest::peer_client(name)),
         leaf("client", "server", LeafRequest::client_server(server, domain)),
-        // Lent to whoever is root on the server, and to nobody else: a refresh and a delete have no keys of authorities.
+        // Lent to root on the server, and to nobody else: a refresh and a delete have no keys of authorities.
         WantedLeaf {
             mode: 0o600,
             ..leaf(

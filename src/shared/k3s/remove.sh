@@ -9,7 +9,7 @@ stop_k3s() {
     service_reset k3s.service
   fi
 }
-# rest_k3s CLUSTER MODE: stops it and leaves everything where it is; whoever takes the cluster away does to its data as MODE says.
+# rest_k3s CLUSTER MODE: stops it and leaves everything where it is; the delete of the cluster does to its data as MODE says.
 rest_k3s() {
   [ -d "/etc/etcd-k3s/$1" ] || return 0
   stop_k3s

@@ -106,7 +106,7 @@ pub struct ClusterComplaints<'a> {
     pub cluster: &'a ClusterModel,
     /// Its name, as its user wrote it.
     pub name: &'a str,
-    /// Who talks to the members.
+    /// The client for the members.
     pub etcd_client: &'a EtcdClient<'a>,
     /// The service that runs the member on each server.
     pub unit: String,

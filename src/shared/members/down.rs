@@ -99,7 +99,7 @@ impl Standing {
                 led: false,
             };
         };
-        // A server may be in the map and have no member. Who has no name may be any of them.
+        // A server may be in the map and have no member. A member without a name may be any of them.
         let any = listed.iter().any(|(name, _)| name.is_none());
         down.retain(|one| any || listed.iter().any(|(name, _)| name.as_ref() == Some(&one.server)));
         let voters = listed.into_iter().filter(|(_, votes)| *votes).map(|(name, _)| name);

@@ -37,7 +37,7 @@ pub enum EtcdClientError {
     View(#[from] ViewError),
 }
 
-/// A certificate that a server lends to whoever is root there: `operator.crt`, whose user may do everything, or the member's own
+/// A certificate that a server lends to root there: `operator.crt`, whose user may do everything, or the member's own
 /// where that one has ended or an earlier version of this provider left no other. That one does as long as nobody has to be a user.
 #[derive(Clone, Debug)]
 pub struct Lent {
@@ -67,7 +67,7 @@ impl Lent {
     }
 }
 
-/// Who talks to the members of one cluster.
+/// The client for the members of one cluster.
 pub struct EtcdClient<'a> {
     connections: &'a Connections,
     cluster: &'a ClusterModel,
@@ -81,7 +81,7 @@ pub struct EtcdClient<'a> {
     in_doubt: AtomicBool,
 }
 
-/// What there is to one member. Whoever wants what another is just connecting waits for that.
+/// What there is to one member. A caller waits for a connection that another one is making.
 struct OpenApis {
     elsewhere: Elsewhere,
     api: tokio::sync::Mutex<Option<Api>>,

@@ -1,6 +1,6 @@
-//! Connections between members whose far end has gone silent are closed, so that etcd dials anew instead of believing in them for minutes.
+//! Connections between members whose far end has gone silent are closed, so that etcd dials again instead of believing in them for minutes.
 //!
-//! And the other way round: a peer that etcd believes lost though it is connected is dialled anew. A message that found no stream goes over a
+//! And the other way round: a peer that etcd believes lost though it is connected is dialled again. A message that found no stream goes over a
 //! connection of its own (`rafthttp/pipeline.go`). If that one fails when the streams are long back, etcd counts the peer as lost for as long
 //! as they live: in `etcd_network_active_peers`, and where it is asked to change the member list (`ActiveSince`).
 
@@ -43,7 +43,7 @@ pub struct StaleConnections<'a> {
 
 impl StaleConnections<'_> {
     /// On all servers: closes connections between members on which the far end acknowledges nothing, and those on which nothing comes; one
-    /// that carries anything stays, a snapshot on its way too. But of the two streams on which a peer is heard that counts as lost one is dialled anew.
+    /// that carries anything stays, a snapshot on its way too. But of the two streams on which a peer is heard that counts as lost one is dialled again.
     /// Left in the middle when Terraform asks to stop.
     pub async fn end(&self, lost: impl Future<Output = Lost>) {
         tokio::select! {

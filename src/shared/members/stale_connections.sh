@@ -7,7 +7,7 @@
 # may come on it for as long as the cut took and longer: the peer has closed it, and sends the end of it again at ever longer intervals, while it
 # answers the kernel's own probes. Nothing has been sent on such a one either, unlike where a snapshot goes out.
 # If the far end is there after all, etcd dials it again at once. Of the two streams from a peer that counts as lost one is left: should the peer not be
-# reached anew, it still is heard.
+# reached again, it still is heard.
 # shellcheck disable=SC2086
 dead=$(at_present $dead) lost=$(at_present $lost)
 dead=${dead% }

@@ -42,7 +42,7 @@ pub enum TurnError {
 /// The turn of a member of etcd.
 pub type Turn = turn::Turn<Lock>;
 
-/// Who this process is, for whoever waits for it.
+/// The name of this process, for others that wait for it.
 static HOLDER: LazyLock<String> = LazyLock::new(|| {
     let host = gethostname::gethostname();
     format!(

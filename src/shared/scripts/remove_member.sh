@@ -7,7 +7,7 @@ is_anothers() {
   if [ -z "$named" ] || [ "$named" = "$2" ]; then return 1; fi
   tell anothers "$named"
 }
-# rest_member CLUSTER MODE: stops the member of this cluster on this server, and leaves everything of it where it is; whoever takes the
+# rest_member CLUSTER MODE: stops the member of this cluster on this server, and leaves everything of it where it is; the call that takes the
 # cluster away does to its data as MODE says. Answers `rests` if there is data. A leader that looks for a successor is not waited for
 # long: every member of the cluster is being stopped.
 rest_member() {

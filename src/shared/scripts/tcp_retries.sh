@@ -1,4 +1,4 @@
-# Who owns net.ipv4.tcp_retries2 of a server on behalf of its members. The file remembers what it was before.
+# Sets net.ipv4.tcp_retries2 of a server on behalf of its members. The file remembers what it was before.
 # set_retries CLUSTER NUMBER: sets it, now and at every boot.
 set_retries() {
   sysctl=/etc/sysctl.d/60-etcd-$1.conf

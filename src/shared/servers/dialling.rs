@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::host::{Output, Script};
 use crate::topology::{Address, Dialled};
 
-/// Who is to be dialled.
+/// A server to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     /// The name of the server.

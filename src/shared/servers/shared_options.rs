@@ -1,4 +1,4 @@
-//! What plans of this process give the servers of a cluster that all of them must have alike. Terraform plans server by server; whoever is
+//! What plans of this process give the servers of a cluster that all of them must have alike. Terraform plans server by server; the one that is
 //! planned later learns of the others.
 
 use std::collections::{BTreeMap, HashMap};

@@ -1,4 +1,4 @@
-//! Who answers for the servers of a map: what `who.sh` asks every machine, and what is said if it is the wrong one.
+//! The machines that answer for the servers of a map: what `who.sh` asks every machine, and what is said if it is the wrong one.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -135,7 +135,7 @@ pub fn schema() -> Schema {
     }
 }
 
-/// What the schema computes anew with each snapshot.
+/// What the schema computes again with each snapshot.
 pub const TAKEN: [&str; 8] = [
     "id",
     "file",

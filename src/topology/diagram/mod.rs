@@ -68,9 +68,9 @@ pub struct Link {
 /// What was seen of one directed pair.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SeenPair {
-    /// Who dials.
+    /// The server that connects.
     pub from: String,
-    /// Who is dialled.
+    /// The server that it connects to.
     pub to: String,
     /// The round trip in ms, where it is known.
     pub rtt_ms: Option<f64>,

@@ -73,7 +73,7 @@ FOUND
     case ${place##* } in ro | ro,*) why="${place%% *} is mounted read-only" ;; esac
     fail 74 "$hosts_file can't be written: $why"
   fi
-  # In place, so that whoever has the file mounted or open sees it; put back if the disk is full half-way.
+  # In place, so that a process that has the file mounted or open sees it; put back if the disk is full half-way.
   cat "$work/new" >"$hosts_file" && [ "$(sha256sum <"$hosts_file")" = "$(sha256sum <"$work/new")" ] || {
     cat "$work/old" >"$hosts_file"
     fail 74 "$hosts_file can't be written (is the disk full?); its old content was put back"

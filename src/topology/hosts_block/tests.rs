@@ -283,7 +283,7 @@ fn what_keeps_a_name_from_its_address_is_named() {
     // A file that was there with its own mode keeps it.
     std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let (held, said) = check(&block);
-    // Whoever runs the tests without root owns the file.
+    // Without root, the user of the tests owns the file.
     let root = std::fs::read_to_string("/proc/self/status")
         .unwrap()
         .contains("Uid:\t0");

@@ -114,7 +114,7 @@ impl Lane {
 
     fn report(&mut self, result: Result<(), String>) {
         if let Some(opened) = self.opened.take() {
-            // Whoever asked may have given up.
+            // The caller may have given up.
             let _ = opened.send(result);
         }
     }

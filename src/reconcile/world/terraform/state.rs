@@ -71,7 +71,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Whether it has a cluster that is not to be made anew.
+    /// Whether it has a cluster that is not to be made again.
     pub(crate) fn has_cluster(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.tainted)
     }

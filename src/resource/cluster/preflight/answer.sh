@@ -1,4 +1,4 @@
-# Answers one connection to the port that the member will have. Standard input and output are the connection. Who doesn't know the
+# Answers one connection to the port that the member will have. Standard input and output are the connection. A client that doesn't know the
 # nonce gets nothing. Given: name, port, and in the environment PREFLIGHT_NONCE, which no other user sees. Runs as a user of its own.
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 # The address that it comes from, as ss writes it, or as the kernel does, whose list is slow to read.
