@@ -394,7 +394,7 @@ mod tests {
     }
 
     proptest! {
-        /// However many leave, the remaining members are a quorum after every single step, unless nobody stays.
+        /// However many leave, the remaining members are a quorum after every single step, unless all leave.
         #[test]
         fn what_remains_is_a_quorum(
             healthy in prop::collection::vec(any::<bool>(), 1..9),

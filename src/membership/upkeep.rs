@@ -217,7 +217,7 @@ pub const NOBODY_KNOWS_WHOSE: u64 = 0;
 
 /// The members whose data differ from the others', and that keep `own` from being restarted, removed or added: all but itself, as long as
 /// they are listed. One that joins in the place of such a member fetches the data of the others. With [`NOBODY_KNOWS_WHOSE`] among
-/// them nobody may be disturbed: any of them may have the only right ones.
+/// them no member may be disturbed: any of them may have the only right ones.
 #[must_use]
 pub fn differing(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
     if corrupt.contains(&NOBODY_KNOWS_WHOSE) {

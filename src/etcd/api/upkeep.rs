@@ -35,7 +35,7 @@ impl Api {
         self.call("compact", timeout, asked).await.map(drop)
     }
 
-    /// Writes this member's database again, without the space that is free in it. The member serves nobody meanwhile.
+    /// Writes this member's database again, without the space that is free in it. The member answers no requests meanwhile.
     ///
     /// # Errors
     /// [`ApiError`].

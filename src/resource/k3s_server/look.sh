@@ -1,4 +1,4 @@
-# What of k3s is on the server. Needs shared/k3s/program.sh, place.sh, wal/has_log.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
+# Observes k3s on the server. Needs shared/k3s/program.sh, place.sh, wal/has_log.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
 etc=/etc/etcd-k3s/$cluster
 tell_file configuration /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml
 tell_file unit /etc/systemd/system/k3s.service

@@ -1,4 +1,4 @@
-# What this server holds of the member. Changes nothing. Given: cluster, data, unit, ports, binary, other_place, obstacles, files, with_key,
+# Observes the member on this server. Changes nothing. Given: cluster, data, unit, ports, binary, other_place, obstacles, files, with_key,
 # head (how many bytes of its log say whose it is), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), schedule (where it is to be
 # seen whether something is in the way of it), reader.
 # Forks are dear on a small server, so loops do without them where they can.

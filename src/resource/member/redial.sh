@@ -22,7 +22,7 @@ dialling_nobody() {
     case " $addresses " in *" $far "*) ;; *) printf 'syn-sent %s %s\n' "$near" "$far" ;; esac
   done
 }
-# What others dialled at an address that this server no longer has: they dial again, but not a word tells this end that it is alone.
+# Connections to a former address of this server are stale. The peers connect again, and this end does not notice.
 abandoned() {
   here=" $(ip -o address show 2>/dev/null | sed 's/.* inet6\{0,1\} \([^/ ]*\).*/\1/' | tr '\n' ' ')"
   own established "sport = :$port" | while read -r near far; do
