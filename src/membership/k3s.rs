@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{may_pause, quorum};
+use super::quorum;
 
 pub mod shared;
+pub mod step;
 pub mod tokens;
 pub mod versions;
 
@@ -140,6 +141,18 @@ pub fn found(id: &str, servers: &BTreeMap<String, Seen>) -> Result<String, BTree
     }
 }
 
+/// The servers that a cluster can't have. If it `is_new`, all servers have to be reached.
+pub fn misfits(id: &str, servers: &BTreeMap<String, Seen>, is_new: bool) -> BTreeMap<String, K3sRefusal> {
+    let refusal = |seen: &Seen| match seen {
+        Seen::Reached(holding) => misfit(id, holding),
+        Seen::Unreached(why) => is_new.then(|| K3sRefusal::Unreached(why.clone())),
+    };
+    servers
+        .iter()
+        .filter_map(|(name, seen)| Some((name.clone(), refusal(seen)?)))
+        .collect()
+}
+
 /// Whether a cluster that is not founded yet lost its permit: nobody holds data, nobody runs, and everybody was asked.
 pub fn is_stranded(servers: &BTreeMap<String, Seen>) -> bool {
     servers.values().all(|seen| match seen {
@@ -166,7 +179,7 @@ pub fn known(servers: &BTreeMap<String, Seen>) -> Option<bool> {
 }
 
 /// What no server of a cluster may have, new or old.
-pub fn misfit(id: &str, holding: &Holding) -> Option<K3sRefusal> {
+fn misfit(id: &str, holding: &Holding) -> Option<K3sRefusal> {
     if let Some(other) = holding.id.as_ref().filter(|other| *other != id) {
         return Some(K3sRefusal::OtherCluster {
             name: holding.name.clone(),
@@ -188,14 +201,12 @@ pub fn misfit(id: &str, holding: &Holding) -> Option<K3sRefusal> {
 /// How a server is to be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// With the data that it has, if it is in the member list still: see [`resume`].
+    /// With the data that it has, if it is in the member list still.
     Resume,
     /// Without the data that it has: its member was removed. That data is kept aside first.
     SetAside,
-    /// As the first one of its cluster: it holds the permit.
-    Found,
-    /// The same, once the permit was taken from this other server.
-    TakePermit(String),
+    /// As the first one of its cluster, with the permit that this server holds.
+    Found(String),
     /// Through one of these servers, which hold the cluster's data.
     Join(Vec<String>),
     /// Not yet: the server that founds is being started.
@@ -249,10 +260,10 @@ pub fn start(id: &str, name: &str, servers: &BTreeMap<String, Seen>) -> Start {
         return Start::Refuse(other.clone(), K3sRefusal::Removed);
     }
     if own.permit {
-        return Start::Found;
+        return Start::Found(name.to_owned());
     }
     if let Some((other, _)) = reached().find(|(_, holding)| ours(holding) && holding.permit) {
-        return Start::TakePermit(other.clone());
+        return Start::Found(other.clone());
     }
     match reached().find(|(_, holding)| holding.runs) {
         Some((other, _)) => Start::Await(other.clone()),
@@ -277,21 +288,7 @@ pub fn makes_quorum(servers: usize, others: &[Other]) -> bool {
     others.iter().all(|one| *one == Other::Well) && others.len() + 1 >= quorum(servers)
 }
 
-/// How a server stands in its cluster's member list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listed {
-    /// Not at all.
-    Not,
-    /// Added, and never started.
-    Unstarted,
-    /// As one that has started.
-    Started {
-        /// It votes.
-        voter: bool,
-    },
-}
-
-/// Why a server has to wait. It may pass.
+/// The reasons against a change of a server that only k3s has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotNow {
     /// Its etcd is a cluster of its own.
@@ -301,145 +298,18 @@ pub enum NotNow {
              keeps the data aside, and the server joins the others"
     )]
     Apart,
-    /// Too few of the others are healthy to remove its old member.
-    #[error("its old member has no data any more, and can't be removed. {} of the {voters} other voters have to agree, and {healthy} are healthy. \
-             Bring the others back first", quorum(*.voters))]
-    Removal {
-        /// How many members vote.
-        voters: usize,
-        /// How many of the others are healthy.
-        healthy: usize,
-    },
-    /// Too few are healthy to add a member.
-    #[error(
-        "only {healthy} of {voters} voters are healthy, so none can be added. Bring the others back first, or remove the dead one from the \
-             configuration"
-    )]
-    Addition {
-        /// How many members vote.
-        voters: usize,
-        /// How many of the others are healthy.
-        healthy: usize,
-    },
-    /// Another server's learner does not answer.
-    #[error(
-        "another server was added, has no vote yet, and does not answer. etcd takes no second one meanwhile. Repair that server, or remove \
-                 it from the configuration"
-    )]
-    SilentLearner,
-    /// The others would have no quorum.
-    #[error("of {voters} voting members {} have to stay healthy while it is restarted, and of the others only {healthy} are. Bring back {} first", quorum(*.voters), .down.join(", "))]
-    Restart {
-        /// How many members vote.
-        voters: usize,
-        /// How many of the others are healthy.
-        healthy: usize,
-        /// The others that are not healthy.
-        down: Vec<String>,
-    },
-}
-
-/// The step for a server that holds data.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Resume {
-    /// It goes on with that.
-    GoOn,
-    /// Its member was removed: the data is kept aside, and it joins again.
-    SetAside,
-    /// Not now.
-    Refuse(NotNow),
-}
-
-/// Decides on that. `listed` is how a quorum of the cluster has it, if one answers: without one nothing says that it was removed. `apart`: its etcd
-/// answers, and none of the others knows it.
-pub fn resume(listed: Option<Listed>, apart: bool) -> Resume {
-    match listed {
-        Some(Listed::Not) if apart => Resume::Refuse(NotNow::Apart),
-        Some(Listed::Not) => Resume::SetAside,
-        _ => Resume::GoOn,
-    }
-}
-
-/// The cluster as its members that answer see it, without the server in question.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Others {
-    /// Voters.
-    pub voters: usize,
-    /// Those of them that answer and know a leader.
-    pub healthy: usize,
-    /// The others, by the names of their servers.
-    pub down: Vec<String>,
-    /// Another server's learner, and whether that answers.
-    pub learner: Option<bool>,
-}
-
-/// What is done before a server without data joins.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Join {
-    /// Nothing: k3s adds itself, as a learner.
-    Start,
-    /// Its old member is taken out, whose data is gone.
-    RemoveOld,
-    /// Another server's learner gets its vote: etcd has room for one learner.
-    PromoteOther,
-    /// Not now.
-    Refuse(NotNow),
-}
-
-/// Decides on joining.
-pub fn join(listed: Listed, others: Others) -> Join {
-    let Others {
-        voters,
-        healthy,
-        learner,
-        ..
-    } = others;
-    match listed {
-        Listed::Started { voter: true } if healthy < quorum(voters) => {
-            Join::Refuse(NotNow::Removal { voters, healthy })
-        }
-        Listed::Started { .. } => Join::RemoveOld,
-        // etcd's `isConnectedToQuorumAfterAddingNewMemberSince`.
-        Listed::Not if voters > 1 && healthy < quorum(voters + 1) => Join::Refuse(NotNow::Addition { voters, healthy }),
-        Listed::Not => match learner {
-            None => Join::Start,
-            Some(true) => Join::PromoteOther,
-            Some(false) => Join::Refuse(NotNow::SilentLearner),
-        },
-        Listed::Unstarted => Join::Start,
-    }
-}
-
-/// What is done about a running server that is to be restarted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Restart {
-    /// Do it.
-    Now,
-    /// The leader is the last one.
-    LetOthersFirst,
-    /// Its leadership is moved first.
-    MoveLeader,
-    /// Not now.
-    Refuse(NotNow),
-}
-
-/// Decides on a restart of a voter.
-pub fn restart(others: Others, leads: bool, others_wait: bool, moved: bool) -> Restart {
-    let voters = others.voters + 1;
-    if !may_pause(voters, others.healthy) {
-        return Restart::Refuse(NotNow::Restart {
-            voters,
-            healthy: others.healthy,
-            down: others.down,
-        });
-    }
-    if leads && others_wait {
-        return Restart::LetOthersFirst;
-    }
-    if leads && others.healthy > 0 && !moved {
-        return Restart::MoveLeader;
-    }
-    Restart::Now
+    /// There is a quorum, and no member list that most members confirm.
+    #[error("the cluster has a quorum, and most of its members did not give the same member list in time")]
+    InDoubt,
+    /// This other server is being started as the first one.
+    #[error("server {0} founds the cluster, and is not ready")]
+    Founding(String),
+    /// This server runs with other options, of those that all servers must share.
+    #[error("server {0} has other options")]
+    Differs(String, Vec<shared::Difference>),
+    /// This server is in the way.
+    #[error("server {0} {1}")]
+    InTheWay(String, K3sRefusal),
 }
 
 #[cfg(test)]

@@ -5,11 +5,13 @@ mod adoption;
 mod memory;
 mod peer_url;
 mod refusal;
+mod step;
 
 pub use adoption::Adoption;
 pub use memory::Memory;
 pub use peer_url::PeerUrl;
 pub use refusal::MemberRefusal;
+pub use step::{Operation, Start, Step};
 
 use super::{may_pause, quorum};
 
@@ -159,7 +161,7 @@ pub enum Listed {
 }
 
 /// What the configuration wants.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Desired {
     /// The cluster's token.
     pub token: String,
@@ -175,78 +177,6 @@ pub struct Desired {
     pub peers_moved: bool,
     /// Whether the member list may have another peer URL of it than the wanted one.
     pub peer_url_differs: bool,
-}
-
-/// How etcd is to be started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
-    /// With the permit, as a founder.
-    Found,
-    /// With the joining permit, as a member that was added.
-    Join,
-    /// With the data that it has.
-    Resume,
-    /// With the data and the files that it has. What is wanted of it needs more than its server: its log holds what the wanted version can't
-    /// read, or the others do not know its wanted peer URL.
-    AsItIs,
-    /// Anew, with the data that it has: it runs, and what changes needs that.
-    Restart,
-    /// Anew, as it is, to write a raft snapshot: the log before it holds what the wanted version can't read.
-    Snapshot,
-    /// Not at all: it runs, and what changes needs no restart.
-    No,
-}
-
-/// The next step.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Bring files into place and start etcd so.
-    Install(Start),
-    /// Bring new certificates into place in place of those that have ended, and change nothing else.
-    Renew,
-    /// Stop it, and start it with its data. Its certificate authority has ended, so members can't connect to each other.
-    Stop,
-    /// See whether the cluster lives, and how this member stands in its member list.
-    LookAtCluster,
-    /// Give up the turn until the other members of this process were restarted: the leader is the last.
-    LetOthersFirst,
-    /// Move the leadership to another member.
-    MoveLeader,
-    /// Keep aside the data of a member that was taken out of the cluster: it can't come back with it.
-    SetAside,
-    /// Take the member that lost its data out of the member list.
-    RemoveOld,
-    /// Make a voter of another server's learner, which an earlier run left as it is.
-    PromoteOther,
-    /// Take another one out of the member list that never voted: a founder that was given up, or else another server's learner, which can
-    /// join again.
-    RemoveOther,
-    /// Add it to the member list, as a learner.
-    AddLearner,
-    /// Make a voter of it, when it has caught up.
-    Promote,
-    /// Take it over from its former service: stop it there, and start it with its data under its own.
-    Adopt,
-    /// Make its name its peer URL in the member list.
-    Rename,
-    /// Add the wanted peer URL to what the member list has of it: the others reach it before its restart and after.
-    AddUrl,
-    /// Take its former peer URLs out of the member list, once the others reach it at the wanted one.
-    SettleUrl,
-    /// Dial the peers that moved at their new addresses.
-    Redial,
-    /// See how many founders have started.
-    CountFounders,
-    /// Wait until the member answers: enough founders run.
-    AwaitHealth,
-    /// The process runs, and no quorum can be expected before others are created too.
-    Leave,
-    /// Everybody runs: verify every directed pair.
-    Verify,
-    /// It answers; somebody else verifies when the last one has started.
-    Done,
-    /// Not allowed.
-    Refuse(MemberRefusal),
 }
 
 /// Decides.
@@ -272,14 +202,14 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
     if observed.service == Service::Running && observed.restart_needed {
         // It needs no restart and no other member, and without it the others can't be asked.
         if observed.expired {
-            return Step::Renew;
+            return Step::Perform(Operation::Renew);
         }
         if observed.authority_ended {
             // These would have it started with the files that it has.
             let as_it_is = observed.other_peer_url || memory.old_entries == Some(true);
             return match as_it_is {
                 true => Step::Refuse(MemberRefusal::AuthorityEnded),
-                false => Step::Stop,
+                false => Step::Perform(Operation::Stop),
             };
         }
         return restart(observed, memory, desired);
@@ -294,14 +224,14 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
             // With other names than the others have started with it would be of another cluster. One that has a quorum takes it as the
             // voter that it lists.
             _ if permitted && observed.permit_fits => Step::Install(Start::Found),
-            _ => join(memory, desired),
+            _ => join(memory, desired, Step::Perform(Operation::AddLearner)),
         };
     }
     if !observed.installed {
         return Step::Install(Start::No);
     }
     if desired.peers_moved && !memory.redialled {
-        return Step::Redial;
+        return Step::Perform(Operation::Redial);
     }
     if (desired.peer_url_differs || memory.added_url)
         && let Some(step) = peer_url::settle(memory)
@@ -314,7 +244,7 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
     // A member that was added has a quorum to ask; one that founds may be the first of many.
     if desired.founder && !memory.has_cluster && memory.answers.is_none() {
         match memory.founders_started {
-            None => return Step::CountFounders,
+            None => return Step::Perform(Operation::CountFounders),
             Some(started) if started < quorum(desired.founders) => return Step::Leave,
             Some(_) => {}
         }
@@ -341,7 +271,7 @@ fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
         (Some(_), _) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
         (Some(Cluster::Lives(lives)), _) if lives.own == Listed::Not => Step::SetAside,
         (Some(_), Some(last)) => Step::Refuse(MemberRefusal::Version { minor, last }),
-        (Some(Cluster::Lives(lives)), None) if lives.peer_url == PeerUrl::Other => Step::AddUrl,
+        (Some(Cluster::Lives(lives)), None) if lives.peer_url == PeerUrl::Other => Step::Perform(Operation::AddUrl),
         // The others know it by its former peer URL only, and nobody can tell them another one before a quorum runs.
         (Some(Cluster::NoQuorum), None) if observed.other_peer_url => Step::Install(Start::AsItIs),
         (Some(_), None) if memory.old_entries == Some(true) => Step::Install(Start::AsItIs),
@@ -373,7 +303,7 @@ fn restart(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
 }
 
 /// What has to be done or waited for before a member that runs may be stopped for a moment; `None` when it may be.
-fn before_restart(memory: &Memory, desired: &Desired) -> Option<Step> {
+pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<Step<O>> {
     let Lives {
         own,
         others,
@@ -431,8 +361,8 @@ fn too_far(minor: u64, (oldest, newest): (u64, u64)) -> Option<u64> {
     [oldest, newest].into_iter().find(|other| other.abs_diff(minor) > 1)
 }
 
-/// A member without data and without a founding permit joins the cluster, if there is one.
-fn join(memory: &Memory, desired: &Desired) -> Step {
+/// A member without data and without a founding permit joins the cluster, if there is one. `add` is the step that adds it to the member list.
+pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<O> {
     let Lives {
         own,
         others,
@@ -467,7 +397,7 @@ fn join(memory: &Memory, desired: &Desired) -> Step {
         Listed::Not => match learner {
             Some(OtherLearner::Healthy) => Step::PromoteOther,
             Some(OtherLearner::Down) => Step::RemoveOther,
-            None => Step::AddLearner,
+            None => add,
         },
         Listed::Unstarted if peer_url == PeerUrl::Wanted => Step::Install(Start::Join),
         // What has no data any more must not come back under its old ID: it may have voted.

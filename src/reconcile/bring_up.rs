@@ -1,12 +1,17 @@
-//! Brings a member up: observe, let [`crate::membership::member`] decide, perform one step, and observe again.
+//! Brings a member up: observe, let [`crate::membership::member`] decide, perform one step, and observe again. [`etcd`] and [`k3s`] share this loop,
+//! and add their own operations.
 
 mod backend;
+pub mod etcd;
+pub mod k3s;
 mod waiting;
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tokio::time::Instant;
 
 pub use backend::{Backend, Links};
@@ -15,10 +20,7 @@ use super::limits::{Limits, Waited};
 use super::session::{Restarting, Session};
 use super::turn::{Late, Turn};
 use crate::membership::damage::Damage;
-use crate::membership::member::{
-    Adoption, Cluster, Desired, MemberRefusal, Memory, Observed, Service, Start, Step, goes_on_out_of_turn, next_step,
-};
-use crate::membership::quorum;
+use crate::membership::member::{Cluster, Desired, MemberRefusal, Memory, Service, Start, Step};
 
 /// How long to wait for members that are not healthy, if a step needs them.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -80,11 +82,22 @@ impl<E> From<E> for Obstacle<E> {
     }
 }
 
-/// Brings a member up.
-///
-/// # Errors
-/// [`Obstacle`]; another try goes on from there.
-pub async fn bring_up<B: Backend>(
+/// The decisions and operations in which etcd and k3s differ.
+#[async_trait]
+trait Kind<B: Backend>: Send {
+    type Operation: Debug + Send;
+    /// Whether a connection between members may be missing until another member was restarted.
+    const RESTARTS_RECONNECT: bool;
+    /// Whether Terraform gets a state for a running member if it asks to stop.
+    const KEPT_IF_STOPPED: bool;
+
+    /// Completes the observed state, and asks [`crate::membership`] for the next step.
+    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step<Self::Operation>, Obstacle<B::Error>>;
+    async fn perform(&mut self, run: &mut Run<'_, B>, operation: Self::Operation) -> Result<(), Obstacle<B::Error>>;
+}
+
+async fn bring_up<B: Backend, K: Kind<B>>(
+    kind: K,
     backend: &B,
     session: &Arc<Session>,
     wish: &DesiredState,
@@ -116,13 +129,14 @@ pub async fn bring_up<B: Backend>(
         installs: 0,
         patience: None,
     };
-    let outcome = run.reconcile().await;
+    let outcome = run.reconcile(kind).await;
     if let (Err(_), true, Some(restarting)) = (&outcome, run.restarted, &run.restarting) {
         restarting.fail();
     }
     run.give_turn_away().await;
     let stays = match &outcome {
-        Ok(_) | Err(Obstacle::Stopped { runs: true }) => true,
+        Ok(_) => true,
+        Err(Obstacle::Stopped { runs: true }) => K::KEPT_IF_STOPPED,
         Err(Obstacle::Step(error)) => backend.left_running(error),
         Err(_) => false,
     };
@@ -171,124 +185,59 @@ struct Patience {
 }
 
 impl<B: Backend> Run<'_, B> {
-    async fn reconcile(&mut self) -> Result<Option<B::Verified>, Obstacle<B::Error>> {
+    async fn reconcile<K: Kind<B>>(&mut self, mut kind: K) -> Result<Option<B::Verified>, Obstacle<B::Error>> {
+        let backend = self.backend;
         loop {
             if self.limits.stopped() {
                 return Err(self.stopped());
             }
-            let observed = self.prepared().await?;
-            self.memory.others_wait = self.restarting.as_ref().is_some_and(Restarting::others_wait);
-            let step = next_step(&observed, &self.memory, &self.wish.desired);
+            let step = kind.decide(self).await?;
             tracing::debug!(server = self.wish.server, ?step, "next step");
             match step {
-                Step::Verify => return self.verify().await.map(Some),
+                Step::Verify => return self.verify(K::RESTARTS_RECONNECT).await.map(Some),
                 Step::Leave | Step::Done => return Ok(None),
-                step => self.perform(step, &observed).await?,
-            }
-        }
-    }
-
-    /// What was observed. What a restart needs and takes time is brought there before this member takes its turn.
-    async fn prepared(&mut self) -> Result<Observed, Obstacle<B::Error>> {
-        let mut observed = self.backend.observed(&self.seen);
-        let restarts = observed.restart_needed && observed.service == Service::Running;
-        if restarts || observed.adoption == Some(Adoption::Runs) {
-            if self.restarting.is_none() {
-                self.restarting = Some(self.session.restarting(&self.wish.server));
-            }
-            if let Some(seen) = self.backend.bring_program(&self.seen).await? {
-                self.seen = seen;
-                observed = self.backend.observed(&self.seen);
-            }
-        } else if observed.last_minor.is_none() {
-            return Ok(observed);
-        }
-        // A member that is taken over keeps its minor version.
-        if observed.adoption.is_some() {
-            self.memory.old_entries = Some(false);
-        } else if self.memory.old_entries.is_none() {
-            self.memory.old_entries = Some(self.backend.has_old_entries(&self.seen).await?);
-        }
-        Ok(observed)
-    }
-
-    async fn perform(&mut self, step: Step, observed: &Observed) -> Result<(), Obstacle<B::Error>> {
-        let backend = self.backend;
-        match step {
-            Step::Install(start) => return self.install(start).await,
-            Step::Renew => {
-                self.seen = backend.renew(&self.seen).await?;
-                return Ok(());
-            }
-            Step::Stop => {
-                backend.stop().await?;
-                self.seen = backend.observe().await?;
-            }
-            Step::Adopt => {
-                self.may_restart()?;
-                let survey = self.survey.take();
-                self.seen = backend.adopt(&self.seen, survey.as_ref()).await?;
-                self.memory.answers = None;
-            }
-            Step::Rename => self.rename().await?,
-            Step::Redial => {
-                backend.redial().await?;
-                self.memory.redialled = true;
-                return Ok(());
-            }
-            Step::LookAtCluster => {
-                if !self.glance(observed).await? {
+                Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
+                Step::LookAtCluster => self.look().await?,
+                Step::LetOthersFirst => self.let_others_first().await?,
+                Step::AwaitHealth => self.await_health().await?,
+                Step::Perform(operation) => kind.perform(self, operation).await?,
+                Step::Install(start) => self.install(start).await?,
+                Step::SetAside => {
+                    backend.set_aside().await?;
+                    self.seen = backend.observe().await?;
+                    self.memory.cluster = None;
+                }
+                Step::MoveLeader => {
+                    if let Some(survey) = self.use_survey() {
+                        backend.hand_over(&survey).await;
+                    }
+                    self.memory.leader_moves += 1;
+                }
+                Step::RemoveOld | Step::PromoteOther | Step::RemoveOther => self.change_list(step).await?,
+                Step::Promote => {
                     self.look().await?;
-                }
-                return Ok(());
-            }
-            Step::LetOthersFirst => self.let_others_first().await?,
-            Step::SetAside => {
-                backend.set_aside().await?;
-                self.seen = backend.observe().await?;
-            }
-            Step::MoveLeader => {
-                if let Some(survey) = self.survey.take() {
-                    backend.hand_over(&survey).await;
-                }
-                self.memory.leader_moves += 1;
-            }
-            Step::RemoveOld | Step::PromoteOther | Step::RemoveOther | Step::AddLearner | Step::AddUrl => {
-                if let Some(survey) = self.survey.take() {
-                    self.change_list(&step, &survey).await?;
-                    self.memory.added_url |= step == Step::AddUrl;
+                    self.change_list(step).await?;
+                    self.memory.answers = None;
                 }
             }
-            Step::SettleUrl => {
-                if let Some(survey) = self.survey.take() {
-                    self.verify().await?;
-                    backend.settle_url(&survey).await?;
-                }
-            }
-            Step::Promote => {
-                self.look().await?;
-                if let Some(survey) = self.survey.take() {
-                    self.change_list(&step, &survey).await?;
-                }
-                self.memory.answers = None;
-            }
-            Step::CountFounders => {
-                let started = backend.founders_started().await;
-                self.memory.founders_started = Some(started);
-                // One that has come back may be of a cluster which few of its founders are left in.
-                if started < quorum(self.wish.desired.founders)
-                    && let Ok(status) = backend.ask(false).await?
-                {
-                    self.answered(status).await;
-                }
-                return Ok(());
-            }
-            Step::AwaitHealth => return self.await_health().await,
-            Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
-            Step::Verify | Step::Leave | Step::Done => {}
         }
+    }
+
+    /// The survey for one change. The next change needs a new one.
+    fn use_survey(&mut self) -> Option<B::Survey> {
         self.memory.cluster = None;
-        Ok(())
+        self.survey.take()
+    }
+
+    /// Tells the other members of this process that this one waits for its restart.
+    fn announce_restart(&mut self) {
+        if self.restarting.is_none() {
+            self.restarting = Some(self.session.restarting(&self.wish.server));
+        }
+    }
+
+    fn others_wait(&self) -> bool {
+        self.restarting.as_ref().is_some_and(Restarting::others_wait)
     }
 
     async fn install(&mut self, start: Start) -> Result<(), Obstacle<B::Error>> {
@@ -331,7 +280,10 @@ impl<B: Backend> Run<'_, B> {
         failed.map_or(Ok(()), |failed| Err(Obstacle::Halted(failed)))
     }
 
-    async fn change_list(&self, step: &Step, survey: &B::Survey) -> Result<(), Obstacle<B::Error>> {
+    async fn change_list<O: Send>(&mut self, step: Step<O>) -> Result<(), Obstacle<B::Error>> {
+        let Some(survey) = &self.use_survey() else {
+            return Ok(());
+        };
         let (backend, list) = (self.backend, self.backend.list(survey));
         match (step, list.own, list.never_voted(), list.other_learner()) {
             (Step::RemoveOld, Some(own), ..) => {
@@ -341,33 +293,8 @@ impl<B: Backend> Run<'_, B> {
             (Step::RemoveOther, _, Some(other), _) => backend.remove(survey, other.id).await?,
             (Step::PromoteOther, .., Some(other)) => backend.promote(survey, other.id).await?,
             (Step::Promote, Some(own), ..) => backend.promote(survey, own).await?,
-            (Step::AddLearner, ..) => backend.add_learner(survey).await?,
-            (Step::AddUrl, Some(_), ..) => backend.add_url(survey).await?,
             _ => {}
         }
-        Ok(())
-    }
-
-    /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its former one.
-    async fn rename(&mut self) -> Result<(), Obstacle<B::Error>> {
-        self.look().await?;
-        let Some(survey) = self.survey.take() else {
-            return Err(Obstacle::Refused(MemberRefusal::NoQuorum, None));
-        };
-        if self.backend.list(&survey).own.is_none() {
-            return Err(Obstacle::Refused(MemberRefusal::Unlisted, None));
-        }
-        if self.backend.rename(&survey).await?
-            && let Err(obstacle) = self.verify().await
-        {
-            self.backend.undo_rename(&survey).await;
-            return Err(obstacle);
-        }
-        self.backend.end_adoption().await?;
-        self.seen = self.backend.observe().await?;
-        // Its connections are verified once more at the end, with the certificate that stays.
-        self.memory.to_be_verified = true;
-        self.memory.answers = None;
         Ok(())
     }
 }

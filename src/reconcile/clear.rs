@@ -113,15 +113,19 @@ pub fn kept(left: &[(String, Left)]) -> BTreeSet<String> {
 }
 
 /// Why what is left of a member was not touched.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Untouched {
-    /// No quorum of the cluster answers any more.
+    /// The members stopped answering.
+    #[error("no quorum of the cluster answers any more")]
     NoQuorum,
     /// The turn did not come.
+    #[error(transparent)]
     Late(Late),
     /// The cluster's lock can't be had.
+    #[error("{0}")]
     Lock(String),
-    /// Another run has added its member again.
+    /// The member list has the server again.
+    #[error("another run has added its member again")]
     ListedAgain,
 }
 

@@ -14,6 +14,7 @@ use super::clear::{Clear, Failure, Left};
 use super::session::Session;
 use super::turn::Lock;
 use crate::membership::founding::{self, Holding};
+use crate::membership::k3s;
 use crate::membership::preflight::{Findings, Verdict};
 use crate::membership::vacating::{self, Vacating};
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
@@ -37,7 +38,7 @@ pub trait Backend: Clear {
     /// What the decisions need of that.
     fn fleet(&self, look: &Self::Look) -> Fleet;
     /// Asks whether the member of another server answers at the new public address of one that moved.
-    async fn answered_by_others(&self, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
+    async fn answered_by_others(&self, look: &Self::Look, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
     /// Asks all members of the cluster as it was. `None` if no quorum answers.
     async fn survey(&self, look: &Self::Look) -> Option<Self::Survey>;
     /// The IDs of the members by the names of their servers, as a quorum confirms them.
@@ -46,6 +47,10 @@ pub trait Backend: Clear {
     async fn lock(&self, survey: &Self::Survey, deadline: Instant) -> Result<Self::Lock, String>;
     /// Tries the network between the servers, and the disks of those that are `fresh`.
     async fn preflight(&self, look: &Self::Look, fresh: &BTreeSet<String>) -> Findings;
+    /// Runs checks of the backend's own, last before the first write. Returns whether they pass. The backend keeps the reasons.
+    async fn last_checks(&self) -> bool {
+        true
+    }
     /// Ends what listens for the preflight.
     async fn end_preflight(&self, look: &Self::Look);
     /// Brings the snapshot to all servers. Returns those that it could not be brought to.
@@ -61,6 +66,8 @@ pub trait Backend: Clear {
 
 /// The right to found the cluster.
 pub struct Permit<'a, S> {
+    /// The servers that get it: all for etcd, one for k3s.
+    pub founders: &'a BTreeSet<String>,
     /// The snapshot to found it from.
     pub snapshot: Option<&'a S>,
 }
@@ -107,11 +114,29 @@ pub struct Fleet {
     pub staying: Each,
     /// Those that leave it.
     pub leaving: Each,
+    /// The data and permits of k3s on the servers that stay. Empty for [`Kind::Etcd`].
+    pub k3s: BTreeMap<String, k3s::Seen>,
+}
+
+/// The kind of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// etcd as a service of its own. All servers found it together.
+    Etcd,
+    /// k3s with etcd in it. One server founds it.
+    K3s {
+        /// Whether a refresh saw that the permit is gone, and that no server has data.
+        stranded: bool,
+    },
+    /// k3s with a `datastore`. It has no member list.
+    K3sWithoutEtcd,
 }
 
 /// A cluster that is to be made or changed.
 #[derive(Clone, Debug)]
 pub struct Change {
+    /// Which rules of founding hold.
+    pub kind: Kind,
     /// What sets it apart from every other cluster.
     pub token: String,
     /// The servers that it is to have. Their machines are not known yet.
@@ -146,7 +171,7 @@ pub enum Obstacle {
     Founding(BTreeMap<String, Vec<founding::FoundingRefusal>>),
     /// Servers may not leave.
     Vacating(BTreeMap<String, vacating::VacatingRefusal>),
-    /// The preflight refuses: see [`Established::verdict`].
+    /// The preflight refuses: see [`Established::verdict`] and [`Backend::last_checks`].
     Preflight,
 }
 
@@ -258,7 +283,10 @@ impl<B: Backend> Establishing<'_, B> {
         let wish = match before {
             None => DesiredState::Found,
             Some(before) if before.recovers || done.founded => DesiredState::Views,
-            Some(_) => DesiredState::FoundAgain,
+            Some(_) => match self.change.kind {
+                Kind::Etcd | Kind::K3s { stranded: true } => DesiredState::FoundAgain,
+                Kind::K3s { stranded: false } | Kind::K3sWithoutEtcd => DesiredState::Views,
+            },
         };
         let mut snapshot = None;
         if wish == DesiredState::Found {
@@ -270,6 +298,7 @@ impl<B: Backend> Establishing<'_, B> {
             .cloned()
             .collect();
         if wish == DesiredState::Views
+            && self.change.kind == Kind::Etcd
             && leave.is_empty()
             && self.change.fresh.is_empty()
             && self.change.moved.is_empty()
@@ -292,7 +321,8 @@ impl<B: Backend> Establishing<'_, B> {
         }
         if done.not_brought.is_empty() {
             let snapshot = decided.snapshot.as_ref();
-            let permit = decided.permits.then_some(Permit { snapshot });
+            let founders = &done.founders.clone().unwrap_or_default();
+            let permit = decided.permits.then_some(Permit { founders, snapshot });
             self.write(wish, Some(&look), permit, done).await;
         } else {
             self.backend.end_preflight(&look).await;

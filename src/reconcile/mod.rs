@@ -6,6 +6,8 @@ pub mod clear;
 pub mod establish;
 pub mod leave;
 pub mod limits;
+pub mod list_change;
+pub mod recover;
 pub mod session;
 pub mod turn;
 

@@ -8,7 +8,7 @@ use super::session::Session;
 
 /// The cluster's lock, which keeps other processes away.
 #[async_trait]
-pub trait Lock: Send {
+pub trait Lock: Send + Sync {
     /// Whether another process may have it by now.
     fn is_lost(&self) -> bool;
     /// Gives it back.

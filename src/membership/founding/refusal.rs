@@ -2,11 +2,14 @@
 
 use std::fmt;
 
+use crate::membership::k3s::K3sRefusal;
 use crate::membership::quorum;
 
 /// Why a server stands in the way of founding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoundingRefusal {
+    /// A reason that only k3s has.
+    K3s(K3sRefusal),
     /// It was not reached.
     Unreached(String),
     /// It holds data of this cluster, and this run has not founded anything yet.
@@ -46,6 +49,7 @@ pub(crate) fn port_taken(port: u16, process: &str) -> String {
 impl fmt::Display for FoundingRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+FoundingRefusal::K3s(why) => why.fmt(f),
             FoundingRefusal::Unreached(why) => write!(f, "could not be observed: {why}"),
             FoundingRefusal::HoldsData(directory) => write!(
                 f,

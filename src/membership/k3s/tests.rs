@@ -26,8 +26,8 @@ fn the_permit_goes_to_whoever_comes_first() {
         ("a", holding(Data::Empty, true, false)),
         ("b", holding(Data::Empty, false, false)),
     ]);
-    assert_eq!(start("id", "a", &all), Start::Found);
-    assert_eq!(start("id", "b", &all), Start::TakePermit("a".to_owned()));
+    assert_eq!(start("id", "a", &all), Start::Found("a".to_owned()));
+    assert_eq!(start("id", "b", &all), Start::Found("a".to_owned()));
     let started = servers(&[
         ("a", holding(Data::Empty, false, true)),
         ("b", holding(Data::Empty, false, false)),
@@ -70,33 +70,6 @@ fn what_is_somebody_elses_is_in_the_way() {
 }
 
 #[test]
-fn joining_and_restarting_keep_the_quorum() {
-    let others = |voters, healthy| Others {
-        voters,
-        healthy,
-        down: vec!["b".to_owned(); voters - healthy],
-        learner: None,
-    };
-    assert_eq!(join(Listed::Not, others(1, 1)), Join::Start);
-    assert_eq!(join(Listed::Started { voter: true }, others(2, 2)), Join::RemoveOld);
-    assert!(matches!(
-        join(Listed::Started { voter: true }, others(2, 1)),
-        Join::Refuse(_)
-    ));
-    assert!(matches!(join(Listed::Not, others(3, 2)), Join::Refuse(_)));
-    let learner = Others {
-        learner: Some(true),
-        ..others(2, 2)
-    };
-    assert_eq!(join(Listed::Not, learner), Join::PromoteOther);
-    assert_eq!(restart(others(2, 2), false, true, false), Restart::Now);
-    assert_eq!(restart(others(2, 2), true, true, false), Restart::LetOthersFirst);
-    assert_eq!(restart(others(2, 2), true, false, false), Restart::MoveLeader);
-    assert!(matches!(restart(others(2, 1), false, false, false), Restart::Refuse(_)));
-    assert_eq!(restart(others(0, 0), true, false, false), Restart::Now);
-}
-
-#[test]
 fn a_member_that_was_removed_joins_again_and_founds_nothing() {
     let removed = || holding(Data::Removed, false, false);
     let with = |others: &[(&str, Seen)]| {
@@ -120,15 +93,6 @@ fn a_member_that_was_removed_joins_again_and_founds_nothing() {
         start("id", "a", &off),
         Start::Refuse(_, K3sRefusal::Unreached(_))
     ));
-}
-
-#[test]
-fn data_is_set_aside_where_a_quorum_does_not_have_its_member() {
-    assert_eq!(resume(Some(Listed::Not), false), Resume::SetAside);
-    assert!(matches!(resume(Some(Listed::Not), true), Resume::Refuse(_)));
-    for listed in [None, Some(Listed::Unstarted), Some(Listed::Started { voter: true })] {
-        assert_eq!(resume(listed, false), Resume::GoOn);
-    }
 }
 
 fn any_seen() -> impl Strategy<Value = Seen> {
@@ -161,7 +125,7 @@ proptest! {
             prop_assert!(seen.iter().all(empty));
         }
         match start("id", &format!("s{who}"), &all) {
-            Start::Found | Start::TakePermit(_) => {
+            Start::Found(_) => {
                 prop_assert!(seen.iter().all(empty));
             }
             Start::Join(through) => prop_assert!(through.iter().all(|other| !empty(&all[other]))),

@@ -2,7 +2,7 @@
 //! its data, as the same member, and then its peer URL becomes its name. Killed between any two steps, the marks on the server
 //! say how far it has come.
 
-use super::{Answer, MemberRefusal, Memory, Step, before_restart};
+use super::{Answer, MemberRefusal, Memory, Operation, Step, before_restart};
 use crate::membership::member::Desired;
 
 /// How far the adoption of a member has come.
@@ -23,14 +23,14 @@ pub enum Adoption {
 /// The next step of an adoption. Only the hand-over is a disturbance, and as much of one as a restart.
 pub(super) fn adopt(adoption: Adoption, memory: &Memory, desired: &Desired) -> Step {
     match adoption {
-        Adoption::Runs => before_restart(memory, desired).unwrap_or(Step::Adopt),
+        Adoption::Runs => before_restart(memory, desired).unwrap_or(Step::Perform(Operation::Adopt)),
         Adoption::Stopped => Step::Refuse(MemberRefusal::FormerStopped),
         Adoption::NotImported => Step::Refuse(MemberRefusal::NotImported),
         // It is down as it is: what brings it back waits for nobody.
-        Adoption::Begun => Step::Adopt,
+        Adoption::Begun => Step::Perform(Operation::Adopt),
         Adoption::Renaming => match memory.answers {
             None => Step::AwaitHealth,
-            Some(Answer::Learner | Answer::Voter) => Step::Rename,
+            Some(Answer::Learner | Answer::Voter) => Step::Perform(Operation::Rename),
         },
     }
 }

@@ -1,7 +1,7 @@
 //! A member whose port for peers changes has two peer URLs in the member list for a while. The others dial whichever answers
 //! (`urlPicker` in etcd's `rafthttp`), so they reach it before its restart and after.
 
-use super::{Cluster, Lives, MemberRefusal, Memory, Step};
+use super::{Cluster, Lives, MemberRefusal, Memory, Operation, Step};
 
 /// Which peer URLs the member list has of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl PeerUrl {
 /// What comes before the restart that has the member listen at its wanted peer URL. A look at the cluster came before.
 pub(super) fn before_restart(memory: &Memory) -> Option<Step> {
     match memory.cluster {
-        Some(Cluster::Lives(lives)) if lives.peer_url == PeerUrl::Other => Some(Step::AddUrl),
+        Some(Cluster::Lives(lives)) if lives.peer_url == PeerUrl::Other => Some(Step::Perform(Operation::AddUrl)),
         _ => None,
     }
 }
@@ -42,8 +42,8 @@ pub(super) fn settle(memory: &Memory) -> Option<Step> {
         (Some(_), Some(Cluster::NoQuorum)) => Step::Refuse(MemberRefusal::Unsettled),
         (Some(_), Some(Cluster::Lives(Lives { peer_url, .. }))) => match peer_url {
             PeerUrl::Wanted => return None,
-            PeerUrl::Both => Step::SettleUrl,
-            PeerUrl::Other => Step::AddUrl,
+            PeerUrl::Both => Step::Perform(Operation::SettleUrl),
+            PeerUrl::Other => Step::Perform(Operation::AddUrl),
         },
     };
     Some(step)

@@ -2,11 +2,14 @@
 
 use std::fmt;
 
+use crate::membership::k3s::NotNow;
 use crate::membership::quorum;
 
 /// Why a member is not touched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberRefusal {
+    /// A reason that only k3s has.
+    K3s(NotNow),
     /// The data directory holds files that are not this member's.
     ForeignData,
     /// There is a member's data, and the file with its cluster's token is gone.
@@ -92,6 +95,7 @@ impl MemberRefusal {
                 | Self::Unsettled
                 | Self::NoRoom { .. }
                 | Self::Quorum { .. }
+                | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::Differs(..))
         )
     }
 }
@@ -99,6 +103,7 @@ impl MemberRefusal {
 impl fmt::Display for MemberRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+MemberRefusal::K3s(why) => why.fmt(f),
             MemberRefusal::ForeignData => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move them to another place, and apply again",
             ),

@@ -154,7 +154,7 @@ fn a_wiped_member_leaves_before_it_joins_again() {
     };
     assert_eq!(looked(Some(Cluster::NoQuorum)), Step::Refuse(MemberRefusal::NoCluster));
     assert_eq!(looked(lives(Listed::Voter)), Step::RemoveOld);
-    assert_eq!(looked(lives(Listed::Not)), Step::AddLearner);
+    assert_eq!(looked(lives(Listed::Not)), Step::Perform(Operation::AddLearner));
     assert_eq!(looked(lives(Listed::Unstarted)), Step::Install(Start::Join));
     // An earlier run has added it with another port, and was cut off.
     let Some(Cluster::Lives(listed)) = lives(Listed::Unstarted) else {
@@ -191,7 +191,7 @@ fn members_whose_authority_has_ended_start_without_a_quorum() {
         authority_ended: true,
         ..permitted()
     };
-    assert_eq!(next_step(&runs, &desired()), Step::Stop);
+    assert_eq!(next_step(&runs, &desired()), Step::Perform(Operation::Stop));
     let stopped = Case {
         service: Service::Stopped,
         cluster: Some(Cluster::NoQuorum),
@@ -383,7 +383,10 @@ fn members_stay_within_one_minor_version() {
         ..permitted()
     };
     let apart = |other| Step::Refuse(MemberRefusal::JoinsApart { minor: 6, other });
-    assert_eq!(next_step(&joins((5, 6)), &desired()), Step::AddLearner);
+    assert_eq!(
+        next_step(&joins((5, 6)), &desired()),
+        Step::Perform(Operation::AddLearner)
+    );
     assert_eq!(
         next_step(&joins((5, 5)), &desired()),
         apart(5),
@@ -435,7 +438,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
     let step = |observed: &Case| next_step(observed, &desired());
     let runs = |cluster| step(&at(Adoption::Runs, cluster));
     assert_eq!(runs(None), Step::LookAtCluster);
-    assert_eq!(runs(lives(Listed::Voter, 2, false)), Step::Adopt);
+    assert_eq!(runs(lives(Listed::Voter, 2, false)), Step::Perform(Operation::Adopt));
     assert_eq!(runs(lives(Listed::Voter, 2, true)), Step::MoveLeader);
     assert!(matches!(runs(lives(Listed::Voter, 1, false)), Step::Refuse(_)));
     assert_eq!(
@@ -445,14 +448,14 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
     // Its data is neither set aside nor its member removed, whatever the cluster says.
     let stopped = at(Adoption::Stopped, lives(Listed::Not, 2, false));
     assert_eq!(step(&stopped), Step::Refuse(MemberRefusal::FormerStopped));
-    assert_eq!(step(&at(Adoption::Begun, None)), Step::Adopt);
+    assert_eq!(step(&at(Adoption::Begun, None)), Step::Perform(Operation::Adopt));
     let started = at(Adoption::Renaming, None);
     assert_eq!(step(&started), Step::AwaitHealth);
     let answers = Case {
         answers: Some(Answer::Voter),
         ..started
     };
-    assert_eq!(step(&answers), Step::Rename);
+    assert_eq!(step(&answers), Step::Perform(Operation::Rename));
 }
 
 #[test]
@@ -482,12 +485,12 @@ fn a_port_for_peers_changes_with_two_urls_for_a_while() {
         ..desired()
     };
     let step = |peer_url, restart_needed| next_step(&running(peer_url, restart_needed), &desired);
-    assert_eq!(step(PeerUrl::Other, true), Step::AddUrl);
+    assert_eq!(step(PeerUrl::Other, true), Step::Perform(Operation::AddUrl));
     assert_eq!(step(PeerUrl::Both, true), Step::Install(Start::Restart));
-    assert_eq!(step(PeerUrl::Both, false), Step::SettleUrl);
+    assert_eq!(step(PeerUrl::Both, false), Step::Perform(Operation::SettleUrl));
     assert_eq!(step(PeerUrl::Wanted, false), Step::Done);
     // What an earlier version of this provider left: it listens at the wanted port, and the list has the former one.
-    assert_eq!(step(PeerUrl::Other, false), Step::AddUrl);
+    assert_eq!(step(PeerUrl::Other, false), Step::Perform(Operation::AddUrl));
     // A port that another process has is no reason to stop the member.
     let taken = Case {
         port_taken: Some((2390, "nginx (process 7)".to_owned())),

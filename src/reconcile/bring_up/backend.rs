@@ -20,7 +20,7 @@ pub enum Links<V, L> {
     Missing(L),
 }
 
-/// What performs the steps, for one member. It decides nothing.
+/// Performs the steps that every kind of member has. It decides nothing.
 #[async_trait]
 pub trait Backend: Sync {
     /// What was seen on the member's server.
@@ -69,10 +69,6 @@ pub trait Backend: Sync {
     /// Takes the cluster's lock.
     async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
 
-    /// Brings the program that a restart needs, if it is not there. Returns what is there then.
-    async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
-    /// Whether the member's log holds entries that the wanted version can't read.
-    async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
     /// The error for a server that still differs after the files were written again and again.
     fn not_kept(&self, seen: &Self::Seen) -> Self::Error;
     /// Brings all files into place, and starts the member so.
@@ -82,23 +78,8 @@ pub trait Backend: Sync {
         start: Start,
         survey: Option<&Self::Survey>,
     ) -> Result<Self::Seen, Self::Error>;
-    /// Replaces certificates that have expired.
-    async fn renew(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
-    /// Stops the member, and leaves everything of it where it is.
-    async fn stop(&self) -> Result<(), Self::Error>;
     /// Stops the member, and sets its data aside.
     async fn set_aside(&self) -> Result<(), Self::Error>;
-    /// Has the member connect to its peers where they are now.
-    async fn redial(&self) -> Result<(), Self::Error>;
-
-    /// Stops the member's former service, and starts the member with the same data.
-    async fn adopt(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Self::Seen, Self::Error>;
-    /// Makes the member's name its peer URL, if the others can connect to it by that. Returns whether that changed anything.
-    async fn rename(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
-    /// Gives the member the peer URLs again that it had in `survey`.
-    async fn undo_rename(&self, survey: &Self::Survey);
-    /// Writes down that the member was taken over.
-    async fn end_adoption(&self) -> Result<(), Self::Error>;
 
     /// Moves the leadership away from the member, if it leads. A failure costs an election and nothing more.
     async fn hand_over(&self, survey: &Self::Survey);
@@ -108,15 +89,7 @@ pub trait Backend: Sync {
     async fn remove(&self, survey: &Self::Survey, id: u64) -> Result<(), Self::Error>;
     /// Asks for a learner's promotion until the member list has it as a voter.
     async fn promote(&self, survey: &Self::Survey, id: u64) -> Result<(), Self::Error>;
-    /// Adds the member as a learner, and waits until the others can resolve its name.
-    async fn add_learner(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
-    /// Adds the wanted peer URL to those that the member list has of this member.
-    async fn add_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
-    /// Makes the wanted peer URL the only one.
-    async fn settle_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
 
-    /// How many founders have started, this member included, as far as their servers can be reached.
-    async fn founders_started(&self) -> usize;
     /// Asks the member for itself. With `caught_up`, a voter has to have applied all that the cluster has committed.
     async fn ask(&self, caught_up: bool) -> Result<Result<Self::Status, Self::NoAnswer>, Self::Error>;
     /// The same for the decision.

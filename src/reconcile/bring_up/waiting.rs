@@ -32,35 +32,21 @@ impl<B: Backend> Run<'_, B> {
         Ok(())
     }
 
-    /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
-    pub(super) async fn glance(&mut self, observed: &Observed) -> Result<bool, Obstacle<B::Error>> {
-        let goes_on = |memory: &Memory, cluster| goes_on_out_of_turn(observed, memory, &self.wish.desired, cluster);
-        if self.turn.is_some() || !goes_on(&self.memory, Cluster::NoQuorum) {
-            return Ok(false);
-        }
-        let survey = self.backend.survey().await?;
-        if !goes_on(&self.memory, self.cluster(survey.as_ref())) {
-            return Ok(false);
-        }
-        self.saw(survey.as_ref());
-        Ok(true)
-    }
-
-    fn cluster(&self, survey: Option<&B::Survey>) -> Cluster {
+    pub(super) fn cluster(&self, survey: Option<&B::Survey>) -> Cluster {
         survey.map_or(Cluster::NoQuorum, |survey| {
             let list = self.backend.list(survey);
             Cluster::Lives(list.lives(self.backend.peer_url(survey), self.backend.data_id(&self.seen)))
         })
     }
 
-    fn saw(&mut self, survey: Option<&B::Survey>) {
+    pub(super) fn saw(&mut self, survey: Option<&B::Survey>) {
         self.scope = survey.map(|survey| self.backend.list(survey).answering());
         self.memory.copied = self.backend.copied(&self.seen, survey);
         self.memory.cluster = Some(self.cluster(survey));
     }
 
     pub(super) async fn give_turn_away(&mut self) {
-        self.survey = None;
+        self.use_survey();
         if let Some(turn) = self.turn.take() {
             turn.end().await;
         }
@@ -68,7 +54,7 @@ impl<B: Backend> Run<'_, B> {
 
     pub(super) async fn let_others_first(&mut self) -> Result<(), Obstacle<B::Error>> {
         self.give_turn_away().await;
-        while self.restarting.as_ref().is_some_and(Restarting::others_wait) {
+        while self.others_wait() {
             self.limits.pause(SOON).await.map_err(|_| self.stopped())?;
             if Instant::now() >= self.limits.deadline {
                 return Err(Obstacle::Late(Late));
@@ -141,10 +127,11 @@ impl<B: Backend> Run<'_, B> {
         }
     }
 
-    /// Waits until every member reaches every other one, as far as they answered before.
-    pub(super) async fn verify(&self) -> Result<B::Verified, Obstacle<B::Error>> {
+    /// Waits until every member reaches every other one, as far as they answered before. If it `yields`, members that wait for a restart get
+    /// the turn first.
+    pub(super) async fn verify(&mut self, yields: bool) -> Result<B::Verified, Obstacle<B::Error>> {
         let (backend, began) = (self.backend, Instant::now());
-        let until = self.limits.deadline.min(began + VERIFY);
+        let mut until = self.limits.deadline.min(began + VERIFY);
         let (mut pause, longest) = LOOKS;
         let (mut waited, mut last) = (Waited::from_now(), None);
         loop {
@@ -152,6 +139,10 @@ impl<B: Backend> Run<'_, B> {
                 Links::Connected(verified) => return Ok(verified),
                 Links::Missing(lacks) => lacks,
             };
+            if yields && self.session.only_others_restart(&self.wish.server) {
+                self.give_turn_away().await;
+                until = self.limits.deadline.min(Instant::now() + VERIFY);
+            }
             if Instant::now() >= until {
                 return Err(backend.is_unconnected(began.elapsed(), lacks).await.into());
             }

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Backend, Decided, DesiredState, Each, Established, Establishing, Fleet, Obstacle};
-use crate::membership::founding::{Founding, Seen, found, found_again};
+use super::{Backend, Decided, DesiredState, Each, Established, Establishing, Fleet, Kind, Obstacle};
+use crate::membership::founding::{Founding, FoundingRefusal, Seen, found, found_again};
+use crate::membership::k3s;
 use crate::membership::preflight::judge;
 use crate::membership::vacating::{Leaving, Listed, There, Vacating, decide};
 use crate::membership::whereabouts::{Misplaced, Server, misplaced, stays_as};
@@ -22,8 +23,11 @@ impl<B: Backend> Establishing<'_, B> {
     ) -> Result<Decided<B::Snapshot>, Obstacle> {
         let fleet = self.fleet(look);
         let places = self.places(&fleet.staying);
-        self.identify(wish, &places, &fleet.staying).await?;
-        let permits = self.found(wish, &fleet, done)?;
+        self.identify(wish, &places, &fleet.staying, look).await?;
+        let permits = match self.change.kind {
+            Kind::Etcd => self.found(wish, &fleet, done)?,
+            Kind::K3s { .. } | Kind::K3sWithoutEtcd => self.found_k3s(wish, &fleet, done)?,
+        };
         if permits {
             if wish == DesiredState::FoundAgain {
                 snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
@@ -38,6 +42,9 @@ impl<B: Backend> Establishing<'_, B> {
         let votes = founded != Some(false) || done.founded;
         let vacating = self.vacate(votes, &places, &fleet, look).await?;
         self.try_out(&fleet.staying, look, done).await?;
+        if !self.backend.last_checks().await {
+            return Err(Obstacle::Preflight);
+        }
         Ok(Decided {
             permits,
             snapshot,
@@ -57,7 +64,13 @@ impl<B: Backend> Establishing<'_, B> {
     }
 
     /// Refuses servers that are at the machines of others: every view with such an address would be wrong.
-    async fn identify(&self, wish: DesiredState, places: &Places, staying: &Each) -> Result<(), Obstacle> {
+    async fn identify(
+        &self,
+        wish: DesiredState,
+        places: &Places,
+        staying: &Each,
+        look: &B::Look,
+    ) -> Result<(), Obstacle> {
         let mut wrong = misplaced(places);
         if wish != DesiredState::Views {
             // The decision on founding judges servers of other clusters.
@@ -67,7 +80,7 @@ impl<B: Backend> Establishing<'_, B> {
             wrong.retain(|_, wrong| !wrong.is_empty());
         }
         if wrong.is_empty() && self.change.before.is_some() {
-            wrong = self.backend.answered_by_others(staying).await;
+            wrong = self.backend.answered_by_others(look, staying).await;
         }
         match wrong.is_empty() {
             true => Ok(()),
@@ -101,6 +114,26 @@ impl<B: Backend> Establishing<'_, B> {
         }
     }
 
+    /// Whether one server gets the right to found a k3s cluster.
+    fn found_k3s(
+        &self,
+        wish: DesiredState,
+        fleet: &Fleet,
+        done: &mut Established<B::Snapshot>,
+    ) -> Result<bool, Obstacle> {
+        let (id, has_etcd) = (&self.change.token, self.change.kind != Kind::K3sWithoutEtcd);
+        done.founded |= !has_etcd || k3s::is_founded(&fleet.k3s);
+        let founder = match k3s::misfits(id, &fleet.k3s, wish == DesiredState::Found) {
+            _ if has_etcd && wish != DesiredState::Views => k3s::found(id, &fleet.k3s).map(Some),
+            misfits if misfits.is_empty() => Ok(None),
+            misfits => Err(misfits),
+        };
+        let reason = |(name, why)| (name, vec![FoundingRefusal::K3s(why)]);
+        let founder = founder.map_err(|all| Obstacle::Founding(all.into_iter().map(reason).collect()))?;
+        done.founders = founder.map(|name| BTreeSet::from([name]));
+        Ok(done.founders.is_some())
+    }
+
     /// What becomes of the servers that leave. `votes`: whether their members may have a vote.
     async fn vacate(
         &self,
@@ -112,7 +145,7 @@ impl<B: Backend> Establishing<'_, B> {
         let Some(before) = self.change.before.as_ref().filter(|_| !fleet.leaving.is_empty()) else {
             return Ok(BTreeMap::new());
         };
-        let by_list = votes && !before.recovers;
+        let by_list = votes && !before.recovers && self.change.kind != Kind::K3sWithoutEtcd;
         let members = match by_list {
             true => self.backend.survey(look).await,
             false => None,
@@ -131,6 +164,8 @@ impl<B: Backend> Establishing<'_, B> {
             let decision = match (by_list, there) {
                 (true, there) => decide(&Leaving { there, listed }),
                 (false, None) => Vacating::LeftBehind,
+                // A single k3s server may be a whole cluster.
+                (false, there) if self.change.kind != Kind::Etcd => decide(&Leaving { there, listed }),
                 (
                     false,
                     Some(There {

@@ -87,7 +87,7 @@ impl Backend for Scripted {
         self.fleet.clone()
     }
 
-    async fn answered_by_others(&self, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
         self.answered.clone()
     }
 
@@ -160,6 +160,7 @@ fn change(servers: &[&str], before: Option<&[&str]>) -> Change {
         ((*name).to_owned(), server)
     };
     Change {
+        kind: Kind::Etcd,
         token: "t".to_owned(),
         servers: servers.iter().enumerate().map(place).collect(),
         before: before.map(|before| Before {
@@ -328,6 +329,7 @@ async fn what_is_refused_changes_nothing() {
 async fn a_server_leaves_after_the_others_have_their_views() {
     let mut backend = Scripted {
         fleet: Fleet {
+            k3s: BTreeMap::new(),
             staying: running(&["a1", "b1"]),
             leaving: running(&["c1"]),
         },
@@ -401,6 +403,7 @@ async fn what_may_have_been_founded_is_not_risked() {
     }
     let backend = Scripted {
         fleet: Fleet {
+            k3s: BTreeMap::new(),
             staying,
             leaving: BTreeMap::from([("d1".to_owned(), unreached())]),
         },

@@ -1,5 +1,7 @@
 //! Performs the steps of bringing a member up on simulated servers. The loop is the one that ships: [`crate::reconcile::bring_up`].
 
+mod etcd;
+mod k3s;
 mod member;
 
 use std::collections::BTreeSet;
@@ -7,7 +9,6 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::Instant;
 
 use super::call::{Outcome, Why};
 use super::etcd::{Survey, Violation, World};
@@ -18,15 +19,13 @@ use super::shared::Shared;
 use super::turn::{Process, name, servers};
 use crate::membership::damage::{Damage, by_list, copied};
 use crate::membership::incarnation::Incarnation;
-use crate::membership::member::{Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
+use crate::membership::member::{Adoption, Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
 use crate::membership::member_list::MemberList;
-use crate::reconcile::bring_up::{Backend, DesiredState, Links, Obstacle, bring_up};
+use crate::reconcile::bring_up::{self, Backend, DesiredState, Links, Obstacle};
 use crate::reconcile::limits::Limits;
 
 /// How long a call may take.
 const DEADLINE: Duration = Duration::from_secs(300);
-/// How long etcd may refuse a change of the member list before it is asked again.
-const AGAIN: Duration = Duration::from_millis(500);
 
 /// A member that is to be there, as its plan has it.
 pub(super) struct BringUp {
@@ -55,6 +54,7 @@ pub(super) struct Member<'a> {
     pub plan: &'a BringUp,
     /// Of the cluster.
     pub token: u32,
+    pub k3s: bool,
     pub limits: Limits,
     /// The members' last answers.
     pub last: Mutex<Option<Survey>>,
@@ -75,6 +75,7 @@ impl BringUp {
             world,
             process,
             plan: self,
+            k3s: world.lock().k3s,
             token,
             limits: process.limits(DEADLINE),
             last: Mutex::new(None),
@@ -84,7 +85,10 @@ impl BringUp {
             desired: self.desired(token),
         };
         let before = (!self.existed).then(|| process.note_newest(self.server, Some(self.object.clone())));
-        let done = bring_up(&member, &process.session, &wish, &member.limits).await;
+        let done = match member.k3s {
+            true => bring_up::k3s::bring_up(&member, &process.session, &wish, &member.limits).await,
+            false => bring_up::etcd::bring_up(&member, &process.session, &wish, &member.limits).await,
+        };
         if let (Some(before), Err(_)) = (before, &done) {
             process.note_newest(self.server, before);
         }
@@ -93,7 +97,9 @@ impl BringUp {
             Err(Obstacle::Refused(refusal, _)) => Outcome::Failed(Why::Member(refusal)),
             Err(Obstacle::Halted(_)) => Outcome::Failed(Why::Halted),
             Err(Obstacle::Late(_)) => Outcome::Failed(Why::Late),
-            Err(Obstacle::Stopped { runs }) => Outcome::Stopped { runs },
+            Err(Obstacle::Stopped { runs }) => Outcome::Stopped {
+                runs: runs && !member.k3s,
+            },
             Err(Obstacle::Step(Why::Stopped)) => Outcome::Stopped { runs: false },
             Err(Obstacle::Step(why)) => Outcome::Failed(why),
         }
@@ -137,19 +143,29 @@ impl Backend for Member<'_> {
                 Some(_) => Data::Member,
                 None => Data::Empty,
             },
-            restored: false,
+            restored: machine.restores && machine.log.is_some(),
             service: match machine.process {
+                _ if machine.foreign => Service::Stopped,
                 Runs::Running(_) => Service::Running,
+                Runs::Crashed if self.k3s => Service::Running,
                 Runs::Failed => Service::Failed,
                 Runs::Stopped | Runs::Crashed => Service::Stopped,
             },
             installed: self.is_installed(machine),
-            restart_needed: machine.files.is_some_and(|files| files != self.plan.wanted) || machine.restart_pending,
+            restart_needed: machine.files.is_some_and(|files| files != self.plan.wanted)
+                || machine.restart_pending
+                || (self.k3s && !self.is_installed(machine)),
             expired: false,
             authority_ended: false,
-            port_taken: None,
+            port_taken: (machine.port_taken && !machine.runs()).then(|| (2380, "nginx".to_owned())),
             last_minor: machine.last_minor(),
-            adoption: None,
+            adoption: match (machine.foreign, machine.adopting, machine.runs()) {
+                (false, false, _) => None,
+                (true, _, true) => Some(Adoption::Runs),
+                (true, false, false) => Some(Adoption::Stopped),
+                (_, true, false) => Some(Adoption::Begun),
+                (false, true, true) => Some(Adoption::Renaming),
+            },
             elsewhere: None,
             other_peer_url: machine.files.is_some_and(|files| files.port != self.plan.wanted.port),
         }
@@ -231,7 +247,7 @@ impl Backend for Member<'_> {
         let (server, own) = (name(self.plan.server), seen.log.filter(|_| !seen.runs()));
         let Some(survey) = survey else {
             let world = self.world.lock();
-            let log = own.filter(|log| world.histories[log.history].token == self.token)?;
+            let log = own.filter(|log| !self.k3s && world.histories[log.history].token == self.token)?;
             let founders = self.plan.servers.iter();
             let founders = founders.map(|server| (founding_id(*server).into(), name(*server)));
             return copied(&server, log.id.into(), &founders.collect());
@@ -245,21 +261,6 @@ impl Backend for Member<'_> {
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
         self.world.take_lock(self.process, survey, limits).await
-    }
-
-    async fn bring_program(&self, _: &Machine) -> Result<Option<Machine>, Why> {
-        Ok(None)
-    }
-
-    /// Of a member that has run 3.6.
-    async fn has_old_entries(&self, seen: &Machine) -> Result<bool, Why> {
-        let runs = match seen.process {
-            Runs::Running(wanted) => Some(wanted.minor),
-            _ => seen.last_minor(),
-        };
-        let looks = self.plan.wanted.minor >= 7 && runs == Some(6);
-        let old = |world: &mut World| Ok(world.machines[self.plan.server].log.is_some_and(|log| log.old_entries));
-        Ok(looks && self.script(old).await?)
     }
 
     async fn install(&self, seen: &Machine, start: Start, survey: Option<&Survey>) -> Result<Machine, Why> {
@@ -281,14 +282,13 @@ impl Backend for Member<'_> {
             if waits && self.process.session.try_line().is_none() {
                 world.note("started out of turn");
             }
-            self.files_and_start(world, seen, start, survey.map(|survey| &survey.list))?;
+            match self.k3s {
+                true => self.start_k3s(world, start)?,
+                false => self.files_and_start(world, seen, start, survey.map(|survey| &survey.list))?,
+            }
             Ok(world.machines[server].clone())
         })
         .await
-    }
-
-    async fn renew(&self, _: &Machine) -> Result<Machine, Why> {
-        unreachable!("no certificate ends here")
     }
 
     async fn set_aside(&self) -> Result<(), Why> {
@@ -300,39 +300,13 @@ impl Backend for Member<'_> {
             world.note("set aside");
             let machine = &mut world.machines[server];
             machine.end(Runs::Stopped);
-            machine.log = None;
+            (machine.log, machine.tombstone) = (None, false);
+            if self.k3s {
+                (machine.permit, machine.joining) = (None, None);
+            }
             Ok(())
         })
         .await
-    }
-
-    async fn stop(&self) -> Result<(), Why> {
-        unreachable!("no authority ends here")
-    }
-
-    async fn redial(&self) -> Result<(), Why> {
-        self.script(|world| {
-            world.note("connected again");
-            world.connect_again(self.plan.server);
-            Ok(())
-        })
-        .await
-    }
-
-    async fn adopt(&self, _: &Machine, _: Option<&Survey>) -> Result<Machine, Why> {
-        unreachable!("nothing is taken over here")
-    }
-
-    async fn rename(&self, _: &Survey) -> Result<bool, Why> {
-        unreachable!("nothing is taken over here")
-    }
-
-    async fn undo_rename(&self, _: &Survey) {
-        unreachable!("nothing is taken over here")
-    }
-
-    async fn end_adoption(&self) -> Result<(), Why> {
-        unreachable!("nothing is taken over here")
     }
 
     async fn hand_over(&self, survey: &Survey) {
@@ -354,7 +328,19 @@ impl Backend for Member<'_> {
             world.may_remove(history, id, survey, locked)?;
             Ok(world.remove(history, id))
         })
-        .await
+        .await?;
+        if self.k3s && survey.own == Some(id) {
+            // `forget` of `k3s_server/steps.rs`.
+            self.script(|world| {
+                let machine = &mut world.machines[self.plan.server];
+                if machine.log.is_none() {
+                    machine.end(Runs::Stopped);
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     async fn promote(&self, survey: &Survey, id: u64) -> Result<(), Why> {
@@ -365,35 +351,6 @@ impl Backend for Member<'_> {
             Ok(world.promote(history, id))
         })
         .await
-    }
-
-    async fn add_learner(&self, survey: &Survey) -> Result<(), Why> {
-        self.until_listed(|world| {
-            let locked = self.is_locked(world, survey);
-            world.may_add(survey.history, survey, locked)?;
-            Ok(world.add_learner(survey.history, self.plan.server, self.plan.wanted.port))
-        })
-        .await
-    }
-
-    async fn add_url(&self, survey: &Survey) -> Result<(), Why> {
-        self.update(survey, |own| own.urls | url(self.plan.wanted.port)).await
-    }
-
-    async fn settle_url(&self, survey: &Survey) -> Result<(), Why> {
-        self.world.lock().note("another port");
-        self.update(survey, |_| url(self.plan.wanted.port)).await
-    }
-
-    async fn founders_started(&self) -> usize {
-        self.world.moment().await;
-        let (world, plan) = (self.world.lock(), self.plan);
-        let others = plan.founders.intersection(&plan.servers);
-        let started = others
-            .filter(|other| **other != plan.server)
-            .map(|other| &world.machines[*other])
-            .filter(|machine| machine.up && machine.permit.is_none() && machine.running_log().is_some());
-        1 + started.count()
     }
 
     async fn ask(&self, caught_up: bool) -> Result<Result<Says, ()>, Why> {
@@ -423,7 +380,7 @@ impl Backend for Member<'_> {
         self.world.moment().await;
         let world = self.world.lock();
         let machine = &world.machines[self.plan.server];
-        Ok(!machine.up || machine.runs())
+        Ok(!machine.up || machine.runs() || (self.k3s && machine.process == Runs::Crashed))
     }
 
     async fn has_ended(&self) -> Why {
@@ -440,7 +397,7 @@ impl Backend for Member<'_> {
         let mut world = self.world.lock();
         let (own, scope) = (self.plan.server, scope.map(servers));
         let in_scope = |server: &Server| *server == own || scope.as_ref().is_none_or(|scope| scope.contains(server));
-        if !self.plan.existed {
+        if !self.plan.existed && !self.k3s {
             for server in self.plan.servers.iter().filter(|server| in_scope(server)) {
                 let machine = &mut world.machines[*server];
                 machine.founded |= machine.up && machine.token == Some(self.token);

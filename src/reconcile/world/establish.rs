@@ -16,9 +16,9 @@ use super::machine::{Machine, Ports, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, servers};
 use crate::membership::founding::{Founding, Holding, Seen, found_again, known};
-use crate::membership::whereabouts;
+use crate::membership::{k3s, whereabouts};
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Left, Members, clear_all, kept};
-use crate::reconcile::establish::{self, Before, Change, Established, establish};
+use crate::reconcile::establish::{self, Before, Change, Established, Kind, establish};
 use view::View;
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -66,6 +66,9 @@ pub(super) struct Former {
     pub founders: Servers,
     /// Whether the plan has seen that it is founded.
     pub founded: bool,
+    /// Whether the refresh has seen that its permits are gone.
+    pub stranded: bool,
+    pub recovers: bool,
 }
 
 /// What was done, for the state.
@@ -103,21 +106,28 @@ fn holding(machine: &Machine, ports: &Ports) -> Holding {
     }
 }
 
-/// What becomes of a founding that was begun.
-pub(super) fn again(world: &World, token: u32, founders: &Servers, ports: &Ports) -> Founding {
+/// Whether a founding that was begun needs new permits.
+pub(super) fn is_stranded(world: &World, token: u32, founders: &Servers, ports: &Ports) -> bool {
     let servers = &ports.keys().copied().collect();
+    if world.k3s {
+        return k3s::is_stranded(&world.k3s_on_all(servers));
+    }
     let removed = seen(world, &founders.difference(servers).copied().collect(), ports);
-    found_again(
+    let again = found_again(
         &token.to_string(),
         &names(founders),
         &seen(world, servers, ports),
         &removed,
         false,
-    )
+    );
+    matches!(again, Founding::Permit(_))
 }
 
 /// Whether the cluster was founded, as far as its servers tell.
 pub(super) fn is_known(world: &World, token: u32, founders: &Servers, servers: &Servers) -> Option<bool> {
+    if world.k3s {
+        return k3s::known(&world.k3s_on_all(servers));
+    }
     known(
         &token.to_string(),
         &names(founders),
@@ -202,15 +212,27 @@ impl<'a> Cluster<'a> {
         let is_new = |server: &&Server| {
             before.is_none_or(|before| !before.servers.contains(*server)) || places.machine(**server) != **server
         };
+        let kind = match self.world.lock().k3s {
+            true => Kind::K3s {
+                stranded: before.is_some_and(|before| before.stranded),
+            },
+            false => Kind::Etcd,
+        };
         let change = Change {
+            kind,
             token: self.token.to_string(),
             servers: servers.iter().map(place).collect(),
             before: before.map(|before| Before {
                 servers: names(&before.servers),
                 founders: names(&before.founders),
-                recovers: false,
+                recovers: before.recovers,
             }),
-            fresh: servers.iter().filter(is_new).copied().map(name).collect(),
+            fresh: servers
+                .iter()
+                .filter(|server| kind == Kind::Etcd && is_new(server))
+                .copied()
+                .map(name)
+                .collect(),
             moved: names(moved),
         };
         let view = View {

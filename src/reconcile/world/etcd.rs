@@ -2,6 +2,8 @@
 
 mod addresses;
 mod changes;
+mod k3s;
+mod starting;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +36,8 @@ pub(super) struct World {
     pub unfit: BTreeSet<u32>,
     /// Whether the cluster is to be founded from a snapshot.
     pub restores: bool,
+    /// Whether etcd runs in k3s.
+    pub k3s: bool,
     /// The processes of the provider that were killed, whose locks end by themselves.
     pub killed: Vec<u32>,
     next_id: Id,
@@ -76,6 +80,7 @@ impl World {
             owners: BTreeMap::new(),
             unfit: BTreeSet::new(),
             restores: false,
+            k3s: false,
             killed: Vec::new(),
             next_id: 1000,
             seen: BTreeMap::new(),
@@ -243,6 +248,7 @@ impl World {
         for history in 0..self.histories.len() {
             self.elect(history)?;
             self.replicate(history);
+            self.manage_learners(history);
             if self.histories[history]
                 .lock
                 .is_some_and(|lock| self.killed.contains(&lock))
@@ -352,6 +358,7 @@ impl World {
             } else {
                 Process::Failed
             };
+            self.machines[server].tombstone = self.k3s;
             self.machines[server].end(process);
         }
         for id in nameless {
@@ -379,116 +386,5 @@ impl World {
             }
         }
         Ok(())
-    }
-
-    /// A start of the service: `etcd/unit/guard.sh`, and then etcd itself.
-    pub(super) fn start(&mut self, server: Server) -> Result<(), Violation> {
-        let machine = &self.machines[server];
-        let Some(files) = machine.files.filter(|_| machine.up) else {
-            return Ok(());
-        };
-        self.unsettled = true;
-        self.connect_again(server);
-        if self.machines[server].log.is_none() {
-            if let Some(listed) = self.machines[server].joining.take() {
-                self.machines[server].permit = None;
-                self.machines[server].log = self.join(server, &listed, files);
-            } else if self.machines[server].founding.is_empty() {
-                // A permit without the configuration for it waits for that.
-                self.machines[server].end(Process::Failed);
-                return Ok(());
-            } else if let Some(token) = self.machines[server].permit.take() {
-                self.machines[server].log = self.found(server, token, files)?;
-            }
-        }
-        let machine = &mut self.machines[server];
-        (machine.permit, machine.joining) = (None, None);
-        let Some(log) = &mut machine.log else {
-            machine.end(Process::Failed);
-            return Ok(());
-        };
-        let of = &self.histories[log.history];
-        let listed = of
-            .list()
-            .get(&log.id)
-            .filter(|own| own.server == server && of.led && !of.over);
-        if listed.is_some_and(|own| !own.is_dialled_at(files.port)) {
-            return Err(format!(
-                "s{server} starts at port {}, and the others dial it elsewhere",
-                files.port
-            ));
-        }
-        let unreadable = files.minor < log.minor || (files.minor >= 7 && log.old_entries);
-        if unreadable || self.unfit.contains(&files.options) {
-            machine.end(Process::Failed);
-            return Ok(());
-        }
-        log.minor = files.minor;
-        log.old_entries |= files.minor <= 5;
-        machine.end(Process::Running(files));
-        Ok(())
-    }
-
-    /// A restart of the service.
-    pub(super) fn restart(&mut self, server: Server) -> Result<(), Violation> {
-        if let Some(log) = self.machines[server].running_log().copied()
-            && self.histories[log.history].leader == Some(log.id)
-            && !self.is_copy(server)
-        {
-            self.histories[log.history].leader = None;
-        }
-        self.machines[server].end(Process::Stopped);
-        self.start(server)
-    }
-
-    /// `existing`: some member that answers has exactly the list that this one was given.
-    fn join(&mut self, server: Server, listed: &List, files: Wanted) -> Option<Log> {
-        let mut peers = { self.machines.iter().enumerate() }
-            .filter(|(other, peer)| peer.knows_leader && self.are_connected(server, *other));
-        let history = peers.find_map(|(_, peer)| peer.running_log())?.history;
-        let list = self.histories[history].list();
-        let own = list.iter().find(|(_, one)| one.server == server);
-        // It starts with no other peer URL than the list has (`advertiseMatchesCluster`).
-        let id = *own
-            .filter(|(_, one)| list.keys().eq(listed.keys()) && one.urls == url(files.port))?
-            .0;
-        self.note("join");
-        Some(Log {
-            history,
-            id,
-            length: 0,
-            minor: files.minor,
-            old_entries: false,
-        })
-    }
-
-    /// `new`, with the founding permit.
-    fn found(&mut self, server: Server, token: u32, files: Wanted) -> Result<Option<Log>, Violation> {
-        let machine = &self.machines[server];
-        if machine.restores != self.restores || machine.restores && !machine.snapshot {
-            return Err(format!("s{server} founds without the data that it is to have"));
-        }
-        let founders = machine.founding.clone();
-        let same = |of: &History| of.token == token && of.founders == founders && !of.over;
-        let id = founding_id(server);
-        let history = match self.histories.iter().position(same) {
-            Some(history) => history,
-            None => {
-                self.histories.push(History::new(token, &founders));
-                self.histories.len() - 1
-            }
-        };
-        let of = &self.histories[history];
-        if of.led && of.list().get(&id).is_some_and(|own| own.started) {
-            return Err(format!("s{server} founds, and has founded before"));
-        }
-        self.note("found");
-        Ok(Some(Log {
-            history,
-            id,
-            length: 1,
-            minor: files.minor,
-            old_entries: files.minor <= 5,
-        }))
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Listed {
     pub voter: bool,
     /// Whether it has said its name.
     pub started: bool,
+    /// Whether its peer URL is still the address from before its adoption.
+    pub by_address: bool,
 }
 
 /// The peer URL with this port.
@@ -74,6 +76,7 @@ impl History {
                 urls: url(*port),
                 voter: true,
                 started: false,
+                by_address: false,
             };
             (founding_id(*server), listed)
         };

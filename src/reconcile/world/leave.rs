@@ -1,13 +1,14 @@
 //! Performs the steps of a member's leaving on simulated servers. The loop is the one that ships: [`crate::reconcile::leave`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::call::{Outcome, Why};
-use super::etcd::{Survey, World};
+use super::etcd::{Survey, Violation, World};
 use super::machine::{Machine, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, servers};
@@ -16,6 +17,7 @@ use crate::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::membership::member_list::{Entry, MemberList};
 use crate::reconcile::leave::{Backend, DesiredState, Obstacle, WithoutMember, leave};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::list_change::{Unconfirmed, until_confirmed};
 use crate::reconcile::turn::Lock;
 
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -108,6 +110,34 @@ impl Lock for HeldLock {
 }
 
 impl Shared {
+    /// Asks etcd for a change of the member list. `ask` returns whether etcd made it. Now and then an answer is lost.
+    pub(super) async fn until_listed<M: Future<Output = ()>>(
+        &self,
+        limits: &Limits,
+        ask: impl Fn(&mut World) -> Result<bool, Violation>,
+        mend: impl Fn() -> M,
+    ) -> Result<(), Why> {
+        let made = AtomicBool::new(false);
+        let request = || async {
+            self.moment().await;
+            let mut world = self.lock();
+            let done = ask(&mut world).map_err(|violation| world.violated(violation))?;
+            made.fetch_or(done, Ordering::Relaxed);
+            (done && !world.chance.once_in(8)).then_some(()).ok_or(())
+        };
+        let is_listed = |_| async {
+            (!self.lock().chance.once_in(8))
+                .then(|| made.load(Ordering::Relaxed))
+                .ok_or(())
+        };
+        until_confirmed(limits, request, is_listed, mend)
+            .await
+            .map_err(|error| match error {
+                Unconfirmed::Stopped => Why::Stopped,
+                Unconfirmed::Late(_) => Why::Late,
+            })
+    }
+
     /// Takes the lock of the cluster that was surveyed, or waits for it.
     pub(super) async fn take_lock(&self, process: &Process, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
         loop {
@@ -218,34 +248,22 @@ impl Backend for Leave<'_> {
 
     async fn remove(&self, survey: &Survey, id: u64, limits: &Limits) -> Result<(), Why> {
         let id = u32::try_from(id).unwrap_or(u32::MAX);
-        loop {
-            self.world.moment().await;
-            {
-                let mut world = self.world.lock();
-                world.tell(|| format!("s{} has {id} removed from {:?}", self.server, survey.list.keys()));
-                let locked = world.has_lock(survey.history, self.process.number);
-                if let Err(violation) = world.may_remove(survey.history, id, survey, locked) {
-                    world.violated(violation);
-                }
-                let owner = world.owners.get(&(survey.history, id, self.server)).cloned();
-                if survey.own == Some(id) && is_superseded(Some(self.object), owner.as_ref()) {
-                    world.violated(format!(
-                        "the member of s{} is removed for an object that it does not belong to",
-                        self.server
-                    ));
-                }
-                // Now and then it is done, and the answer is lost.
-                if world.remove(survey.history, id) && !world.chance.once_in(8) {
-                    return Ok(());
-                }
+        let remove = |world: &mut World| {
+            world.tell(|| format!("s{} has {id} removed from {:?}", self.server, survey.list.keys()));
+            let locked = world.has_lock(survey.history, self.process.number);
+            if let Err(violation) = world.may_remove(survey.history, id, survey, locked) {
+                world.violated(violation);
             }
-            if Instant::now() >= limits.deadline {
-                return Err(Why::Late);
+            let owner = world.owners.get(&(survey.history, id, self.server)).cloned();
+            if survey.own == Some(id) && is_superseded(Some(self.object), owner.as_ref()) {
+                world.violated(format!(
+                    "the member of s{} is removed for an object that it does not belong to",
+                    self.server
+                ));
             }
-            if limits.pause(Duration::from_millis(500)).await.is_err() {
-                return Err(Why::Late);
-            }
-        }
+            Ok(world.remove(survey.history, id))
+        };
+        self.world.until_listed(limits, remove, || async {}).await
     }
 
     async fn off_the_server(&self, how: &Leaving) -> Result<(), Why> {
@@ -265,8 +283,9 @@ impl Backend for Leave<'_> {
             rest(&mut world, self.server);
         } else {
             take_off(&mut world, self.server);
+            let marks = !world.k3s && *how == Leaving::Remove;
             let machine = &mut world.machines[self.server];
-            machine.founded |= machine.up && *how == Leaving::Remove;
+            machine.founded |= machine.up && marks;
         }
         Ok(())
     }

@@ -101,6 +101,12 @@ pub(super) struct Machine {
     /// Servers whose connections with its etcd have fallen silent: they lead to former addresses.
     pub stale: Servers,
     pub log: Option<Log>,
+    /// k3s has noted that its member was removed.
+    pub tombstone: bool,
+    /// Its etcd is under a service that the provider did not make.
+    pub foreign: bool,
+    /// The mark that an adoption has begun.
+    pub adopting: bool,
     pub process: Process,
     /// What its etcd believes; it takes a while to notice that a leader is gone.
     pub knows_leader: bool,
@@ -135,6 +141,9 @@ impl Machine {
             view: Addresses::new(),
             stale: Servers::new(),
             log: None,
+            tombstone: false,
+            foreign: false,
+            adopting: false,
             process: Process::Stopped,
             knows_leader: false,
         }
@@ -200,7 +209,7 @@ impl Machine {
     /// `shared/scripts/remove_member.sh`: its member is stopped and taken away, its data renamed.
     pub(super) fn remove_member(&mut self) {
         self.end(Process::Stopped);
-        self.log = None;
+        (self.log, self.tombstone) = (None, false);
         self.files = None;
         self.give_to(None);
         self.founding.clear();

@@ -1,8 +1,8 @@
 //! Whole clusters, simulated: random servers, wishes, faults and interruptions. The loops are those that ship ([`super::establish`],
-//! [`super::bring_up`], [`super::leave`]). A violation of what must always hold ends the story.
+//! [`super::bring_up`], [`super::leave`], [`super::recover`]), for etcd and for k3s. A violation of what must always hold ends the story.
 //!
 //! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
-//! * [`establish`], [`bring_up`], [`leave`]: perform the steps of the loops.
+//! * [`establish`], [`bring_up`], [`leave`], [`recover`]: perform the steps of the loops.
 //! * [`turn`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
 //! * [`rules`]: what must hold whenever the provider acts.
@@ -18,6 +18,7 @@ mod etcd;
 mod history;
 mod leave;
 mod machine;
+mod recover;
 mod rules;
 mod shared;
 mod story;
@@ -80,6 +81,7 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
             founders: 5,
             processes: 1,
             restored: false,
+            k3s: seed % 2 == 0,
             acts: vec![founds, rolls],
         };
         let mut stage = Stage::new(&story);
@@ -110,6 +112,7 @@ fn a_member_is_not_removed_for_the_object_before_it() {
             founders: 3,
             processes: 1,
             restored: false,
+            k3s: false,
             acts: vec![
                 Act {
                     parallelism: 3,
@@ -152,6 +155,7 @@ fn members_go_on_in_a_block_with_another_name() {
             founders: 3,
             processes: 1,
             restored: false,
+            k3s: false,
             acts: vec![founds, renames],
         };
         let mut stage = Stage::new(&story);
@@ -199,6 +203,12 @@ fn the_stories_tell_of_everything() {
         "data copied",
         "copy replaced",
         "copy moved back",
+        "adopted",
+        "recovered",
+        "k3s founded",
+        "k3s joined",
+        "k3s promoted",
+        "k3s started without a quorum",
     ];
     // What is rare takes more stories.
     while told < 400 || (told < 10000 && wanted.iter().any(|what| !seen.contains_key(what))) {

@@ -2,6 +2,7 @@
 
 mod any;
 mod ending;
+mod events;
 
 use std::cell::RefCell;
 use std::sync::MutexGuard;
@@ -19,6 +20,7 @@ use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::membership::quorum;
 
 pub(super) use any::any_story;
+pub(super) use events::Event;
 
 /// Something that nobody asked for.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +49,7 @@ pub(super) enum Fault {
 /// What the user does next, each as bits of servers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Act {
+    pub event: Option<Event>,
     /// Servers that come or go.
     pub servers: u16,
     /// Servers that stay the cluster's without a member.
@@ -83,6 +86,7 @@ pub(super) struct Story {
     pub processes: usize,
     /// Whether it is founded from a snapshot.
     pub restored: bool,
+    pub k3s: bool,
     pub acts: Vec<Act>,
 }
 
@@ -124,7 +128,7 @@ impl Stage {
     pub(super) fn new(story: &Story) -> Self {
         let servers: Servers = (0..story.founders).collect();
         let mut world = World::new(SERVERS, story.seed);
-        world.restores = story.restored;
+        (world.restores, world.k3s) = (story.restored, story.k3s);
         Self {
             world: Shared::new(world),
             state: State::default(),
@@ -152,6 +156,10 @@ impl Stage {
         let runtime = runtime.map_err(|error| error.to_string())?;
         runtime.block_on(async {
             for (number, act) in story.acts.iter().enumerate() {
+                if let Some(event) = act.event {
+                    self.event(event, act).await?;
+                    continue;
+                }
                 self.wish(act, number == 0);
                 self.act(act).await?;
             }
@@ -295,17 +303,8 @@ impl Stage {
                     run.borrow_mut().stop();
                 }
             };
-            let faults = async {
-                let mut faults = act.faults.clone();
-                faults.sort_by_key(|(when, _)| *when);
-                let start = Instant::now();
-                for (when, fault) in faults {
-                    tokio::time::sleep_until(start + at(when)).await;
-                    self.happen(fault);
-                }
-            };
             let meanwhile = async {
-                tokio::join!(stopped, faults);
+                tokio::join!(stopped, self.faults(act));
                 std::future::pending::<()>().await;
             };
             let both = async { tokio::join!(first, other).0 };
@@ -325,6 +324,16 @@ impl Stage {
             false => run.state,
         };
         Ok(())
+    }
+
+    async fn faults(&self, act: &Act) {
+        let mut faults = act.faults.clone();
+        faults.sort_by_key(|(when, _)| *when);
+        let start = Instant::now();
+        for (when, fault) in faults {
+            tokio::time::sleep_until(start + at(when)).await;
+            self.happen(fault);
+        }
     }
 
     /// The user takes back what was wrong.
@@ -444,6 +453,7 @@ fn wipe(world: &mut World, server: Server) {
     if machine.runs() {
         machine.end(Runs::Crashed);
     }
+    machine.tombstone = false;
     if let Some(log) = machine.log.take() {
         let mut logs = world.machines.iter().filter_map(|machine| machine.log.as_ref());
         // Nothing is left of it that could be lost.

@@ -269,6 +269,7 @@ impl Run {
             phase: Phase::Prepared,
             tainted: false,
             views_differ: false,
+            recovers: false,
         };
         let before = self.state.cluster.clone();
         let Some(before) = before.clone().filter(|before| !before.tainted) else {

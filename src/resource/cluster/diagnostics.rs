@@ -261,12 +261,6 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
 }
 
 fn untouched(name: &str, why: &Untouched) -> Diagnostic {
-    let why = match why {
-        Untouched::NoQuorum => "no quorum of the cluster answers any more".to_owned(),
-        Untouched::Late(late) => late.to_string(),
-        Untouched::Lock(why) => why.clone(),
-        Untouched::ListedAgain => "another run has added its member again".to_owned(),
-    };
     let detail = format!(
         "The remains of a member there were not touched: {why}. Server {name} stays in the state. Apply again."
     );

@@ -16,7 +16,7 @@ use crate::membership::preflight::{Findings, Verdict, judge};
 use crate::membership::whereabouts::Misplaced;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
-use crate::reconcile::establish::{self, Backend, Change, Fleet, Permit};
+use crate::reconcile::establish::{self, Backend, Change, Fleet, Kind, Permit};
 use crate::shared::linking::{Down, Linking, linked, note};
 use crate::shared::members::etcd_client::{EtcdClient, Lent};
 use crate::shared::members::survey::{Survey, survey_as};
@@ -92,6 +92,7 @@ impl<'a> Establishing<'a> {
             recovers,
         });
         Change {
+            kind: Kind::Etcd,
             token: self.cluster.token().to_owned(),
             servers: whereabouts::servers(self.topology, |name| self.fresh.contains(name), |_| None),
             before,
@@ -204,12 +205,13 @@ impl Backend for Establishing<'_> {
             seen.collect()
         };
         Fleet {
+            k3s: BTreeMap::new(),
             staying: each(&look.staying),
             leaving: each(&look.leaving),
         }
     }
 
-    async fn answered_by_others(&self, staying: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(&self, _: &Self::Look, staying: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
         let before = self.before();
         let Some(authorities) = before.and_then(|before| before.cluster.certificate_authorities.as_ref()) else {
             return BTreeMap::new();
@@ -277,7 +279,8 @@ impl Backend for Establishing<'_> {
         let (cluster, topology) = (self.cluster, self.topology);
         let preflight = look.map(|_| &self.preflight);
         let order = { permit.as_ref() }.and_then(|permit| Some(permit.snapshot?.order(cluster, topology)));
-        let permit = permit.map(|_| Permit {
+        let permit = permit.map(|permit| Permit {
+            founders: permit.founders,
             snapshot: order.as_ref(),
         });
         let down = self.link().await;

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use async_trait::async_trait;
 use futures::future::join_all;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
@@ -13,14 +14,16 @@ use super::survivor::{self, QUESTION, Recovering};
 use crate::etcd::layout::{Layout, unit_name};
 use crate::etcd::put_away::{self, Further};
 use crate::host::{Host, PRIVILEGE, RunError, Script};
-use crate::membership::recovery::{Holding, Recovery, RecoveryRefusal, Seen, Wanted, acknowledgement, recover};
+use crate::membership::recovery::{Holding, RecoveryRefusal, Seen, Wanted, acknowledgement};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::{Value, from_value};
+use crate::reconcile::clear::Failure;
+use crate::reconcile::recover::{Backend, Obstacle, recover};
 use crate::shared::members::borrowing::borrow;
 use crate::shared::model::founding::FOUNDED;
-use crate::shared::servers::each::{StepError, on_each, root_file, stamp};
+use crate::shared::servers::each::{on_each, root_file, stamp};
 use crate::topology::ClusterName;
 
 /// The attribute `recovery`.
@@ -222,20 +225,37 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
 impl Recovering<'_> {
     /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
     pub(super) async fn run(&self, planned: &Planned) -> Diagnostics {
-        let wanted = &planned.wanted;
-        let seen = self.look(wanted).await;
-        let fenced = match recover(wanted, &seen) {
-            Recovery::Go(fenced) => fenced,
-            Recovery::Refused(reasons) => return refusals(&self.before.name, &reasons),
-        };
-        let mut diagnostics = self.fence(wanted, &fenced).await;
-        if !diagnostics.has_errors() {
-            diagnostics.append(survivor::go_on(self, wanted).await);
+        match recover(self, &planned.wanted).await {
+            Ok(()) => Diagnostics::new(),
+            Err(Obstacle::Refused(reasons)) => refusals(&self.before.name, &reasons),
+            Err(Obstacle::NotFenced(failed)) => failed
+                .iter()
+                .map(|(name, failure)| not_ready(name, &failure.why))
+                .collect(),
+            Err(Obstacle::Survivor(why)) => survivor::failed(self, &planned.wanted, &why),
         }
-        diagnostics
     }
 
-    async fn look(&self, wanted: &Wanted) -> BTreeMap<String, Seen> {
+    /// The servers whose members say that they know a leader.
+    async fn knowing_a_leader(&self) -> BTreeSet<String> {
+        let Ok(etcd_client) = borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
+            return BTreeSet::new();
+        };
+        let etcd_client = &etcd_client;
+        let asked = self.before.servers.keys().map(|name| async move {
+            let api = etcd_client.to(name, QUESTION).await.ok()?;
+            let status = api.status(QUESTION).await.ok()?;
+            status.has_leader().then(|| name.clone())
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+}
+
+#[async_trait]
+impl Backend for Recovering<'_> {
+    type Reader = survivor::Reader;
+
+    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen> {
         let (topology, after) = (self.topology, wanted.after.as_str());
         let observed = on_each(
             self.connections,
@@ -267,22 +287,7 @@ impl Recovering<'_> {
         seen.collect()
     }
 
-    /// The servers whose members say that they know a leader.
-    async fn knowing_a_leader(&self) -> BTreeSet<String> {
-        let Ok(etcd_client) = borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
-            return BTreeSet::new();
-        };
-        let etcd_client = &etcd_client;
-        let asked = self.before.servers.keys().map(|name| async move {
-            let api = etcd_client.to(name, QUESTION).await.ok()?;
-            let status = api.status(QUESTION).await.ok()?;
-            status.has_leader().then(|| name.clone())
-        });
-        join_all(asked).await.into_iter().flatten().collect()
-    }
-
-    /// Stops the others for good; their data is renamed.
-    async fn fence(&self, wanted: &Wanted, fenced: &BTreeSet<String>) -> Diagnostics {
+    async fn fence(&self, wanted: &Wanted, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
         let mut servers = self.before.servers.clone();
         servers.retain(|name, _| fenced.contains(name));
         let script = Script::new("stopping the member of the cluster that lost its quorum")
@@ -302,10 +307,20 @@ impl Recovering<'_> {
         let failed = done
             .await
             .into_iter()
-            .filter_map(|(name, outcome)| Some((name, outcome.err()?)));
-        failed
-            .map(|(name, error)| not_ready(&name, "Its member could not be stopped", &error))
-            .collect()
+            .filter_map(|(name, outcome)| Some((name, outcome.err()?.into())));
+        failed.collect()
+    }
+
+    async fn read_log(&self, wanted: &Wanted) -> Result<Self::Reader, String> {
+        survivor::read_log(self, wanted).await
+    }
+
+    async fn remake(&self, wanted: &Wanted, reader: Self::Reader) -> Result<(), String> {
+        survivor::remake(self, wanted, reader).await
+    }
+
+    async fn until_it_leads(&self, wanted: &Wanted) -> Result<(), String> {
+        survivor::leads(self, &wanted.survivor).await
     }
 }
 
@@ -320,8 +335,10 @@ async fn made_for(host: &Host, unit: &str, data: &str, token: &str) -> Result<bo
     Ok(host.run_checked(&script).await?.value("restored") == Some(token))
 }
 
-fn not_ready(name: &str, what: &str, error: &StepError) -> Diagnostic {
-    let text = format!("{what}: {error}. The survivor was not touched. The next apply continues from here.");
+fn not_ready(name: &str, why: &str) -> Diagnostic {
+    let text = format!(
+        "Its member could not be stopped: {why}. The survivor was not touched. The next apply continues from here."
+    );
     Diagnostic::error(format!("Server {name} is not ready"), text).at(Path::of("servers").key(name))
 }
 

@@ -216,7 +216,7 @@ pub async fn prepare(
         true => look_up::begin(script, cluster),
         false => script.line(look_up::FORGET).line(format!("forget_look_up {cluster}")),
     };
-    if let Some(Permit { snapshot: order }) = permit {
+    if let Some(Permit { snapshot: order, .. }) = permit {
         // The token first: a permit never stands without it.
         script = script
             .line(HAS_LOG)

@@ -42,32 +42,25 @@ pub(super) struct Recovering<'a> {
     pub within: Duration,
 }
 
-/// Has the survivor go on. Safe to repeat.
-pub(super) async fn go_on(recovering: &Recovering<'_>, wanted: &Wanted) -> Diagnostics {
-    let name = &wanted.survivor;
-    match remake(recovering, wanted).await {
-        Ok(()) => Diagnostics::new(),
-        Err(why) => {
-            let text = format!("{why}. Its data was not deleted, and the next apply continues from here.");
-            let summary = format!(
-                "The cluster {} is not recovered from server {name} yet",
-                recovering.before.name
-            );
-            Diagnostic::error(summary, text)
-                .at(Path::of("recovery").attribute("survivor"))
-                .into()
-        }
-    }
+/// The survivor's process that has read its log.
+pub(super) struct Reader {
+    host: Host,
+    process: String,
 }
 
-async fn remake(recovering: &Recovering<'_>, wanted: &Wanted) -> Result<(), String> {
+/// The error for a step that failed on the survivor.
+pub(super) fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) -> Diagnostics {
+    let (cluster, name) = (&recovering.before.name, &wanted.survivor);
+    let text = format!("{why}. Its data was not deleted, and the next apply continues from here.");
+    let summary = format!("The cluster {cluster} is not recovered from server {name} yet");
+    Diagnostic::error(summary, text)
+        .at(Path::of("recovery").attribute("survivor"))
+        .into()
+}
+
+pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &Wanted) -> Result<Reader, String> {
     let (cluster, name) = (recovering.before, &wanted.survivor);
     let model = cluster.server(name).map_err(|error| error.to_string())?;
-    let (server, _) = recovering.topology.find(name).map_err(|error| error.to_string())?;
-    let url = recovering
-        .topology
-        .peer_url(server)
-        .map_err(|error| error.to_string())?;
     let host = recovering
         .connections
         .connect(model, recovering.within, false)
@@ -78,6 +71,21 @@ async fn remake(recovering: &Recovering<'_>, wanted: &Wanted) -> Result<(), Stri
         .line(include_str!("catch_up.sh"));
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
     caught_up(recovering, &host, name, &output).await?;
+    let process = output.value("process").unwrap_or_default().to_owned();
+    Ok(Reader { host, process })
+}
+
+pub(super) async fn remake(
+    recovering: &Recovering<'_>,
+    wanted: &Wanted,
+    Reader { host, process }: Reader,
+) -> Result<(), String> {
+    let (cluster, name) = (recovering.before, &wanted.survivor);
+    let (server, _) = recovering.topology.find(name).map_err(|error| error.to_string())?;
+    let url = recovering
+        .topology
+        .peer_url(server)
+        .map_err(|error| error.to_string())?;
     let token = root_file(format!("/etc/etcd/{}/token", cluster.name), &wanted.after);
     let script = survivors(
         "making the survivor's data that of a cluster of its own",
@@ -85,7 +93,7 @@ async fn remake(recovering: &Recovering<'_>, wanted: &Wanted) -> Result<(), Stri
         wanted,
     )
     .set("stamp", stamp())
-    .set("process", output.value("process").unwrap_or_default())
+    .set("process", process)
     .set("name", name)
     .set("initial_cluster", format!("{name}={url}"))
     .set("peer_url", url)
@@ -94,7 +102,7 @@ async fn remake(recovering: &Recovering<'_>, wanted: &Wanted) -> Result<(), Stri
     .write_file(&token)
     .line(include_str!("go_on.sh"));
     host.run_checked(&script).await.map_err(|error| error.to_string())?;
-    leads(recovering, name).await
+    Ok(())
 }
 
 fn survivors(title: &str, cluster: &ClusterModel, wanted: &Wanted) -> Script {
@@ -161,7 +169,7 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
 }
 
 /// Waits until the survivor leads the cluster that it is.
-async fn leads(recovering: &Recovering<'_>, name: &str) -> Result<(), String> {
+pub(super) async fn leads(recovering: &Recovering<'_>, name: &str) -> Result<(), String> {
     let deadline = Instant::now() + LEADS;
     let etcd_client = borrow(
         recovering.connections,

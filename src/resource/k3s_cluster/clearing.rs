@@ -4,29 +4,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use async_trait::async_trait;
 
 use super::{FOUNDED, K3sClusterResource, WholeResource, whole};
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{MOUNTS, Script};
 use crate::membership::k3s::Data;
-use crate::membership::vacating::{Leaving, Listed, There, Vacating, VacatingRefusal, decide};
-use crate::membership::whereabouts::{Machine, Misplaced, Server, stays_as};
+use crate::membership::vacating::VacatingRefusal;
+use crate::membership::whereabouts::{Machine, Misplaced, Server};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
+use crate::reconcile::clear::{Clear, Cleared, Failure, Left, Members};
 use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::k3s::observe::{Observation, observe};
 use crate::shared::k3s::{DATA, etcd_client, unit};
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{Survey, survey_as};
-use crate::shared::members::turn::{Turn, take_lock};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::renamed;
-use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::refounding::TAINTED;
 use crate::shared::servers::connections::Connections;
-use crate::shared::servers::each::{Each, StepError, on_each, stamp};
+use crate::shared::servers::each::{Each, on_each, stamp};
 use crate::shared::servers::mounted;
 use crate::shared::servers::whereabouts;
 use crate::topology::{ClusterName, translation};
@@ -52,13 +51,6 @@ impl Before {
         })
     }
 
-    /// The servers that are not in the new map.
-    pub(super) fn leaving(&self, now: &K3sClusterModel) -> BTreeMap<String, ServerModel> {
-        let mut leaving = self.whole.cluster.servers.clone();
-        leaving.retain(|name, _| !now.servers.contains_key(name));
-        leaving
-    }
-
     /// The name of the server that a machine's member is of. Servers that were made by an earlier version have its address alone.
     fn name_of(&self, machine: &Machine) -> Option<String> {
         let said = machine.member.as_ref()?;
@@ -70,48 +62,7 @@ impl Before {
         found.map(|(name, _)| name.to_string())
     }
 
-    /// What becomes of each server that is to leave. Asks the members that stay for the member list.
-    pub(super) async fn vacating(
-        &self,
-        connections: &Connections,
-        stay: &BTreeMap<String, Server>,
-        leaving: &Each<Observation>,
-    ) -> BTreeMap<String, Vacating> {
-        if leaving.is_empty() {
-            return BTreeMap::new();
-        }
-        let embedded = self.whole.translation.is_some();
-        let listed = match self.founded && embedded {
-            true => self.listed(connections).await,
-            false => None,
-        };
-        let decided = leaving.iter().map(|(name, outcome)| {
-            let there = outcome.as_ref().ok().map(|seen| There {
-                runs: seen.holding.runs,
-                data: matches!(seen.holding.data, Data::Etcd | Data::Removed).then(|| DATA.to_owned()),
-                stays_as: stays_as(&seen.machine, stay).map(str::to_owned),
-            });
-            let listed = match &listed {
-                Some(members) => members.get(name).map_or(Listed::No, |id| Listed::Yes(*id)),
-                None => Listed::Unknown,
-            };
-            // Without an etcd of its own k3s has no vote that a server that is gone could take along.
-            let decision = match there {
-                None if !embedded || !self.founded => Vacating::LeftBehind,
-                there => decide(&Leaving { there, listed }),
-            };
-            (name.clone(), decision)
-        });
-        decided.collect()
-    }
-
-    /// The IDs of the members by the names of their servers. `None` if no quorum answers.
-    async fn listed(&self, connections: &Connections) -> Option<BTreeMap<String, u64>> {
-        let etcd = self.whole.cluster.as_etcd();
-        Some(members(&self.survey(connections, &etcd).await?))
-    }
-
-    async fn survey(&self, connections: &Connections, etcd: &ClusterModel) -> Option<Survey> {
+    pub(super) async fn survey(&self, connections: &Connections, etcd: &ClusterModel) -> Option<Survey> {
         let WholeResource {
             cluster,
             topology,
@@ -123,35 +74,6 @@ impl Before {
             EtcdClient::new(connections, etcd, topology, Some(tls)).with_peer_urls(translation.as_ref()?.peer_urls());
         survey_as(&etcd_client, "", None, topology).await
     }
-
-    /// Waits for the cluster's lock, and looks at the member list again. Returns those of the servers whose members it still does not have.
-    async fn under_lock(
-        &self,
-        connections: &Connections,
-        servers: &BTreeSet<String>,
-        deadline: Instant,
-    ) -> Result<(Turn, BTreeSet<String>), String> {
-        let etcd = self.whole.cluster.as_etcd();
-        let no_quorum = || "no quorum of the cluster answers any more".to_owned();
-        let mut turn = Turn::take(&connections.session(self.whole.cluster.id()), deadline)
-            .await
-            .map_err(|error| error.to_string())?;
-        let survey = self.survey(connections, &etcd).await.ok_or_else(no_quorum)?;
-        turn.lock(take_lock(&survey, deadline))
-            .await
-            .map_err(|error| error.to_string())?;
-        let Some(survey) = self.survey(connections, &etcd).await else {
-            turn.end().await;
-            return Err(no_quorum());
-        };
-        let listed = members(&survey);
-        let unlisted = servers.iter().filter(|name| !listed.contains_key(*name));
-        Ok((turn, unlisted.cloned().collect()))
-    }
-}
-
-fn members(survey: &Survey) -> BTreeMap<String, u64> {
-    survey.names.iter().map(|(id, name)| (name.clone(), *id)).collect()
 }
 
 /// The servers of a map with the machines that answered.
@@ -203,12 +125,8 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
 }
 
 /// One error for all servers that may not leave the map.
-pub(super) fn refusal(cluster: &K3sClusterModel, vacating: &BTreeMap<String, Vacating>) -> Option<Diagnostic> {
-    let refused = vacating.iter().filter_map(|(name, decision)| match decision {
-        Vacating::Refuse(refusal) => Some((name, refusal)),
-        _ => None,
-    });
-    let refused: Vec<(&String, &VacatingRefusal)> = refused.collect();
+pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, VacatingRefusal>) -> Option<Diagnostic> {
+    let refused: Vec<(&String, &VacatingRefusal)> = refused.iter().collect();
     let (first, _) = refused.first()?;
     let mut detail = String::from("Nothing was changed on any server.\n\n");
     for (name, refusal) in &refused {
@@ -242,68 +160,6 @@ pub(super) fn refusal(cluster: &K3sClusterModel, vacating: &BTreeMap<String, Vac
 }
 
 impl K3sClusterResource {
-    /// Takes the cluster off the servers that left it. Returns those that it could not be taken off: they are still the cluster's.
-    pub(super) async fn clear_removed(
-        &self,
-        before: Option<&Before>,
-        vacating: &BTreeMap<String, Vacating>,
-        leaving: &Each<Observation>,
-        within: Duration,
-    ) -> (BTreeSet<String>, Diagnostics) {
-        let (mut kept, mut diagnostics) = (BTreeSet::new(), Diagnostics::new());
-        let Some(before) = before else {
-            return (kept, diagnostics);
-        };
-        let of = |names: &BTreeSet<String>| {
-            let mut cluster = before.whole.cluster.clone();
-            cluster.servers.retain(|name, _| names.contains(name));
-            cluster
-        };
-        let decided = |decision: &Vacating| -> BTreeSet<String> {
-            let all = vacating.iter().filter(|(_, one)| *one == decision);
-            all.map(|(name, _)| name.clone()).collect()
-        };
-        let mut take = |(refused, said): (BTreeSet<String>, Diagnostics)| {
-            kept.extend(refused);
-            diagnostics.append(said);
-        };
-        take(
-            self.clear(&of(&decided(&Vacating::TakeIfEmpty)), within, "refuse")
-                .await,
-        );
-        let remains = decided(&Vacating::Take);
-        if !remains.is_empty() {
-            match before
-                .under_lock(&self.connections, &remains, Instant::now() + within)
-                .await
-            {
-                Ok((turn, unlisted)) => {
-                    take(self.clear(&of(&unlisted), within, "take").await);
-                    turn.end().await;
-                    let listed: BTreeSet<String> = remains.difference(&unlisted).cloned().collect();
-                    let said = listed
-                        .iter()
-                        .map(|name| remains_of(name, "another run has added its member again"));
-                    take((listed.clone(), said.collect()));
-                }
-                Err(why) => {
-                    let said = remains.iter().map(|name| remains_of(name, &why));
-                    take((remains.clone(), said.collect()));
-                }
-            }
-        }
-        for name in vacating
-            .iter()
-            .filter(|(_, decision)| **decision == Vacating::LeftBehind)
-            .map(|(name, _)| name)
-        {
-            if let Some(Err(error)) = leaving.get(name) {
-                diagnostics.push(not_cleared(&before.whole.cluster, name, &error.to_string()));
-            }
-        }
-        (kept, diagnostics)
-    }
-
     /// Refuses to take the translation away under another program than k3s. All servers are asked first: one that is cleared would lose its peers.
     pub(super) async fn refuse_in_use(&self, cluster: &K3sClusterModel, within: Duration) -> Option<Diagnostic> {
         let service = cluster.service();
@@ -333,84 +189,116 @@ impl K3sClusterResource {
         );
         (!running.is_empty()).then(|| Diagnostic::error("The cluster is still in use", detail).at(Path::of("service")))
     }
+}
 
-    /// Takes the cluster off all of its servers. Returns those that refused, or on which that failed.
-    pub(super) async fn clear(
-        &self,
-        cluster: &K3sClusterModel,
-        within: Duration,
-        data: &str,
-    ) -> (BTreeSet<String>, Diagnostics) {
+/// A cluster as its state has it.
+pub(super) struct Clearing<'a> {
+    pub resource: &'a K3sClusterResource,
+    pub prior: &'a Value,
+    pub cluster: &'a K3sClusterModel,
+    pub within: Duration,
+}
+
+#[async_trait]
+impl Clear for Clearing<'_> {
+    async fn founded(&self) -> Option<bool> {
+        self.resource.founded(self.prior).await
+    }
+
+    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+        let table = ClusterName::parse(&self.cluster.name).map(|name| translation::table_name(&name));
+        let data = match members {
+            Members::Refuse => "refuse",
+            Members::RefuseRunning => "aside",
+            Members::Take => "take",
+        };
+        let script = &Script::new("taking the cluster off the server")
+            .set("cluster", &self.cluster.name)
+            .set("id", self.cluster.id())
+            .set("table", table.unwrap_or_default())
+            .set("stamp", stamp())
+            .set("data", data)
+            .line(MOUNTS)
+            .line(HAS_LOG)
+            .line(include_str!("../../shared/k3s/remove.sh"))
+            .line(include_str!("clear.sh"));
+        let mut servers = self.cluster.servers.clone();
+        servers.retain(|name, _| names.contains(name));
         let cleared = on_each(
-            &self.connections,
-            &cluster.servers,
-            within,
+            &self.resource.connections,
+            &servers,
+            self.within,
             false,
             |_, host| async move {
-                let table = ClusterName::parse(&cluster.name).map(|name| translation::table_name(&name));
-                let script = Script::new("taking the cluster off the server")
-                    .set("cluster", &cluster.name)
-                    .set("id", cluster.id())
-                    .set("table", table.unwrap_or_default())
-                    .set("stamp", stamp())
-                    .set("data", data)
-                    .line(MOUNTS)
-                    .line(HAS_LOG)
-                    .line(include_str!("../../shared/k3s/remove.sh"))
-                    .line(include_str!("clear.sh"));
-                host.run_checked(&script).await
+                let output = host.run_checked(script).await?;
+                Ok(Cleared {
+                    runs: output.value("runs").is_some(),
+                    holds: output.value("holds").map(|_| DATA.to_owned()),
+                    other: output.value("other").map(str::to_owned),
+                    anothers: None,
+                    kept: output.value("kept").map(str::to_owned),
+                    mounted: mounted::read(&output),
+                })
             },
-        )
-        .await;
-        let (mut refused, mut diagnostics) = (BTreeSet::new(), Diagnostics::new());
-        for (name, outcome) in cleared {
-            let at = Path::of("servers").key(&name);
-            match outcome {
-                Ok(output) => {
-                    if output.value("runs").is_some() {
-                        refused.insert(name.clone());
-                        let detail = format!(
-                            "k3s runs there, and would not reach the others any more. It was left as it is. If its etcd_k3s_server is in the state, \
-                             take it out in an apply of its own, and then the server. With `create_before_destroy` Terraform deletes k3s last. If no \
-                             state knows it, leave the server in `servers` and add its etcd_k3s_server: `terraform apply` takes it over.{TAINTED}"
-                        );
-                        let summary = format!("The cluster is still in use on server {name}");
-                        diagnostics.push(Diagnostic::error(summary, detail).at(at.clone()));
-                    }
-                    if let Some(detail) = mounted::refusal(&name, &mounted::read(&output), "k3s is stopped there.") {
-                        refused.insert(name.clone());
-                        let summary = format!("Server {name} could not be cleared");
-                        diagnostics.push(Diagnostic::error(summary, detail).at(at.clone()));
-                    }
-                    if output.value("holds").is_some() {
-                        refused.insert(name.clone());
-                        let detail = format!(
-                            "It did not leave the cluster, and may be the last that has its data. Bring its etcd_k3s_server back, apply, and take it \
-                             out when others have joined. If the data is not needed, move /var/lib/rancher/k3s away there.{TAINTED}"
-                        );
-                        let summary = format!("The cluster has data on server {name}");
-                        diagnostics.push(Diagnostic::error(summary, detail).at(at.clone()));
-                    }
-                    if let Some(path) = output.value("kept") {
-                        let detail = format!("It is in {path} there.");
-                        diagnostics.push(Diagnostic::warning(format!("Data was kept on server {name}"), detail));
-                    }
-                    if let Some(other) = output.value("other") {
-                        let detail = format!("It belongs to a cluster of the same name with another ID, {other}.");
-                        diagnostics.push(Diagnostic::warning(format!("Server {name} was left as it is"), detail));
-                    }
-                }
-                Err(StepError::Connections(error)) => diagnostics.push(not_cleared(cluster, &name, &error.to_string())),
-                Err(StepError::Run(error)) => {
-                    refused.insert(name.clone());
-                    diagnostics.push(
-                        Diagnostic::error(format!("Server {name} could not be cleared"), error.to_string()).at(at),
-                    );
-                }
-            }
-        }
-        (refused, diagnostics)
+        );
+        cleared
+            .await
+            .into_iter()
+            .map(|(name, outcome)| (name, outcome.map_err(Failure::from)))
+            .collect()
     }
+}
+
+/// The errors and warnings about servers that were to be cleared.
+pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Diagnostics {
+    let all = left.iter().flat_map(|(name, left)| match left {
+        Left::Cleared(cleared) => of_cleared(name, cleared),
+        Left::Behind(why) => vec![not_cleared(cluster, name, why)],
+        Left::Failed(why) => vec![error(name, format!("Server {name} could not be cleared"), why.clone())],
+        Left::Untouched(why) => vec![remains_of(name, &why.to_string())],
+    });
+    all.collect()
+}
+
+fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
+    let mut all = Vec::new();
+    if cleared.runs {
+        let detail = format!(
+            "k3s runs there, and would not reach the others any more. It was left as it is. If its etcd_k3s_server is in the state, \
+             take it out in an apply of its own, and then the server. With `create_before_destroy` Terraform deletes k3s last. If no \
+             state knows it, leave the server in `servers` and add its etcd_k3s_server: `terraform apply` takes it over.{TAINTED}"
+        );
+        all.push(error(
+            name,
+            format!("The cluster is still in use on server {name}"),
+            detail,
+        ));
+    }
+    if let Some(detail) = mounted::refusal(name, &cleared.mounted, "k3s is stopped there.") {
+        all.push(error(name, format!("Server {name} could not be cleared"), detail));
+    }
+    if cleared.holds.is_some() {
+        let detail = format!(
+            "It did not leave the cluster, and may be the last that has its data. Bring its etcd_k3s_server back, apply, and take it \
+             out when others have joined. If the data is not needed, move /var/lib/rancher/k3s away there.{TAINTED}"
+        );
+        all.push(error(name, format!("The cluster has data on server {name}"), detail));
+    }
+    if let Some(path) = &cleared.kept {
+        all.push(Diagnostic::warning(
+            format!("Data was kept on server {name}"),
+            format!("It is in {path} there."),
+        ));
+    }
+    if let Some(other) = &cleared.other {
+        let detail = format!("It belongs to a cluster of the same name with another ID, {other}.");
+        all.push(Diagnostic::warning(format!("Server {name} was left as it is"), detail));
+    }
+    all
+}
+
+fn error(server: &str, summary: String, detail: String) -> Diagnostic {
+    Diagnostic::error(summary, detail).at(Path::of("servers").key(server))
 }
 
 fn remains_of(name: &str, why: &str) -> Diagnostic {

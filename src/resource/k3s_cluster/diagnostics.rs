@@ -2,30 +2,60 @@
 
 use std::collections::BTreeMap;
 
+use super::clearing;
+use crate::membership::founding::FoundingRefusal;
 use crate::membership::k3s::K3sRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
+use crate::reconcile::establish::{Established, Obstacle};
 use crate::shared::k3s::model::K3sClusterModel;
-use crate::shared::k3s::observe;
 use crate::shared::members::complaints::Kind;
 use crate::shared::ownership::former;
-use crate::shared::servers::each::Each;
+use crate::shared::servers::whereabouts;
 
-/// Says where data of a former k3s lies, before an empty cluster is founded.
-pub(super) fn set_aside(cluster: &str, observed: &Each<observe::Observation>) -> Option<Diagnostic> {
-    let places = observed.iter().filter_map(|(server, outcome)| {
-        let aside = &outcome.as_ref().ok()?.aside;
-        (!aside.is_empty()).then(|| (server.clone(), aside.clone()))
-    });
-    former::set_aside(Kind::K3s, cluster, &places.collect())
+/// The errors of a change that was refused before anything was written. `checks` has those of the last checks.
+pub(super) fn refusal(cluster: &K3sClusterModel, obstacle: &Obstacle, checks: Option<Diagnostics>) -> Diagnostics {
+    match obstacle {
+        Obstacle::Misplaced(wrong) => whereabouts::refusal(&cluster.name, wrong, &cluster.servers).into(),
+        Obstacle::Founding(refusals) => refusals_of(cluster, refusals),
+        Obstacle::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
+        Obstacle::Preflight | Obstacle::Snapshot(_) => checks.unwrap_or_else(|| {
+            Diagnostic::error("The change was refused", "Nothing was changed on any server.").into()
+        }),
+    }
+}
+
+/// The errors and warnings about single servers, after a change.
+pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) -> Diagnostics {
+    let at = |name: &str| Path::of("servers").key(name);
+    let mut all: Diagnostics = former::set_aside(Kind::K3s, &cluster.name, &done.aside)
+        .into_iter()
+        .collect();
+    for (name, failure) in &done.unwritten {
+        let detail = format!(
+            "Its translation of addresses may be as before. A later apply brings it up to date. If the server is gone for good, remove it \
+             from the configuration. {}",
+            failure.why
+        );
+        all.push(Diagnostic::warning(format!("Server {name} was not reached"), detail).at(at(name)));
+    }
+    for (name, failure) in &done.failed {
+        let detail = format!("Its addresses could not be put into place: {}", failure.why);
+        all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
+    }
+    all.append(clearing::explain(cluster, &done.left));
+    all
 }
 
 /// One error for each server that is in the way.
-pub(super) fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, K3sRefusal>) -> Diagnostics {
+fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<FoundingRefusal>>) -> Diagnostics {
     let name = &cluster.name;
-    let is_there = |refusal: &K3sRefusal| matches!(refusal, K3sRefusal::OtherCluster { name: of, .. } if of == name);
-    let mut is_there = refusals.values().any(is_there);
-    let all = refusals.iter().map(|(server, refusal)| {
+    let is_there = |refusal: &FoundingRefusal| matches!(refusal, FoundingRefusal::K3s(K3sRefusal::OtherCluster { name: of, .. }) if of == name);
+    let mut is_there = refusals.values().flatten().any(is_there);
+    let all = refusals
+        .iter()
+        .flat_map(|(server, all)| all.iter().map(move |one| (server, one)));
+    let all = all.map(|(server, refusal)| {
         let mut detail = format!("Server {server} {refusal}.\nNothing was changed on any server.");
         if std::mem::take(&mut is_there) {
             detail.push_str(&former::how_to_keep(Kind::K3s, name, &cluster.servers));

@@ -4,6 +4,7 @@
 mod answering;
 mod clearing;
 mod diagnostics;
+mod establishing;
 mod founded;
 mod import;
 mod links;
@@ -12,15 +13,13 @@ mod refresh;
 mod rules;
 mod schema;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::membership::k3s::{K3sRefusal, Seen, found, is_founded, misfit, tokens};
-use crate::membership::vacating::Vacating;
-use crate::membership::whereabouts::misplaced;
+use crate::membership::k3s::tokens;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -29,9 +28,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
+use crate::reconcile::clear::{Left, clear_all, kept};
+use crate::reconcile::establish::establish;
+use crate::shared::k3s::API_PORT;
 use crate::shared::k3s::model::{self, K3sClusterModel};
 use crate::shared::k3s::peers::peers;
-use crate::shared::k3s::{API_PORT, observe};
 use crate::shared::linking;
 use crate::shared::model::cluster::{ClusterModel, not_written};
 use crate::shared::model::founding::FOUNDED;
@@ -42,14 +43,11 @@ use crate::shared::ownership::founded::as_known;
 use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
 use crate::shared::servers::blind;
-use crate::shared::servers::connections::{ConnectionError, Connections};
-use crate::shared::servers::each::{StepError, on_each};
-use crate::shared::servers::whereabouts;
+use crate::shared::servers::connections::Connections;
 use crate::topology::{FailureDomainWarning, ServerName, Topology, Translation};
-use clearing::Before;
-use diagnostics::{refusals_of, set_aside};
+use clearing::{Before, Clearing};
+use establishing::Establishing;
 use founded::is_at_stake;
-use prepare::prepare;
 
 const CREATE: Duration = Duration::from_secs(60);
 const READ: Duration = Duration::from_secs(20);
@@ -105,130 +103,53 @@ impl K3sClusterResource {
             return refused(diagnostics);
         };
         fill(&mut planned, &whole);
-        let found_now = prior.is_null() || prior.get("founding").as_str() == Some(STRANDED);
-        let founded = self.founded(&prior).await;
-        let before = Before::of(&as_known(&prior, founded));
-        let leave = { before.iter() }
-            .flat_map(|before| before.leaving(&whole.cluster))
-            .collect();
-        let look = async |servers| {
-            on_each(&self.connections, servers, within, false, |_, host| {
-                let cluster = &whole.cluster;
-                async move { observe::observe(&host, cluster).await }
-            })
-            .await
-        };
-        let (observed, leaving) = tokio::join!(look(&whole.cluster.servers), look(&leave));
-        let servers = observe::seen(&observed);
-        let places = clearing::places(&whole, &prior, before.as_ref(), &observed);
-        let mut wrong = misplaced(&places);
-        if wrong.is_empty() {
-            wrong = self
-                .answered_by_others(&whole, (&prior, &planned), &places, &observed)
-                .await;
-        }
-        if !wrong.is_empty() {
-            let cluster = &whole.cluster;
-            return refused(whereabouts::refusal(&cluster.name, &wrong, &cluster.servers).into());
-        }
-        let embedded = whole.translation.is_some();
-        let mut permit = None;
-        if found_now && embedded {
-            match found(whole.cluster.id(), &servers) {
-                Ok(server) => {
-                    permit = Some(server);
-                    diagnostics.append(set_aside(&whole.cluster.name, &observed).into_iter().collect());
-                }
-                Err(refusals) => return refused(refusals_of(&whole.cluster, &refusals)),
-            }
-        } else {
-            let misfits = { servers.iter() }.filter_map(|(name, seen)| match seen {
-                Seen::Reached(holding) => Some((name.clone(), misfit(whole.cluster.id(), holding)?)),
-                Seen::Unreached(why) if prior.is_null() => Some((name.clone(), K3sRefusal::Unreached(why.clone()))),
-                Seen::Unreached(_) => None,
-            });
-            let misfits: BTreeMap<String, K3sRefusal> = misfits.collect();
-            if !misfits.is_empty() {
-                return refused(refusals_of(&whole.cluster, &misfits));
-            }
-        }
-        let vacating = match &before {
-            Some(before) => before.vacating(&self.connections, &places, &leaving).await,
-            None => BTreeMap::new(),
-        };
-        if let Some(refusal) = clearing::refusal(&whole.cluster, &vacating) {
-            return refused(refusal.into());
-        }
-        if let Some(before) = &before {
-            let leaving = K3sClusterModel {
-                servers: leave.clone(),
-                ..before.whole.cluster.clone()
-            };
-            if let Some(refusal) = self.refuse_in_use(&leaving, within).await {
-                return refused(refusal.into());
-            }
-        }
+        let before = Before::of(&prior);
         let former = before.as_ref().map(|before| &before.whole);
-        let unlinked = whole.link(&self.connections, former, within).await;
-        if unlinked.has_errors() {
-            return refused(unlinked);
+        let backend = Establishing {
+            former: Clearing {
+                resource: self,
+                prior: &prior,
+                cluster: &former.unwrap_or(&whole).cluster,
+                within,
+            },
+            before: before.as_ref(),
+            whole: &whole,
+            planned: &planned,
+            refused: OnceLock::new(),
+        };
+        let change = backend.change(prior.get("founding").as_str() == Some(STRANDED));
+        let session = self.connections.session(whole.cluster.id());
+        let done = establish(&backend, &session, &change, within).await;
+        if let Some(obstacle) = &done.obstacle {
+            return refused(diagnostics::refusal(
+                &whole.cluster,
+                obstacle,
+                backend.refused.into_inner(),
+            ));
         }
-        let whole = &whole;
-        let permit = permit.as_deref();
-        let written = on_each(
-            &self.connections,
-            &whole.cluster.servers,
-            within,
-            false,
-            |name, host| async move { prepare(&host, whole, name, permit == Some(name)).await },
-        )
-        .await;
-        let (mut unwritten, mut failed) = (BTreeSet::new(), BTreeSet::new());
-        for (name, outcome) in written {
-            let at = Path::of("servers").key(&name);
-            match outcome {
-                Ok(()) => {}
-                Err(StepError::Connections(error @ ConnectionError::Connect(_))) if !prior.is_null() => {
-                    let detail = format!(
-                        "Its translation of addresses is as before. A later apply brings it up to date. If the server is gone for good, remove it \
-                         from the configuration. {error}"
-                    );
-                    diagnostics.push(Diagnostic::warning(format!("Server {name} was not reached"), detail).at(at));
-                    let session = self.connections.session(whole.cluster.id());
-                    session.says_first(&not_written(&name));
-                    unwritten.insert(name);
-                }
-                Err(error) => {
-                    diagnostics.push(
-                        Diagnostic::error(
-                            format!("Server {name} is not ready"),
-                            format!("Its addresses could not be put into place: {error}"),
-                        )
-                        .at(at),
-                    );
-                    failed.insert(name);
-                }
-            }
+        diagnostics.append(diagnostics::of_servers(&whole.cluster, &done));
+        for name in done.unwritten.keys() {
+            session.says_first(&not_written(name));
         }
         if planned.get("founding").is_unknown() {
-            let founded = !embedded || (!prior.is_null() && founded == Some(true)) || is_founded(&servers);
-            planned.set("founding", if founded { FOUNDED } else { PREPARED });
+            planned.set("founding", if done.founded { FOUNDED } else { PREPARED });
         }
-        let (kept, said) = self.clear_removed(before.as_ref(), &vacating, &leaving, within).await;
-        diagnostics.append(said);
         if let Some(former) = former {
             let is_cleared = |name: &str| {
-                matches!(vacating.get(name), Some(Vacating::Take | Vacating::TakeIfEmpty)) && !kept.contains(name)
+                done.left
+                    .iter()
+                    .any(|(one, left)| one == name && matches!(left, Left::Cleared(cleared) if cleared.is_gone()))
             };
             former.unlink(&self.connections, within, is_cleared).await;
         }
+        let (failed, kept) = (done.failed.into_keys().collect(), kept(&done.left));
         if !prior.is_null() {
             unfinished::put_back(&mut planned, &prior, &["rules"], &failed, &kept);
             unfinished::put_back(&mut planned, &prior, &["addresses", "urls"], &BTreeSet::new(), &kept);
         }
         ApplyResponse {
             state: planned,
-            private: ClusterPrivateState::of(unwritten).write(),
+            private: ClusterPrivateState::of(done.unwritten.into_keys().collect()).write(),
             diagnostics,
         }
     }
@@ -462,7 +383,16 @@ impl Resource for K3sClusterResource {
         let diagnostics = match to_model(&request.prior) {
             Ok(cluster) => match self.refuse_in_use(&cluster, within).await {
                 Some(refusal) => refusal.into(),
-                None => self.clear(&cluster, within, "aside").await.1,
+                None => {
+                    let backend = Clearing {
+                        resource: self,
+                        prior: &request.prior,
+                        cluster: &cluster,
+                        within,
+                    };
+                    let left = clear_all(&backend, &cluster.servers.keys().cloned().collect()).await;
+                    clearing::explain(&cluster, &left)
+                }
             },
             Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
         };

@@ -17,6 +17,7 @@ use crate::shared::k3s::{TRUST, directory, unit};
 const PLACE_OF: &str = include_str!("place.sh");
 
 /// The program that a server is to run.
+#[derive(Clone)]
 pub(super) struct Program {
     /// Where it is on the server.
     pub path: String,
@@ -53,6 +54,8 @@ pub(super) struct Installed {
     pub removed: bool,
     /// The certificates of its etcd that have ended: what they are for, and when that was.
     pub ended: BTreeMap<&'static str, OffsetDateTime>,
+    /// Whether it has a write-ahead log of etcd.
+    pub has_data: bool,
     /// The ID of the member whose data it has.
     pub data_id: Option<u64>,
     /// Whether it has the password of its node.
@@ -127,6 +130,7 @@ fn installed(output: &Output) -> Installed {
     ];
     Installed {
         ended: ended(certificates, OffsetDateTime::now_utc()),
+        has_data: output.value("log-head").is_some(),
         data_id: output.value("log-head").and_then(wal::member_id_of_hex),
         configuration: text("configuration"),
         files: (text("unit"), text("guard")),
@@ -145,6 +149,16 @@ fn installed(output: &Output) -> Installed {
         removed: output.value("removed").is_some(),
         kubeconfig: text("kubeconfig").map(Secret::new),
         join_token: text("join-token").map(|token| Secret::new(token.trim())),
+    }
+}
+
+/// Whether k3s failed, or systemd starts it again and again. `output` has `state` and `restarts`.
+pub(super) fn has_failed(output: &Output) -> bool {
+    let restarts = output.value("restarts").and_then(|count| count.parse::<u32>().ok());
+    match output.value("state") {
+        Some("failed") => true,
+        Some("active") => false,
+        _ => restarts.is_some_and(|count| count >= 4),
     }
 }
 

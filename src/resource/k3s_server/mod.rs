@@ -1,5 +1,6 @@
 //! `etcd_k3s_server`: k3s on one server, with the etcd in it or with one outside of it.
 
+mod backend;
 mod bring_up;
 mod complaints;
 mod errors;
@@ -10,13 +11,11 @@ mod leave;
 pub mod model;
 mod object;
 mod plan;
-mod restarting;
 mod shared_options;
 mod state;
 mod steps;
 
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -125,8 +124,6 @@ impl K3sServerResource {
             claim: &claim,
             former: prior.get("running_version").as_str(),
             left: { planned.get("binary").as_str() }.zip(sum),
-            refused: OnceLock::new(),
-            in_doubt: AtomicBool::new(false),
         };
         let thing = thing(whole.server.cluster.id(), &whole.server.server);
         let creating = prior

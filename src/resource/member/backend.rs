@@ -67,7 +67,7 @@ impl BringUp<'_> {
         let (session, limits) = (self.session(), self.connections.limits(self.deadline)?);
         let outcome = {
             // In a box: with all that is awaited in it, it is too large to lie in the caller's.
-            let mut run = Box::pin(bring_up::bring_up(&backend, &session, &wish, &limits));
+            let mut run = Box::pin(bring_up::etcd::bring_up(&backend, &session, &wish, &limits));
             tokio::select! {
                 outcome = &mut run => outcome,
                 () = self.connect_early() => run.await,
@@ -261,25 +261,6 @@ impl Backend for Reached<'_, '_> {
         take_lock(survey, limits.deadline).await.map_err(refused)
     }
 
-    async fn bring_program(&self, sight: &Sight) -> Result<Option<Sight>, BringUpError> {
-        let BringUp {
-            member,
-            version,
-            program,
-            ..
-        } = self.member;
-        if !program.is_to_be_brought(version, &sight.seen) {
-            return Ok(None);
-        }
-        let within = self.member.remaining();
-        binary::provide(self.host, member, version, &sight.seen, program, within).await?;
-        self.observe().await.map(Some)
-    }
-
-    async fn has_old_entries(&self, sight: &Sight) -> Result<bool, BringUpError> {
-        self.member.has_old_entries(self.host, &sight.seen).await
-    }
-
     async fn install(&self, sight: &Sight, start: Start, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
         let (host, Sight { seen, plan }) = (self.host, sight);
         if start == Start::Found {
@@ -292,39 +273,8 @@ impl Backend for Reached<'_, '_> {
         self.member.compared(seen)
     }
 
-    async fn renew(&self, sight: &Sight) -> Result<Sight, BringUpError> {
-        self.member.compared(self.member.renew(self.host, &sight.plan).await?)
-    }
-
     async fn set_aside(&self) -> Result<(), BringUpError> {
         Ok(self.member.set_aside(self.host).await?)
-    }
-
-    async fn stop(&self) -> Result<(), BringUpError> {
-        Ok(self.member.stop(self.host).await?)
-    }
-
-    async fn redial(&self) -> Result<(), BringUpError> {
-        let left = self.member.redial(self.host).await?;
-        *self.left.lock().unwrap_or_else(PoisonError::into_inner) = left;
-        Ok(())
-    }
-
-    async fn adopt(&self, sight: &Sight, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
-        let seen = self.member.adopt(self.host, survey, &sight.seen).await?;
-        self.member.compared(seen)
-    }
-
-    async fn rename(&self, survey: &Survey) -> Result<bool, BringUpError> {
-        self.member.rename(survey).await
-    }
-
-    async fn undo_rename(&self, survey: &Survey) {
-        self.member.undo_rename(survey).await;
-    }
-
-    async fn end_adoption(&self) -> Result<(), BringUpError> {
-        self.member.end_adoption(self.host).await
     }
 
     async fn hand_over(&self, survey: &Survey) {
@@ -354,22 +304,6 @@ impl Backend for Reached<'_, '_> {
 
     async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
         self.member.promote(survey, id).await
-    }
-
-    async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
-        self.member.add_learner(survey).await
-    }
-
-    async fn add_url(&self, survey: &Survey) -> Result<(), BringUpError> {
-        self.member.add_url(survey).await
-    }
-
-    async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
-        self.member.settle_url(survey).await
-    }
-
-    async fn founders_started(&self) -> usize {
-        self.member.count_founders().await
     }
 
     async fn ask(&self, caught_up: bool) -> Result<Result<Status, EtcdClientError>, BringUpError> {
@@ -423,5 +357,74 @@ impl Backend for Reached<'_, '_> {
 
     async fn mend(&self) {
         self.member.end_stale_connections().await;
+    }
+}
+
+#[async_trait]
+impl bring_up::etcd::Backend for Reached<'_, '_> {
+    async fn bring_program(&self, sight: &Sight) -> Result<Option<Sight>, BringUpError> {
+        let BringUp {
+            member,
+            version,
+            program,
+            ..
+        } = self.member;
+        if !program.is_to_be_brought(version, &sight.seen) {
+            return Ok(None);
+        }
+        let within = self.member.remaining();
+        binary::provide(self.host, member, version, &sight.seen, program, within).await?;
+        self.observe().await.map(Some)
+    }
+
+    async fn has_old_entries(&self, sight: &Sight) -> Result<bool, BringUpError> {
+        self.member.has_old_entries(self.host, &sight.seen).await
+    }
+
+    async fn renew(&self, sight: &Sight) -> Result<Sight, BringUpError> {
+        self.member.compared(self.member.renew(self.host, &sight.plan).await?)
+    }
+
+    async fn stop(&self) -> Result<(), BringUpError> {
+        Ok(self.member.stop(self.host).await?)
+    }
+
+    async fn redial(&self) -> Result<(), BringUpError> {
+        let left = self.member.redial(self.host).await?;
+        *self.left.lock().unwrap_or_else(PoisonError::into_inner) = left;
+        Ok(())
+    }
+
+    async fn adopt(&self, sight: &Sight, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
+        let seen = self.member.adopt(self.host, survey, &sight.seen).await?;
+        self.member.compared(seen)
+    }
+
+    async fn rename(&self, survey: &Survey) -> Result<bool, BringUpError> {
+        self.member.rename(survey).await
+    }
+
+    async fn undo_rename(&self, survey: &Survey) {
+        self.member.undo_rename(survey).await;
+    }
+
+    async fn end_adoption(&self) -> Result<(), BringUpError> {
+        self.member.end_adoption(self.host).await
+    }
+
+    async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
+        self.member.add_learner(survey).await
+    }
+
+    async fn add_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+        self.member.add_url(survey).await
+    }
+
+    async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+        self.member.settle_url(survey).await
+    }
+
+    async fn founders_started(&self) -> usize {
+        self.member.count_founders().await
     }
 }

@@ -20,8 +20,7 @@ elif [ -e "$db/etcd/tombstone" ]; then
   exit 78
 elif has_log "$db/etcd"; then
   rm -f "$here/founding-permit" "$here/joining-permit"
-elif [ -f "$here/founding-permit" ]; then
-  rm -f "$here/founding-permit"
+elif rm "$here/founding-permit" 2>/dev/null; then
   sync "$here" 2>/dev/null || sync
   (umask 077; echo 'cluster-init: true' >"$start")
 elif [ -f "$here/joining-permit" ]; then

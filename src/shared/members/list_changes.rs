@@ -2,20 +2,14 @@
 
 use super::survey::QUESTION;
 use crate::etcd::api::{Api, ApiError, Member};
-use crate::reconcile::limits::{Stopped, Waited};
+use crate::reconcile::limits::Stopped;
+use crate::reconcile::list_change::{Unconfirmed, until_confirmed};
 use crate::shared::servers::connections::Connections;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use std::time::Duration;
 use tokio::time::Instant;
 
 /// Why the member list does not show a change.
-#[derive(Debug)]
-pub enum Unlisted {
-    /// Terraform asked to stop.
-    Stopped,
-    /// Its time was up; what the last try gave, if not only a list that is as before.
-    Late(Option<ApiError>),
-}
+pub type Unlisted = Unconfirmed<ApiError>;
 
 impl Unlisted {
     /// Why a member that was to leave is in the list still, and what to do.
@@ -55,8 +49,7 @@ async fn is_listed(voters: &[Api], done: &impl Fn(&[Member]) -> bool) -> Result<
     }
 }
 
-/// Asks for a change until the member list shows it: a change may time out and still be made, and etcd refuses some
-/// for a while (peers must have been connected for 5 s, a learner must have caught up). Where that takes long, `mend` what may be in the way.
+/// Asks for a change until most `voters` have a member list in which it is `done`.
 pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Future<Output = ()>>(
     connections: &Connections,
     deadline: Instant,
@@ -65,25 +58,14 @@ pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Fu
     ask: impl Fn() -> F,
     mend: impl Fn() -> M,
 ) -> Result<(), Unlisted> {
-    let mut waited = Waited::from_now();
-    loop {
-        let asked = ask().await;
-        // No other member is known that could confirm it.
-        if voters.is_empty() && asked.is_ok() {
-            return Ok(());
+    let limits = connections.limits(deadline).map_err(|_| Unlisted::Stopped)?;
+    let done = &done;
+    let confirmed = |accepted| async move {
+        match voters {
+            // No other member is known that could confirm it.
+            [] => Ok(accepted),
+            _ => is_listed(voters, done).await,
         }
-        let last = match (is_listed(voters, &done).await, asked) {
-            (Ok(true), _) => return Ok(()),
-            (_, Err(error)) | (Err(error), Ok(())) => Some(error),
-            (Ok(false), Ok(())) => None,
-        };
-        if Instant::now() >= deadline {
-            return Err(Unlisted::Late(last));
-        }
-        tracing::info!(?last, "waiting for the member list to change");
-        waited.mend(mend()).await;
-        if connections.pause(Duration::from_millis(500)).await.is_err() {
-            return Err(Unlisted::Stopped);
-        }
-    }
+    };
+    until_confirmed(&limits, ask, confirmed, mend).await
 }

@@ -90,11 +90,11 @@ impl World {
                 }
                 observed.cluster = None;
             }
-            Step::Renew => {
+            Step::Perform(Operation::Renew) => {
                 prop_assert!(observed.service == Service::Running && observed.restart_needed);
                 observed.expired = false;
             }
-            Step::Stop => {
+            Step::Perform(Operation::Stop) => {
                 prop_assert!(observed.authority_ended && observed.service == Service::Running);
                 observed.service = Service::Stopped;
             }
@@ -146,7 +146,7 @@ impl World {
                 self.listed = Listed::Not;
                 observed.cluster = None;
             }
-            Step::AddLearner => {
+            Step::Perform(Operation::AddLearner) => {
                 prop_assert!(self.listed == Listed::Not && lives);
                 self.listed = Listed::Unstarted;
                 self.url = PeerUrl::Wanted;
@@ -158,7 +158,7 @@ impl World {
                 self.listed = Listed::Voter;
                 observed.answers = None;
             }
-            Step::Adopt => {
+            Step::Perform(Operation::Adopt) => {
                 let voters = self.others + 1;
                 let alone = voters <= 2 && self.healthy == self.others;
                 prop_assert!(
@@ -181,27 +181,27 @@ impl World {
                 (observed.cluster, observed.answers, observed.port_taken) = (None, None, None);
                 self.leads = false;
             }
-            Step::Rename => {
+            Step::Perform(Operation::Rename) => {
                 prop_assert!(observed.adoption == Some(Adoption::Renaming) && observed.service == Service::Running);
                 observed.adoption = None;
                 observed.cluster = None;
             }
-            Step::AddUrl => {
+            Step::Perform(Operation::AddUrl) => {
                 prop_assert!(lives && self.url == PeerUrl::Other);
                 self.url = PeerUrl::Both;
                 observed.cluster = None;
             }
-            Step::SettleUrl => {
+            Step::Perform(Operation::SettleUrl) => {
                 prop_assert!(lives && self.url == PeerUrl::Both);
                 prop_assert!(observed.service == Service::Running && !observed.restart_needed);
                 self.url = PeerUrl::Wanted;
                 observed.cluster = None;
             }
-            Step::Redial => {
+            Step::Perform(Operation::Redial) => {
                 prop_assert!(observed.service == Service::Running, "without a restart");
                 observed.peers_moved = false;
             }
-            Step::CountFounders => observed.founders_started = Some(self.started_elsewhere + 1),
+            Step::Perform(Operation::CountFounders) => observed.founders_started = Some(self.started_elsewhere + 1),
             Step::AwaitHealth => {
                 let voter = self.listed != Listed::Learner;
                 observed.answers = Some(if voter { Answer::Voter } else { Answer::Learner });
@@ -360,7 +360,7 @@ proptest! {
                             return Ok(());
                         }
                         prop_assert!(!peer_url_differs || world.url == PeerUrl::Wanted || !world.lives(), "{:?} is left", world.url);
-                        let looks = matches!(again, Step::CountFounders | Step::AwaitHealth | Step::LookAtCluster);
+                        let looks = matches!(again, Step::Perform(Operation::CountFounders) | Step::AwaitHealth | Step::LookAtCluster);
                         let late = again == Step::Promote;
                         prop_assert!(looks || late || !verify, "a second run changes something: {again:?}");
                         world.perform(&again)?;
@@ -391,7 +391,7 @@ proptest! {
             // It is known as soon as the cluster was looked at, or the member was asked.
             world.observed.copied = world.observed.cluster.is_some() || world.observed.answers.is_some();
             let step = next_step(&world.observed, &desired);
-            let starts = matches!(step, Step::Install(start) if start != Start::No) || step == Step::Adopt;
+            let starts = matches!(step, Step::Install(start) if start != Start::No) || step == Step::Perform(Operation::Adopt);
             prop_assert!(!starts || world.observed.adoption == Some(Adoption::Begun), "it is started: {step:?}");
             prop_assert!(!matches!(step, Step::MoveLeader | Step::Verify | Step::Promote), "{step:?}");
             if is_end(&step) || starts {

@@ -14,35 +14,17 @@ impl Member<'_> {
     }
 
     /// Asks etcd for a change until the member list shows it.
-    pub(super) async fn until_listed(
-        &self,
-        mut ask: impl FnMut(&mut World) -> Result<bool, Violation>,
-    ) -> Result<(), Why> {
-        loop {
-            self.world.moment().await;
-            {
-                let mut world = self.world.lock();
-                match ask(&mut world) {
-                    Ok(true) => return Ok(()),
-                    Ok(false) => {}
-                    Err(violation) => world.violated(violation),
-                }
-            }
-            if Instant::now() >= self.limits.deadline {
-                return Err(Why::Late);
-            }
-            self.limits.pause(AGAIN).await.map_err(|_| Why::Stopped)?;
-        }
+    pub(super) async fn until_listed(&self, ask: impl Fn(&mut World) -> Result<bool, Violation>) -> Result<(), Why> {
+        self.world.until_listed(&self.limits, ask, || self.mend()).await
     }
 
     /// Changes the member's peer URLs in the member list.
-    pub(super) async fn update(&self, survey: &Survey, urls: impl Fn(&Listed) -> u16) -> Result<(), Why> {
+    pub(super) async fn update(&self, survey: &Survey, change: impl Fn(&mut Listed)) -> Result<(), Why> {
         let Some(own) = survey.own else { return Ok(()) };
         self.until_listed(|world| {
             let locked = self.is_locked(world, survey);
             world.may_update(self.plan.server, locked)?;
-            let listed = world.histories[survey.history].list().get(&own).copied();
-            Ok(listed.is_none_or(|listed| world.update(survey.history, own, urls(&listed))))
+            Ok(world.commit(survey.history, |list| list.get_mut(&own).into_iter().for_each(&change)))
         })
         .await
     }
@@ -83,12 +65,12 @@ impl Member<'_> {
                 }
             }
         }
-        if std::mem::take(&mut machine.cut) {
-            machine.go_down();
-            world.faults += 1;
-            world.unsettled = true;
-            return Err(Why::Unreached);
+        if start == Start::Found
+            && let Err(violation) = world.restore(*server)
+        {
+            world.violated(violation);
         }
+        world.survives(*server)?;
         let ran = world.machines[*server].runs();
         let started = match start {
             Start::No => Ok(()),

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::{Cluster, Places, address, holding, names, went_down};
+use crate::membership::k3s::Seen;
 use crate::membership::preflight::{self, Findings};
 use crate::membership::whereabouts::{self, Misplaced};
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
@@ -73,14 +74,18 @@ impl Backend for View<'_> {
         };
         let staying = names(self.servers);
         let (staying, leaving) = tokio::join!(each(&staying), each(leave));
-        Fleet { staying, leaving }
+        let mut k3s = self.cluster.world.lock().k3s_on_all(self.servers);
+        for (name, _) in staying.iter().filter(|(_, seen)| seen.is_err()) {
+            k3s.insert(name.clone(), Seen::Unreached("down".to_owned()));
+        }
+        Fleet { staying, leaving, k3s }
     }
 
     fn fleet(&self, look: &Fleet) -> Fleet {
         look.clone()
     }
 
-    async fn answered_by_others(&self, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+    async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
         BTreeMap::new()
     }
 
@@ -172,6 +177,10 @@ impl Backend for View<'_> {
                 });
             }
             machine.view = view;
+            if world.k3s {
+                machine.token = Some(token);
+            }
+            let permit = permit.filter(|permit| permit.founders.contains(&name(self.places.machine(server))));
             if permit.is_some() {
                 if machine.log.is_some() {
                     // `not_founded.sh`: another run has founded it meanwhile.

@@ -24,18 +24,10 @@ impl World {
             urls: url(port),
             voter: false,
             started: false,
+            by_address: false,
         };
         self.commit(history, |list| {
             list.insert(id, listed);
-        })
-    }
-
-    /// Changes a member's peer URLs.
-    pub(crate) fn update(&mut self, history: usize, id: Id, urls: u16) -> bool {
-        self.commit(history, |list| {
-            if let Some(own) = list.get_mut(&id) {
-                own.urls = urls;
-            }
         })
     }
 

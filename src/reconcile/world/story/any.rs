@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::{Act, Fault, SERVERS, Story};
+use super::{Act, Event, Fault, SERVERS, Story};
 
 fn any_fault() -> impl Strategy<Value = Fault> {
     let server = 0..SERVERS;
@@ -52,6 +52,10 @@ fn any_act() -> impl Strategy<Value = Act> {
         (1usize..=10, prop::bool::weighted(0.2), interrupted(), interrupted()),
         places,
         prop::collection::vec((when(), any_fault()), 0..5),
+        prop::option::weighted(
+            0.1,
+            prop_oneof![Just(Event::Adoption), any::<u16>().prop_map(Event::Disaster)],
+        ),
     )
         .prop_map(
             |(
@@ -59,6 +63,7 @@ fn any_act() -> impl Strategy<Value = Act> {
                 (parallelism, twice, killed, stopped),
                 (swapped, moved, other_addresses, (creates_first, renamed)),
                 faults,
+                event,
             )| Act {
                 servers,
                 without,
@@ -76,12 +81,26 @@ fn any_act() -> impl Strategy<Value = Act> {
                 killed,
                 stopped,
                 faults,
+                event,
             },
         )
 }
 
-/// Any story.
+/// Any story. One in three is about k3s.
 pub(crate) fn any_story() -> impl Strategy<Value = Story> {
+    prop_oneof![2 => of_etcd(), 1 => of_etcd().prop_map(as_k3s)]
+}
+
+/// k3s has fixed ports and its own versions, and is not adopted, restored or recovered by the provider.
+fn as_k3s(mut story: Story) -> Story {
+    (story.k3s, story.restored) = (true, false);
+    for act in &mut story.acts {
+        (act.event, act.moved, act.upgrade) = (None, 0, false);
+    }
+    story
+}
+
+fn of_etcd() -> impl Strategy<Value = Story> {
     (
         any::<u64>(),
         1usize..=SERVERS,
@@ -94,6 +113,7 @@ pub(crate) fn any_story() -> impl Strategy<Value = Story> {
             founders,
             processes,
             restored,
+            k3s: false,
             acts,
         })
 }

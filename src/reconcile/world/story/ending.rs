@@ -12,16 +12,7 @@ impl Stage {
     /// All faults are gone, and the user applies until nothing changes any more. What was refused is tried again after everything that the
     /// member list has was brought back, as the refusals advise.
     pub(super) async fn bring_to_its_end(&mut self) -> Result<End, Violation> {
-        {
-            let mut world = self.world();
-            for server in 0..SERVERS {
-                let machine = &mut world.machines[server];
-                (machine.cut, machine.full, machine.port_taken) = (false, false, false);
-                world.machines[server].place = 0;
-                boot(&mut world, server);
-            }
-            world.faults += 1;
-        }
+        self.end_faults();
         let end = self.converge().await?;
         if end == End::Whole || !self.can_live() {
             return Ok(end);
@@ -58,6 +49,17 @@ impl Stage {
         Ok(End::WholeAfter(Box::new(end)))
     }
 
+    pub(super) fn end_faults(&self) {
+        let mut world = self.world();
+        for server in 0..SERVERS {
+            let machine = &mut world.machines[server];
+            (machine.cut, machine.full, machine.port_taken) = (false, false, false);
+            world.machines[server].place = 0;
+            boot(&mut world, server);
+        }
+        world.faults += 1;
+    }
+
     /// Members on all of these servers, at the ports that they had.
     async fn bring_back(&mut self, servers: &Servers, end: &End) -> Result<End, Violation> {
         self.config.servers.clone_from(servers);
@@ -75,7 +77,7 @@ impl Stage {
     }
 
     /// The user applies the same until nothing changes any more, and does what each plan says of copied data.
-    async fn converge(&mut self) -> Result<End, Violation> {
+    pub(super) async fn converge(&mut self) -> Result<End, Violation> {
         loop {
             let end = self.apply_until_settled().await?;
             if end == End::Whole || !(self.mend_copies().await? || self.mend_others_first().await?) {

@@ -1,9 +1,8 @@
 //! What a refresh sees.
 
 use super::state::{Phase, State};
-use crate::membership::founding::Founding;
 use crate::membership::incarnation::is_superseded;
-use crate::reconcile::world::establish::{again, is_known};
+use crate::reconcile::world::establish::{is_known, is_stranded};
 use crate::reconcile::world::etcd::World;
 use crate::reconcile::world::history::url;
 use crate::reconcile::world::machine::Process as Runs;
@@ -41,7 +40,8 @@ impl State {
             state.unreached = false;
             state.joins_anew = machine.log.is_none();
             state.drift = machine.log.is_none() || !machine.enabled || machine.files != Some(state.wanted);
-            state.drift |= machine.peers != state.ports;
+            state.drift |= machine.peers != state.ports || machine.foreign || machine.adopting;
+            state.drift |= world.k3s && machine.restart_pending;
             state.drift |= is_superseded(Some(&state.object), machine.object.as_ref());
             state.other_url = false;
             state.runs = machine.runs();
@@ -88,7 +88,7 @@ impl State {
                 Phase::Prepared => Phase::Prepared,
                 Phase::Stranded | Phase::Founded => Phase::Founded,
             }
-        } else if let Founding::Permit(_) = again(world, cluster.token, &cluster.founders, &cluster.ports) {
+        } else if is_stranded(world, cluster.token, &cluster.founders, &cluster.ports) {
             Phase::Stranded
         } else {
             Phase::Prepared

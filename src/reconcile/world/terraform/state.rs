@@ -27,6 +27,8 @@ pub(super) struct ClusterState {
     pub tainted: bool,
     /// A server's view is not what it should be.
     pub views_differ: bool,
+    /// The next change completes its recovery.
+    pub recovers: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -57,6 +59,8 @@ impl ClusterState {
             servers: self.servers.clone(),
             founders: self.founders.clone(),
             founded: founded == Some(true),
+            stranded: self.phase == Phase::Stranded,
+            recovers: self.recovers,
         }
     }
 }
@@ -103,6 +107,19 @@ impl State {
             .retain(|other, one| *other != server || one.object != *object);
         self.deposed
             .retain(|(other, one)| *other != server || one.object != *object);
+    }
+
+    pub(crate) fn token(&self) -> Option<u32> {
+        self.cluster.as_ref().map(|cluster| cluster.token)
+    }
+
+    /// The plan of a recovery: another token, one founder, and no members on the lost servers.
+    pub(crate) fn recover(&mut self, token: u32, survivor: Server, lost: &Servers) {
+        self.members.retain(|server, _| !lost.contains(server));
+        if let Some(cluster) = &mut self.cluster {
+            (cluster.token, cluster.founders, cluster.phase) = (token, [survivor].into(), Phase::Founded);
+            (cluster.recovers, cluster.views_differ) = (true, true);
+        }
     }
 
     /// The ports that its cluster has.

@@ -1,0 +1,82 @@
+//! The steps that bring a member up.
+
+use super::MemberRefusal;
+
+/// How etcd is to be started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// With the permit, as a founder.
+    Found,
+    /// With the joining permit, as a member that was added.
+    Join,
+    /// With the data that it has.
+    Resume,
+    /// With the data and the files that it has. What is wanted of it needs more than its server: its log holds what the wanted version can't
+    /// read, or the others do not know its wanted peer URL.
+    AsItIs,
+    /// Anew, with the data that it has: it runs, and what changes needs that.
+    Restart,
+    /// Anew, as it is, to write a raft snapshot: the log before it holds what the wanted version can't read.
+    Snapshot,
+    /// Not at all: it runs, and what changes needs no restart.
+    No,
+}
+
+/// The next step. `O` has the operations that only one kind of cluster knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step<O = Operation> {
+    /// An operation of this kind of cluster.
+    Perform(O),
+    /// Bring files into place and start etcd so.
+    Install(Start),
+    /// See whether the cluster lives, and how this member stands in its member list.
+    LookAtCluster,
+    /// Give up the turn until the other members of this process were restarted: the leader is the last.
+    LetOthersFirst,
+    /// Move the leadership to another member.
+    MoveLeader,
+    /// Keep aside the data of a member that was taken out of the cluster: it can't come back with it.
+    SetAside,
+    /// Take the member that lost its data out of the member list.
+    RemoveOld,
+    /// Make a voter of another server's learner, which an earlier run left as it is.
+    PromoteOther,
+    /// Take another one out of the member list that never voted: a founder that was given up, or else another server's learner, which can
+    /// join again.
+    RemoveOther,
+    /// Make a voter of it, when it has caught up.
+    Promote,
+    /// Wait until the member answers: enough founders run.
+    AwaitHealth,
+    /// The process runs, and no quorum can be expected before others are created too.
+    Leave,
+    /// Everybody runs: verify every directed pair.
+    Verify,
+    /// It answers; somebody else verifies when the last one has started.
+    Done,
+    /// Not allowed.
+    Refuse(MemberRefusal),
+}
+
+/// The operations that only etcd as a service of its own knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Bring new certificates into place in place of those that have ended, and change nothing else.
+    Renew,
+    /// Stop it, and start it with its data. Its certificate authority has ended, so members can't connect to each other.
+    Stop,
+    /// Add it to the member list, as a learner.
+    AddLearner,
+    /// Take it over from its former service: stop it there, and start it with its data under its own.
+    Adopt,
+    /// Make its name its peer URL in the member list.
+    Rename,
+    /// Add the wanted peer URL to what the member list has of it: the others reach it before its restart and after.
+    AddUrl,
+    /// Take its former peer URLs out of the member list, once the others reach it at the wanted one.
+    SettleUrl,
+    /// Dial the peers that moved at their new addresses.
+    Redial,
+    /// See how many founders have started.
+    CountFounders,
+}

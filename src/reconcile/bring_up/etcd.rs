@@ -1,0 +1,188 @@
+//! The operations of etcd as a service of its own.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::{DesiredState, Kind, Obstacle, Run, Up};
+use crate::membership::member::{
+    Adoption, Cluster, MemberRefusal, Memory, Observed, Operation, Service, Step, goes_on_out_of_turn, next_step,
+};
+use crate::membership::quorum;
+use crate::reconcile::limits::Limits;
+use crate::reconcile::session::Session;
+
+/// Performs the operations. It decides nothing.
+#[async_trait]
+pub trait Backend: super::Backend {
+    /// Brings the program that a restart needs, if it is not there. Returns what is there then.
+    async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
+    /// Whether the member's log holds entries that the wanted version can't read.
+    async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
+    /// Replaces certificates that have expired.
+    async fn renew(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
+    /// Stops the member, and leaves everything of it where it is.
+    async fn stop(&self) -> Result<(), Self::Error>;
+    /// Has the member connect to its peers where they are now.
+    async fn redial(&self) -> Result<(), Self::Error>;
+    /// Stops the member's former service, and starts the member with the same data.
+    async fn adopt(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Self::Seen, Self::Error>;
+    /// Makes the member's name its peer URL, if the others can connect to it by that. Returns whether that changed anything.
+    async fn rename(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
+    /// Gives the member the peer URLs again that it had in `survey`.
+    async fn undo_rename(&self, survey: &Self::Survey);
+    /// Writes down that the member was taken over.
+    async fn end_adoption(&self) -> Result<(), Self::Error>;
+    /// Adds the member as a learner, and waits until the others can resolve its name.
+    async fn add_learner(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
+    /// Adds the wanted peer URL to those that the member list has of this member.
+    async fn add_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
+    /// Makes the wanted peer URL the only one.
+    async fn settle_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
+    /// How many founders have started, this member included, as far as their servers can be reached.
+    async fn founders_started(&self) -> usize;
+}
+
+/// Brings an etcd member up.
+///
+/// # Errors
+/// [`Obstacle`]; another try continues from there.
+pub async fn bring_up<B: Backend>(
+    backend: &B,
+    session: &Arc<Session>,
+    wish: &DesiredState,
+    limits: &Limits,
+) -> Result<Up<B>, Obstacle<B::Error>> {
+    super::bring_up(Etcd, backend, session, wish, limits).await
+}
+
+struct Etcd;
+
+#[async_trait]
+impl<B: Backend> Kind<B> for Etcd {
+    type Operation = Operation;
+    const RESTARTS_RECONNECT: bool = false;
+    const KEPT_IF_STOPPED: bool = true;
+
+    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
+        let observed = run.prepared().await?;
+        run.memory.others_wait = run.others_wait();
+        let step = next_step(&observed, &run.memory, &run.wish.desired);
+        if step == Step::LookAtCluster && run.glance(&observed).await? {
+            return Ok(next_step(&observed, &run.memory, &run.wish.desired));
+        }
+        Ok(step)
+    }
+
+    async fn perform(&mut self, run: &mut Run<'_, B>, operation: Operation) -> Result<(), Obstacle<B::Error>> {
+        let backend = run.backend;
+        match operation {
+            Operation::Renew => run.seen = backend.renew(&run.seen).await?,
+            Operation::Stop => {
+                backend.stop().await?;
+                run.seen = backend.observe().await?;
+                run.memory.cluster = None;
+            }
+            Operation::Adopt => {
+                run.may_restart()?;
+                let survey = run.use_survey();
+                run.seen = backend.adopt(&run.seen, survey.as_ref()).await?;
+                run.memory.answers = None;
+            }
+            Operation::Rename => run.rename().await?,
+            Operation::Redial => {
+                backend.redial().await?;
+                run.memory.redialled = true;
+            }
+            Operation::AddLearner => {
+                if let Some(survey) = run.use_survey() {
+                    backend.add_learner(&survey).await?;
+                }
+            }
+            Operation::AddUrl => {
+                if let Some(survey) = run.use_survey().filter(|survey| backend.list(survey).own.is_some()) {
+                    backend.add_url(&survey).await?;
+                    run.memory.added_url = true;
+                }
+            }
+            Operation::SettleUrl => {
+                if let Some(survey) = run.use_survey() {
+                    run.verify(false).await?;
+                    backend.settle_url(&survey).await?;
+                }
+            }
+            Operation::CountFounders => {
+                let started = backend.founders_started().await;
+                run.memory.founders_started = Some(started);
+                // A member that came back may be in a cluster that has few of its founders left.
+                if started < quorum(run.wish.desired.founders)
+                    && let Ok(status) = backend.ask(false).await?
+                {
+                    run.answered(status).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<B: Backend> Run<'_, B> {
+    /// The observed state. The program for a restart is brought before this member takes its turn.
+    async fn prepared(&mut self) -> Result<Observed, Obstacle<B::Error>> {
+        let mut observed = self.backend.observed(&self.seen);
+        let restarts = observed.restart_needed && observed.service == Service::Running;
+        if restarts || observed.adoption == Some(Adoption::Runs) {
+            self.announce_restart();
+            if let Some(seen) = self.backend.bring_program(&self.seen).await? {
+                self.seen = seen;
+                observed = self.backend.observed(&self.seen);
+            }
+        } else if observed.last_minor.is_none() {
+            return Ok(observed);
+        }
+        // A member that is taken over keeps its minor version.
+        if observed.adoption.is_some() {
+            self.memory.old_entries = Some(false);
+        } else if self.memory.old_entries.is_none() {
+            self.memory.old_entries = Some(self.backend.has_old_entries(&self.seen).await?);
+        }
+        Ok(observed)
+    }
+
+    /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
+    async fn glance(&mut self, observed: &Observed) -> Result<bool, Obstacle<B::Error>> {
+        let goes_on = |memory: &Memory, cluster| goes_on_out_of_turn(observed, memory, &self.wish.desired, cluster);
+        if self.turn.is_some() || !goes_on(&self.memory, Cluster::NoQuorum) {
+            return Ok(false);
+        }
+        let survey = self.backend.survey().await?;
+        if !goes_on(&self.memory, self.cluster(survey.as_ref())) {
+            return Ok(false);
+        }
+        self.saw(survey.as_ref());
+        Ok(true)
+    }
+
+    /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its former one.
+    async fn rename(&mut self) -> Result<(), Obstacle<B::Error>> {
+        self.look().await?;
+        let Some(survey) = self.use_survey() else {
+            return Err(Obstacle::Refused(MemberRefusal::NoQuorum, None));
+        };
+        if self.backend.list(&survey).own.is_none() {
+            return Err(Obstacle::Refused(MemberRefusal::Unlisted, None));
+        }
+        if self.backend.rename(&survey).await?
+            && let Err(obstacle) = self.verify(false).await
+        {
+            self.backend.undo_rename(&survey).await;
+            return Err(obstacle);
+        }
+        self.backend.end_adoption().await?;
+        self.seen = self.backend.observe().await?;
+        // Its connections are verified once more at the end, with the certificate that stays.
+        self.memory.to_be_verified = true;
+        self.memory.answers = None;
+        Ok(())
+    }
+}

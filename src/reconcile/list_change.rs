@@ -1,0 +1,50 @@
+//! Repeats a change of the member list until a quorum confirms it.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use super::limits::{Limits, Waited};
+
+const AGAIN: Duration = Duration::from_millis(500);
+
+/// Why the member list does not show a change.
+#[derive(Debug)]
+pub enum Unconfirmed<E> {
+    /// Terraform asked to stop.
+    Stopped,
+    /// The time is up. With the error of the last try, if it had one.
+    Late(Option<E>),
+}
+
+/// A change may time out and still be made. etcd also refuses some for a while: peers must have been connected for 5 s, and a learner must have caught
+/// up. So only `is_listed` counts, which is told whether etcd accepted the request. If that takes long, `mend` closes stale connections.
+///
+/// # Errors
+/// [`Unconfirmed`]. The change may have been made.
+pub async fn until_confirmed<E: Debug, A, L, M>(
+    limits: &Limits,
+    ask: impl Fn() -> A,
+    is_listed: impl Fn(bool) -> L,
+    mend: impl Fn() -> M,
+) -> Result<(), Unconfirmed<E>>
+where
+    A: Future<Output = Result<(), E>>,
+    L: Future<Output = Result<bool, E>>,
+    M: Future<Output = ()>,
+{
+    let mut waited = Waited::from_now();
+    loop {
+        let asked = ask().await;
+        let last = match (is_listed(asked.is_ok()).await, asked) {
+            (Ok(true), _) => return Ok(()),
+            (_, Err(error)) | (Err(error), Ok(())) => Some(error),
+            (Ok(false), Ok(())) => None,
+        };
+        if limits.remaining().is_zero() {
+            return Err(Unconfirmed::Late(last));
+        }
+        tracing::info!(?last, "waiting for the member list to change");
+        waited.mend(mend()).await;
+        limits.pause(AGAIN).await.map_err(|_| Unconfirmed::Stopped)?;
+    }
+}

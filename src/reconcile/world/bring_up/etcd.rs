@@ -1,0 +1,117 @@
+//! The operations of etcd as a service of its own, on simulated servers.
+
+use super::*;
+
+#[async_trait]
+impl bring_up::etcd::Backend for Member<'_> {
+    async fn bring_program(&self, _: &Machine) -> Result<Option<Machine>, Why> {
+        Ok(None)
+    }
+
+    /// Of a member that has run 3.6.
+    async fn has_old_entries(&self, seen: &Machine) -> Result<bool, Why> {
+        let runs = match seen.process {
+            Runs::Running(wanted) => Some(wanted.minor),
+            _ => seen.last_minor(),
+        };
+        let looks = self.plan.wanted.minor >= 7 && runs == Some(6);
+        let old = |world: &mut World| Ok(world.machines[self.plan.server].log.is_some_and(|log| log.old_entries));
+        Ok(looks && self.script(old).await?)
+    }
+
+    async fn renew(&self, _: &Machine) -> Result<Machine, Why> {
+        unreachable!("no certificate ends here")
+    }
+
+    async fn stop(&self) -> Result<(), Why> {
+        unreachable!("no authority ends here")
+    }
+
+    async fn redial(&self) -> Result<(), Why> {
+        self.script(|world| {
+            world.note("connected again");
+            world.connect_again(self.plan.server);
+            Ok(())
+        })
+        .await
+    }
+
+    async fn add_learner(&self, survey: &Survey) -> Result<(), Why> {
+        self.until_listed(|world| {
+            let locked = self.is_locked(world, survey);
+            world.may_add(survey.history, survey, locked)?;
+            Ok(world.add_learner(survey.history, self.plan.server, self.plan.wanted.port))
+        })
+        .await
+    }
+
+    async fn add_url(&self, survey: &Survey) -> Result<(), Why> {
+        self.update(survey, |own| own.urls |= url(self.plan.wanted.port)).await
+    }
+
+    async fn settle_url(&self, survey: &Survey) -> Result<(), Why> {
+        self.world.lock().note("another port");
+        self.update(survey, |own| own.urls = url(self.plan.wanted.port)).await
+    }
+
+    async fn founders_started(&self) -> usize {
+        self.world.moment().await;
+        let (world, plan) = (self.world.lock(), self.plan);
+        let others = plan.founders.intersection(&plan.servers);
+        let started = others
+            .filter(|other| **other != plan.server)
+            .map(|other| &world.machines[*other])
+            .filter(|machine| machine.up && machine.permit.is_none() && machine.running_log().is_some());
+        1 + started.count()
+    }
+
+    /// `adopt.sh`. The server may go down before its former service is stopped, or after.
+    async fn adopt(&self, seen: &Machine, survey: Option<&Survey>) -> Result<Machine, Why> {
+        let server = self.plan.server;
+        self.script(|world| {
+            world.tell(|| format!("s{server} is adopted"));
+            let locked = survey.is_some_and(|survey| self.is_locked(world, survey));
+            if seen.runs()
+                && let Err(violation) = world.may_restart(server, survey, self.process.number, locked)
+            {
+                world.violated(violation);
+            }
+            let machine = &mut world.machines[server];
+            (machine.adopting, machine.token) = (true, Some(self.token));
+            machine.give_to(Some(self.plan.object.clone()));
+            if world.chance.once_in(2) {
+                world.survives(server)?;
+            }
+            (world.machines[server].foreign, world.machines[server].enabled) = (false, false);
+            world.survives(server)?;
+            world.machines[server].enabled = true;
+            if let Err(violation) = world.restart(server) {
+                world.violated(violation);
+            }
+            Ok(world.machines[server].clone())
+        })
+        .await
+    }
+
+    async fn rename(&self, survey: &Survey) -> Result<bool, Why> {
+        let by_address = survey.own.is_some_and(|own| survey.list[&own].by_address);
+        if by_address {
+            self.update(survey, |own| own.by_address = false).await?;
+        }
+        Ok(by_address)
+    }
+
+    async fn undo_rename(&self, survey: &Survey) {
+        // Without a quorum it keeps its name.
+        let _ = self.update(survey, |own| own.by_address = true).await;
+    }
+
+    async fn end_adoption(&self) -> Result<(), Why> {
+        self.script(|world| {
+            world.note("adopted");
+            world.machines[self.plan.server].adopting = false;
+            Ok(())
+        })
+        .await
+    }
+}
