@@ -1,6 +1,70 @@
-//! Round trips, as both ends of a connection measured them.
+//! Round trips between the networks are short, and few packets are lost.
 
-use super::{Findings, Outcome};
+use std::collections::BTreeMap;
+
+use super::{Check, Findings, Judge, Outcome, Severity, Verdict};
+
+pub(super) const CHECK: Check = Check {
+    name: "round_trips",
+    description: "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). Also whether `heartbeat_interval` and \
+                  `election_timeout` follow from the measurement. Default: true.",
+    probe: None,
+    judge: Judge::Cluster(judge),
+};
+
+/// From here on every write is felt to wait for the network.
+const ROUND_TRIP_WARNS_MS: f64 = 150.0;
+/// Packets of a hundred that were lost, from which on streams stall noticeably.
+const LOSS_WARNS_PERCENT: f64 = 0.5;
+/// So few may be lost by chance.
+const LOST_BY_CHANCE: u64 = 2;
+
+/// The slow ones among the links between two networks. A path is the same for all servers of a network, and packets of one
+/// connection are too few to tell what part of them is lost.
+fn judge(findings: &Findings, verdict: &mut Verdict) {
+    #[derive(Default)]
+    struct Link {
+        round_trip: Option<f64>,
+        sent: u64,
+        lost: u64,
+    }
+    let network = |name: &str| findings.servers.get(name).map_or("", |server| server.network.as_str());
+    let mut links: BTreeMap<(&str, &str), Link> = BTreeMap::new();
+    for pair in &findings.pairs {
+        let Outcome::Open(trip) = &pair.outcome else { continue };
+        let (one, other) = (network(&pair.from), network(&pair.to));
+        let link = links.entry((one.min(other), one.max(other))).or_default();
+        let longest = [link.round_trip, trip.round_trip_ms].into_iter().flatten();
+        link.round_trip = longest.max_by(f64::total_cmp);
+        let (sent, lost) = trip.packets.unwrap_or_default();
+        link.sent = link.sent.saturating_add(sent);
+        link.lost = link.lost.saturating_add(lost);
+    }
+    for ((one, other), link) in links {
+        let loss = percent(link.lost, link.sent)
+            .filter(|percent| *percent >= LOSS_WARNS_PERCENT && link.lost > LOST_BY_CHANCE);
+        let seen = match (link.round_trip, loss) {
+            (Some(ms), Some(loss)) => {
+                format!("a round trip takes up to {ms:.0} ms, and {loss:.1}% of the packets are lost")
+            }
+            (Some(ms), None) if ms >= ROUND_TRIP_WARNS_MS => format!("a round trip takes up to {ms:.0} ms"),
+            (None, Some(loss)) => format!("{loss:.1}% of the packets are lost"),
+            (_, None) => continue,
+        };
+        let place = match one == other {
+            true => format!("Within network {one}"),
+            false => format!("Between the networks {one} and {other}"),
+        };
+        verdict.note(Severity::Warning, format!("{place} {seen}: writes wait for that"));
+    }
+}
+
+/// How many of a hundred packets were lost.
+#[allow(clippy::cast_precision_loss)]
+pub fn percent(lost: u64, sent: u64) -> Option<f64> {
+    // More than all can't be lost.
+    (sent > 0).then(|| lost.min(sent) as f64 * 100.0 / sent as f64)
+}
 
 impl Findings {
     /// A round trip is as long from the one end as from the other; what one measured above that was its own doing.

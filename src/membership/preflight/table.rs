@@ -2,25 +2,27 @@
 
 use std::fmt::Write as _;
 
-use super::PreflightRefusal;
+use super::{Note, Pair, Verdict};
 
 const HEAD: [&str; 5] = ["from", "to", "at", "what happened", "what to open or mend"];
 
-/// The table of those among the refusals that are about pairs; empty if there are none.
-pub fn table(refusals: &[PreflightRefusal]) -> String {
-    let rows: Vec<[String; 5]> = refusals
-        .iter()
-        .filter_map(|refusal| match refusal {
-            PreflightRefusal::Pair {
-                from,
-                to,
-                address,
-                what,
-                remedy,
-            } => Some([from.clone(), to.clone(), address.clone(), what.clone(), remedy.clone()]),
-            _ => None,
-        })
-        .collect();
+/// The cells below [`HEAD`].
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Row(pub [String; 5]);
+
+impl Row {
+    pub(super) fn of(pair: &Pair, what: String, remedy: String) -> Self {
+        Self([pair.from.clone(), pair.to.clone(), pair.address.clone(), what, remedy])
+    }
+}
+
+/// The table of the errors that are about pairs; empty if there are none.
+pub fn table(verdict: &Verdict) -> String {
+    let rows = verdict.notes.iter().filter_map(|(_, note)| match note {
+        Note::Row(Row(cells)) => Some(cells.clone()),
+        Note::Text(_) => None,
+    });
+    let rows: Vec<[String; 5]> = rows.collect();
     if rows.is_empty() {
         return String::new();
     }

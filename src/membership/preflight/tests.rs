@@ -37,11 +37,17 @@ fn findings(pairs: Vec<Pair>) -> Findings {
 }
 
 fn refused(findings: &Findings) -> Vec<String> {
-    judge(findings).refusals.iter().map(ToString::to_string).collect()
+    judge(findings)
+        .texts(Severity::Error)
+        .map(ToString::to_string)
+        .collect()
 }
 
 fn warned(findings: &Findings) -> Vec<String> {
-    judge(findings).warnings.iter().map(ToString::to_string).collect()
+    judge(findings)
+        .texts(Severity::Warning)
+        .map(ToString::to_string)
+        .collect()
 }
 
 #[test]
@@ -50,8 +56,7 @@ fn open_pairs_are_no_trouble() {
         pair("a1", "b1", open(25.0)),
         pair("b1", "a1", open(26.5)),
     ]));
-    assert!(verdict.refusals.is_empty() && verdict.warnings.is_empty() && verdict.sources.is_empty());
-    assert_eq!(verdict.longest_round_trip_ms, Some(26.5));
+    assert!(verdict.notes.is_empty());
 }
 
 #[test]
@@ -63,7 +68,9 @@ fn a_round_trip_is_the_shorter_one_of_both_ends() {
         pair("c1", "a1", Outcome::Stranger),
     ]);
     findings.settle_round_trips();
-    assert_eq!(judge(&findings).longest_round_trip_ms, Some(30.0));
+    for (pair, ms) in findings.pairs.iter().zip([25.0, 25.0, 30.0]) {
+        assert!(matches!(&pair.outcome, Outcome::Open(trip) if trip.round_trip_ms == Some(ms)));
+    }
 }
 
 #[test]
@@ -110,7 +117,7 @@ fn pairs_that_are_closed_make_a_table() {
             }),
         ),
     ]));
-    insta::assert_snapshot!(table(&verdict.refusals), @r#"
+    insta::assert_snapshot!(table(&verdict), @r#"
     from  to  at                 what happened                                   what to open or mend
     a1    b1  203.0.113.21:2380  no answer within 5 s                            TCP from a1 (203.0.113.11) to b1 port 2380
     c1    b1  203.0.113.21:2380  a1 answers there                                let 203.0.113.21:2380 lead to b1
@@ -211,16 +218,22 @@ fn slow_and_lossy_networks_are_named() {
 }
 
 #[test]
-fn another_source_address_is_kept_and_refuses_nothing() {
+fn another_source_address_refuses_nothing() {
     let source = "203.0.113.29".parse().unwrap();
     let outcome = Outcome::Open(Trip {
         source: Some(source),
         ..Trip::default()
     });
     let verdict = judge(&findings(vec![pair("a1", "b1", outcome)]));
-    assert!(verdict.refusals.is_empty() && verdict.warnings.is_empty());
-    assert_eq!(
-        verdict.sources,
-        BTreeMap::from([("a1".to_owned(), BTreeSet::from([source]))])
-    );
+    assert!(verdict.notes.is_empty());
+}
+
+#[test]
+fn a_check_that_is_switched_off_refuses_nothing() {
+    let out = Some(Bulk { sent: 9, arrived: 0 });
+    let mut found = findings(vec![pair("a1", "b1", Outcome::Open(Trip { out, ..Trip::default() }))]);
+    found.switched_off.insert("clock");
+    assert!(judge(&found).refuses());
+    found.switched_off.insert("mtu");
+    assert!(!judge(&found).refuses());
 }

@@ -206,7 +206,7 @@ impl<B: Backend> Establishing<'_, B> {
         }
         done.findings = self.backend.preflight(look, &fresh).await;
         done.verdict = judge(&done.findings);
-        match done.verdict.refusals.is_empty() {
+        match !done.verdict.refuses() {
             true => Ok(()),
             false => Err(Obstacle::Preflight),
         }

@@ -159,7 +159,7 @@ impl ClusterResource {
             // There is no way back from a recovery. So servers that come with it are tried out first.
             if !fresh.is_empty() {
                 let verdict = trial.try_out().await;
-                if !verdict.refusals.is_empty() {
+                if verdict.refuses() {
                     diagnostics.append(preflight::diagnostics(&cluster.name, &verdict));
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::host::ClockOffset;
 use crate::membership::founding::Holding;
-use crate::membership::preflight::Disk;
+use crate::membership::preflight::Server;
 use crate::membership::whereabouts::Machine;
 use crate::reconcile::establish::Observed;
 use crate::shared::members::etcd_client::Lent;
@@ -22,8 +22,8 @@ pub struct Observation {
     pub clock: Option<ClockOffset>,
     /// Whether it answers a preflight: what kind of machine it is, or why it does not. `None` where it was not to.
     pub listening: Option<Result<String, String>>,
-    /// How its disk is, if that was measured.
-    pub disk: Option<Disk>,
+    /// The facts that the scripts of the preflight's checks found.
+    pub checked: Server,
     /// The machine that answered.
     pub machine: Machine,
     /// A certificate to talk to the members with, if it was asked for one.

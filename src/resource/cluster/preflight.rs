@@ -9,12 +9,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use crate::shared::model::preflight::{PreflightModel, at_another_port, attribute, fresh};
-pub use reading::disk;
+pub use reading::checked;
 use reading::{only_dialled, probed};
 
 use super::observation::Observation;
 use crate::host::{Output, PRIVILEGE, RunError, Script};
-use crate::membership::preflight::{Findings, Firewall, Outcome, Pair, PreflightRefusal, Server, Verdict, table};
+use crate::membership::preflight::{CHECKS, Findings, Firewall, Outcome, Pair, Server, Severity, Verdict, table};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::shared::model::cluster::ClusterModel;
@@ -66,7 +66,7 @@ impl<'a> Preflight<'a> {
         })
     }
 
-    /// Appends to the observation of a server that its disk is measured, and that it listens, both at the same time and if it is to.
+    /// Appends the scripts of the checks and the listener to the observation of a server. They run at the same time.
     pub fn begin(&self, script: Script, server: &str) -> Script {
         let (fresh, moved) = (self.fresh.contains(server), self.moved.contains(server));
         let Some((_, place)) = self.topology.find(server).ok().filter(|_| fresh || moved) else {
@@ -77,16 +77,20 @@ impl<'a> Preflight<'a> {
             // Its member runs at another port.
             false => script.line("is_free() { true; }"),
         };
-        if fresh && self.checks.disk.unwrap_or(true) {
+        let checks = CHECKS.iter().filter(|check| self.checks.is_on(check.name));
+        let probes: Vec<_> = checks.filter_map(|check| check.probe.as_ref()).collect();
+        if fresh && !probes.is_empty() {
             let data = self.checks.data_dir.clone();
             script = script
                 .set(
                     "disk_of",
                     data.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster())),
                 )
-                .line(PRIVILEGE)
-                .line(include_str!("preflight/disk.sh"))
-                .line("if is_free; then measure_disk & fi");
+                .line(PRIVILEGE);
+            for probe in probes {
+                let call = format!("if is_free; then {} & fi", probe.function);
+                script = script.line(probe.script).line(call);
+            }
         }
         if self.checks.dials() && self.topology.servers().len() > 1 {
             let place = place.peer_listener();
@@ -109,7 +113,7 @@ impl<'a> Preflight<'a> {
     /// Leaves out of what was observed what is not to be looked at.
     pub fn forget(&self, observed: &mut Each<Observation>) {
         for observation in observed.values_mut().flatten() {
-            if self.checks.ports == Some(false) {
+            if !self.checks.is_on("ports") {
                 observation.holding.ports_taken.clear();
             }
         }
@@ -117,7 +121,11 @@ impl<'a> Preflight<'a> {
 
     /// Dials all pairs that one of the servers is part of that are `fresh`, and have nothing of a member yet.
     pub async fn run(&self, observed: &Each<Observation>, fresh: &BTreeSet<String>, within: Duration) -> Findings {
-        let mut findings = Findings::default();
+        let names = CHECKS.iter().map(|check| check.name);
+        let mut findings = Findings {
+            switched_off: names.filter(|name| !self.checks.is_on(name)).collect(),
+            ..Findings::default()
+        };
         let mut scripts = BTreeMap::new();
         for (name, outcome) in observed {
             let Ok(observation) = outcome else { continue };
@@ -125,19 +133,17 @@ impl<'a> Preflight<'a> {
                 continue;
             };
             let is_fresh = fresh.contains(name);
+            let checked = is_fresh.then(|| observation.checked.clone());
             let server = Server {
                 network: place.network.to_string(),
                 new: is_fresh,
-                clock: observation
-                    .clock
-                    .filter(|_| self.checks.clock.unwrap_or(true))
-                    .map(|clock| (clock.ms, clock.uncertainty_ms)),
+                clock: observation.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
                 ports_taken: if is_fresh || self.moved.contains(name) {
                     observation.holding.ports_taken.clone()
                 } else {
                     Vec::new()
                 },
-                disk: observation.disk.clone().filter(|_| is_fresh),
+                ..checked.unwrap_or_default()
             };
             findings.servers.insert(name.clone(), server);
             let (mut plain, mut probes) = (Vec::new(), Vec::new());
@@ -273,7 +279,6 @@ impl<'a> Preflight<'a> {
 
     fn read(&self, name: &str, output: &Output, observed: &Each<Observation>, findings: &mut Findings) {
         let dialled = dialling::outcomes(output, DIALLING);
-        let mtu = self.checks.mtu.unwrap_or(true);
         let times = self.checks.times();
         for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
             let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
@@ -289,9 +294,6 @@ impl<'a> Preflight<'a> {
                 pair.outcome = outcome;
             }
             if let Outcome::Open(trip) = &mut pair.outcome {
-                if !mtu {
-                    (trip.out, trip.back) = (None, None);
-                }
                 if pair.linked {
                     // So near is only the end of the link, and the member sees its own server.
                     (trip.round_trip_ms, trip.packets, trip.source) = (None, None, None);
@@ -338,13 +340,16 @@ impl<'a> Preflight<'a> {
 pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let at = Path::of("servers");
-    if !verdict.refusals.is_empty() {
+    if verdict.refuses() {
         let summary = format!("The servers of cluster {cluster} are not ready");
         diagnostics.push(Diagnostic::error(summary, explain(verdict)).at(at.clone()));
     }
-    if !verdict.warnings.is_empty() {
+    let lines: Vec<String> = verdict
+        .texts(Severity::Warning)
+        .map(|warning| format!("{warning}."))
+        .collect();
+    if !lines.is_empty() {
         // One for all: Terraform shows only the first of several with the same summary.
-        let lines: Vec<String> = verdict.warnings.iter().map(|warning| format!("{warning}.")).collect();
         let summary = format!("Preflight warnings for cluster {cluster}");
         diagnostics.push(Diagnostic::warning(summary, lines.join("\n\n")).at(at));
     }
@@ -352,9 +357,8 @@ pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
 }
 
 fn explain(verdict: &Verdict) -> String {
-    let refusals = &verdict.refusals;
     let mut text = String::from("Nothing was changed on any server.\n");
-    let pairs = table(refusals);
+    let pairs = table(verdict);
     if !pairs.is_empty() {
         let _ = write!(
             text,
@@ -366,10 +370,7 @@ fn explain(verdict: &Verdict) -> String {
     for firewall in &verdict.filtered {
         let _ = write!(text, "\n{firewall}");
     }
-    for refusal in refusals
-        .iter()
-        .filter(|refusal| !matches!(refusal, PreflightRefusal::Pair { .. }))
-    {
+    for refusal in verdict.texts(Severity::Error) {
         let _ = write!(text, "\nServer {refusal}.\n");
     }
     text.push_str(

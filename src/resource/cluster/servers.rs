@@ -133,7 +133,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         runs,
         clock: ClockOffset::of(output, received),
         listening: listening.or(silent),
-        disk: super::preflight::disk(output),
+        checked: super::preflight::checked(output),
         machine,
         lent: Lent::of(output),
         addresses,

@@ -1,11 +1,12 @@
 //! What is looked at, and when: the attribute `preflight`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
 use super::founding::STRANDED;
 use super::server::{is_elsewhere, is_reached_otherwise};
+use crate::membership::preflight::CHECKS;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
 
@@ -13,61 +14,23 @@ use crate::plugin::value::{Value, from_value};
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PreflightModel {
-    /// Whether servers dial each other.
-    pub peer_ports: Option<bool>,
-    /// Whether the ports of members have to be free.
-    pub ports: Option<bool>,
-    /// Whether clocks are compared.
-    pub clock: Option<bool>,
-    /// Whether disks are measured.
-    pub disk: Option<bool>,
-    /// Whether larger messages have to arrive.
-    pub mtu: Option<bool>,
-    /// Whether round trips and losses are judged, and etcd's timing follows from them.
-    pub round_trips: Option<bool>,
+    /// By the names of the checks.
+    #[serde(flatten)]
+    switches: BTreeMap<String, Option<bool>>,
     /// Where the data will be.
     pub data_dir: Option<String>,
 }
 
 /// Its schema.
 pub fn attribute() -> Attribute {
-    let check = |name, description| Attribute::bool(name).describe(description);
-    Attribute::object(
-        "preflight",
-        vec![
-            check(
-                "peer_ports",
-                "Whether every server tries to reach every other one's peer port, as its member will. Without it `mtu` and \
-                 `round_trips` are not looked at either. Default: true.",
-            ),
-            check(
-                "ports",
-                "Whether the peer port and the client port have to be free. Default: true.",
-            ),
-            check(
-                "clock",
-                "Whether clocks are compared: more than 1 s off is a warning, more than 10 s an error. Default: true.",
-            ),
-            check(
-                "disk",
-                "Whether the disk of the data is checked. Less than 256 MiB free or synchronous writes above 100 ms are errors. Less than 2 GiB or \
-                 above 10 ms are warnings. Default: true.",
-            ),
-            check(
-                "mtu",
-                "Whether larger messages have to get through in both directions. Default: true.",
-            ),
-            check(
-                "round_trips",
-                "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). Also whether `heartbeat_interval` and \
-                 `election_timeout` follow from the measurement. Default: true.",
-            ),
-            Attribute::string("data_dir").describe(
-                "The place for the members' data, if they have a `data_dir` of their own. Default: `/var/lib/etcd/<cluster>`.",
-            ),
-        ],
-    )
-    .describe("The checks of new servers before anything is changed. Each check can be switched off.")
+    let switches = CHECKS
+        .iter()
+        .map(|check| Attribute::bool(check.name).describe(check.description));
+    let data_dir = Attribute::string("data_dir").describe(
+        "The place for the members' data, if they have a `data_dir` of their own. Default: `/var/lib/etcd/<cluster>`.",
+    );
+    Attribute::object("preflight", switches.chain([data_dir]).collect())
+        .describe("The checks of new servers before anything is changed. Each check can be switched off.")
 }
 
 impl PreflightModel {
@@ -76,14 +39,20 @@ impl PreflightModel {
         from_value(&block.get("preflight").unknown_as_null()).unwrap_or_default()
     }
 
+    /// Whether the user wants the check of this name.
+    pub fn is_on(&self, check: &str) -> bool {
+        debug_assert!(CHECKS.iter().any(|known| known.name == check));
+        self.switches.get(check) != Some(&Some(false))
+    }
+
     /// Whether servers dial each other.
     pub fn dials(&self) -> bool {
-        self.peer_ports.unwrap_or(true)
+        self.is_on("peer_ports")
     }
 
     /// Whether what is measured decides on etcd's timing.
     pub fn times(&self) -> bool {
-        self.dials() && self.round_trips.unwrap_or(true)
+        self.dials() && self.is_on("round_trips")
     }
 }
 

@@ -1,31 +1,32 @@
-//! What a server's probes and its disk have said.
+//! Reads the answers of the preflight's scripts.
 
 use super::DIALLING;
 use crate::host::Output;
-use crate::membership::preflight::{Bulk, Disk, Outcome, Trip};
+use crate::membership::preflight::{Answers, Bulk, CHECKS, Outcome, Server, Trip};
 use crate::membership::sockets::Socket;
 use crate::topology::{Dialled, measured};
 
-/// The most synchronous writes that are looked at. The script makes some twenty.
-const MOST_WRITES: u16 = 1000;
+impl Answers for Output {
+    fn one(&self, key: &str) -> Option<&str> {
+        self.value(key)
+    }
 
-/// The disk, if it was measured.
-pub fn disk(output: &Output) -> Option<Disk> {
-    let free = output.value("disk_free_kib").and_then(|kib| kib.parse::<u64>().ok());
-    let writes = output.values("write").filter_map(|line| {
-        let (seconds, count) = line.split_once(' ')?;
-        let count = count
-            .parse::<u16>()
-            .ok()
-            .filter(|count| (1..=MOST_WRITES).contains(count))?;
-        let each = measured::seconds(seconds)? / f64::from(count);
-        Some(std::iter::repeat_n(each, usize::from(count)))
-    });
-    Some(Disk {
-        place: output.value("disk")?.to_owned(),
-        free_mib: free.map(|kib| kib / 1024),
-        writes_ms: writes.flatten().take(usize::from(MOST_WRITES)).collect(),
-    })
+    fn each(&self, key: &str) -> Vec<&str> {
+        self.values(key).collect()
+    }
+
+    fn milliseconds(&self, seconds: &str) -> Option<f64> {
+        measured::seconds(seconds)
+    }
+}
+
+/// The facts that the scripts of the checks found on a server.
+pub fn checked(output: &Output) -> Server {
+    let mut server = Server::default();
+    for probe in CHECKS.iter().filter_map(|check| check.probe.as_ref()) {
+        (probe.parse)(output, &mut server);
+    }
+    server
 }
 
 /// What came of dialling alone. Where nothing listens for the preflight a member does, and one that is just being restarted refuses:

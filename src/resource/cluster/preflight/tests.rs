@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use super::*;
 use crate::host::{ANSWERS, PRIVILEGE, shells};
-use crate::membership::preflight::Bulk;
+use crate::membership::preflight::{Bulk, judge};
 use crate::topology::Dialled;
 
 fn lines(text: &str, to: &str) -> Option<Outcome> {
@@ -66,7 +66,7 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
         let text = format!(
             "LC_ALL=C; disk_of='{}'\n{ANSWERS}{PRIVILEGE}{}measure_disk",
             data.display(),
-            include_str!("disk.sh")
+            include_str!("../../../membership/preflight/disk.sh")
         );
         let ran = Command::new(shell[0])
             .args(&shell[1..])
@@ -81,6 +81,8 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
             "{shell:?}: {said} {ran:?}"
         );
         assert!(said.contains("disk_free_kib="), "{shell:?}: {said}");
+        let disk = checked(&Output::of_answers(&said)).disk.expect("a disk");
+        assert!(disk.free_mib.is_some() && disk.writes_ms.len() >= 5, "{disk:?}");
         let writes = said
             .lines()
             .filter_map(|line| line.strip_prefix("write[]=")?.split_once(' '))
@@ -95,20 +97,26 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
 
 #[test]
 fn the_error_is_a_table_and_words() {
-    let refusals = [
-        PreflightRefusal::Pair {
-            from: "a1".to_owned(),
-            to: "b1".to_owned(),
-            address: "203.0.113.21:2380".to_owned(),
-            what: "no answer within 5 s".to_owned(),
-            remedy: "TCP from a1 (203.0.113.11) to b1 port 2380".to_owned(),
-        },
-        PreflightRefusal::Clock("c1".to_owned(), 20_000),
-    ];
-    insta::assert_snapshot!(explain(&Verdict {
-        refusals: refusals.to_vec(),
-        ..Verdict::default()
-    }));
+    let pair = Pair {
+        from: "a1".to_owned(),
+        to: "b1".to_owned(),
+        address: "203.0.113.21:2380".to_owned(),
+        port: 2380,
+        linked: false,
+        expected_sources: vec!["203.0.113.11".parse().unwrap()],
+        outcome: Outcome::Closed("no answer within 5 s".to_owned()),
+    };
+    let ahead = Server {
+        new: true,
+        clock: Some((20_000, 0)),
+        ..Server::default()
+    };
+    let findings = Findings {
+        servers: [("c1".to_owned(), ahead)].into(),
+        pairs: vec![pair],
+        ..Findings::default()
+    };
+    insta::assert_snapshot!(explain(&judge(&findings)));
 }
 
 /// Answers one connection as a server does, or as a stranger; the port.

@@ -1,0 +1,62 @@
+//! The clocks of the servers agree.
+
+use super::{Check, Findings, Judge, Severity, Verdict};
+
+pub(super) const CHECK: Check = Check {
+    name: "clock",
+    description: "Whether clocks are compared: more than 1 s off is a warning, more than 10 s an error. Default: true.",
+    probe: None,
+    judge: Judge::Cluster(judge),
+};
+
+/// etcd itself warns from here on (`rafthttp/probing_status.go`).
+const CLOCK_WARNS_MS: i64 = 1000;
+/// So far off is only a clock that nobody keeps.
+const CLOCK_REFUSED_MS: i64 = 10_000;
+/// A machine that has no name among the servers.
+const TERRAFORM: &str = "the machine that runs Terraform";
+
+/// Each clock against the one in the middle, ours among them: so with two servers already it is plain which one is off.
+fn judge(findings: &Findings, verdict: &mut Verdict) {
+    let servers = &findings.servers;
+    let mut clocks: Vec<(&str, i64, i64)> = servers
+        .iter()
+        .filter_map(|(name, server)| server.clock.map(|(ms, uncertain)| (name.as_str(), ms, uncertain)))
+        .collect();
+    if clocks.is_empty() {
+        return;
+    }
+    clocks.push((TERRAFORM, 0, 0));
+    clocks.sort_by_key(|(_, ms, _)| *ms);
+    // Of two in the middle it is the one that is closer to ours.
+    let middles = [clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]];
+    let Some((_, middle, middle_uncertain)) = middles.into_iter().min_by_key(|(_, ms, _)| ms.saturating_abs()) else {
+        return;
+    };
+    for (name, ms, uncertain) in clocks {
+        let off = ms.saturating_sub(middle);
+        let least = off
+            .saturating_abs()
+            .saturating_sub(uncertain)
+            .saturating_sub(middle_uncertain);
+        let off = seconds(off);
+        // Ours only has to do with when certificates begin, and these begin an hour before; one of a member that runs is old news.
+        if least > CLOCK_REFUSED_MS && servers.get(name).is_some_and(|server| server.new) {
+            let text = format!(
+                "{name}: its clock is {off} the others. Let a time service (chrony, systemd-timesyncd) keep it"
+            );
+            verdict.note(Severity::Error, text);
+        } else if least > CLOCK_WARNS_MS {
+            let text = format!(
+                "The clock of {name} is {off} the others: let a time service (chrony, systemd-timesyncd) keep it"
+            );
+            verdict.note(Severity::Warning, text);
+        }
+    }
+}
+
+fn seconds(ms: i64) -> String {
+    let tenths = ms.unsigned_abs() / 100;
+    let direction = if ms < 0 { "behind" } else { "ahead of" };
+    format!("{}.{} s {direction}", tenths / 10, tenths % 10)
+}

@@ -1,0 +1,87 @@
+//! The disk of the data is fast enough, and has enough space.
+
+use super::{Answers, Check, Judge, Probe, Server, Severity, Verdict};
+
+pub(super) const CHECK: Check = Check {
+    name: "disk",
+    description: "Whether the disk of the data is checked. Less than 256 MiB free or synchronous writes above 100 ms are errors. Less than 2 GiB or \
+                  above 10 ms are warnings. Default: true.",
+    probe: Some(Probe {
+        script: include_str!("disk.sh"),
+        function: "measure_disk",
+        parse: |answers, server| server.disk = parse(answers),
+    }),
+    judge: Judge::EachServer(judge),
+};
+
+/// etcd's own measure for a disk that is quick enough (its FAQ): nearly all of its synchronous writes take less. Of a few dozen, some may be
+/// late for other reasons, so it takes one of four to be warned of.
+const WRITE_WARNS_MS: f64 = 10.0;
+/// A disk on which every second write takes longer than a heartbeat loses the leadership again and again.
+pub const WRITE_REFUSED_MS: f64 = 100.0;
+/// etcd's default quota for its database (`quota-backend-bytes`).
+const FREE_WARNS_MIB: u64 = 2048;
+/// Two segments of the write-ahead log, which etcd allocates beforehand, and as much again.
+const FREE_REFUSED_MIB: u64 = 256;
+/// The most synchronous writes that are looked at. The script makes some twenty.
+const MOST_WRITES: u16 = 1000;
+
+/// A disk.
+#[derive(Clone, Debug, Default)]
+pub struct Disk {
+    /// The directory that was looked at.
+    pub place: String,
+    /// What is free there.
+    pub free_mib: Option<u64>,
+    /// How long each synchronous write took, in ms.
+    pub writes_ms: Vec<f64>,
+}
+
+/// The disk, if it was measured.
+fn parse(answers: &dyn Answers) -> Option<Disk> {
+    let free = answers.one("disk_free_kib").and_then(|kib| kib.parse::<u64>().ok());
+    let writes = answers.each("write").into_iter().filter_map(|line| {
+        let (seconds, count) = line.split_once(' ')?;
+        let count = count
+            .parse::<u16>()
+            .ok()
+            .filter(|count| (1..=MOST_WRITES).contains(count))?;
+        let each = answers.milliseconds(seconds)? / f64::from(count);
+        Some(std::iter::repeat_n(each, usize::from(count)))
+    });
+    Some(Disk {
+        place: answers.one("disk")?.to_owned(),
+        free_mib: free.map(|kib| kib / 1024),
+        writes_ms: writes.flatten().take(usize::from(MOST_WRITES)).collect(),
+    })
+}
+
+fn judge(name: &str, server: &Server, verdict: &mut Verdict) {
+    let Some(disk) = &server.disk else { return };
+    let (place, mut writes) = (&disk.place, disk.writes_ms.clone());
+    writes.sort_by(f64::total_cmp);
+    if let Some(ms) = writes.get(writes.len() / 2).filter(|ms| **ms > WRITE_REFUSED_MS) {
+        let text = format!(
+            "{name}: every second synchronous write to {place} takes {ms:.0} ms or more, and etcd waits for one at each change. It should take \
+             {WRITE_WARNS_MS:.0} ms or less. Give its data a faster disk"
+        );
+        verdict.note(Severity::Error, text);
+    } else if let Some(ms) = writes.get(writes.len() * 3 / 4).filter(|ms| **ms > WRITE_WARNS_MS) {
+        let text = format!(
+            "On {name} one of four synchronous writes to {place} takes {ms:.0} ms or more. It should take {WRITE_WARNS_MS:.0} ms or less"
+        );
+        verdict.note(Severity::Warning, text);
+    }
+    let Some(mib) = disk.free_mib else { return };
+    if mib < FREE_REFUSED_MIB {
+        let text = format!(
+            "{name}: {mib} MiB are free in {place}, and etcd does not start well below {FREE_REFUSED_MIB} MiB. Make room there"
+        );
+        verdict.note(Severity::Error, text);
+    } else if mib < FREE_WARNS_MIB {
+        let text = format!(
+            "On {name} only {mib} MiB are free in {place}: less than the {FREE_WARNS_MIB} MiB that etcd's database may grow to"
+        );
+        verdict.note(Severity::Warning, text);
+    }
+}

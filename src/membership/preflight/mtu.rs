@@ -1,0 +1,29 @@
+//! Larger messages arrive in both directions.
+
+use super::table::Row;
+use super::{Check, Judge, Outcome, Pair, Severity, Verdict};
+
+pub(super) const CHECK: Check = Check {
+    name: "mtu",
+    description: "Whether larger messages have to get through in both directions. Default: true.",
+    probe: None,
+    judge: Judge::EachPair(judge),
+};
+
+fn judge(pair: &Pair, verdict: &mut Verdict) {
+    let Outcome::Open(trip) = &pair.outcome else { return };
+    for (bulk, from, to) in [(trip.out, &pair.from, &pair.to), (trip.back, &pair.to, &pair.from)] {
+        let Some(bulk) = bulk else { continue };
+        if bulk.arrived == 0 {
+            let what = format!("open, but larger messages from {from} don't arrive");
+            let remedy = format!("ICMP \"fragmentation needed\" to {from}, or a smaller MTU there");
+            verdict.refuse_pair(Row::of(pair, what, remedy));
+        } else if bulk.arrived < bulk.sent {
+            let (arrived, sent) = (bulk.arrived / 1024, bulk.sent / 1024);
+            let text = format!(
+                "From {from} to {to} only {arrived} of {sent} KiB arrived in time: the link is very slow, or busy"
+            );
+            verdict.note(Severity::Warning, text);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Each server reaches the peer port of each other one.
+
+use super::table::Row;
+use super::{Check, Judge, Outcome, Pair, Severity, Verdict};
+
+pub(super) const CHECK: Check = Check {
+    name: "peer_ports",
+    description: "Whether every server tries to reach every other one's peer port, as its member will. Without it `mtu` and \
+                  `round_trips` are not looked at either. Default: true.",
+    probe: None,
+    judge: Judge::EachPair(judge),
+};
+
+fn judge(pair: &Pair, verdict: &mut Verdict) {
+    let (from, to) = (&pair.from, &pair.to);
+    let leads_elsewhere = |answering: &str| {
+        let remedy = format!("let {} lead to {to}", pair.address);
+        Row::of(pair, format!("{answering} answers there"), remedy)
+    };
+    match &pair.outcome {
+        Outcome::Closed(why) => {
+            let source = pair.expected_sources.first().map(|source| format!(" ({source})"));
+            let source = source.unwrap_or_default();
+            let remedy = format!("TCP from {from}{source} to {to} port {}", pair.port);
+            verdict.refuse_pair(Row::of(pair, why.clone(), remedy));
+        }
+        Outcome::Unlinked {
+            keeper,
+            relay,
+            at,
+            port,
+            why,
+        } => {
+            let remedy = format!("TCP from {keeper} to {relay} port {port}");
+            verdict.refuse_pair(Row([keeper.clone(), relay.clone(), at.clone(), why.clone(), remedy]));
+        }
+        Outcome::Stranger => verdict.refuse_pair(leads_elsewhere("something else")),
+        Outcome::Other(name) => verdict.refuse_pair(leads_elsewhere(name)),
+        Outcome::Untried(why) => {
+            let text = format!("Whether {from} reaches {to} could not be tried: {why}");
+            verdict.note(Severity::Warning, text);
+        }
+        Outcome::Open(_) => {}
+    }
+}

@@ -1,0 +1,17 @@
+//! No other process has the ports of a member.
+
+use super::{Check, Judge, Server, Severity, Verdict};
+use crate::membership::founding::port_taken;
+
+pub(super) const CHECK: Check = Check {
+    name: "ports",
+    description: "Whether the peer port and the client port have to be free. Default: true.",
+    probe: None,
+    judge: Judge::EachServer(judge),
+};
+
+fn judge(name: &str, server: &Server, verdict: &mut Verdict) {
+    for (port, process) in &server.ports_taken {
+        verdict.note(Severity::Error, format!("{name}: {}", port_taken(*port, process)));
+    }
+}
