@@ -124,6 +124,30 @@ fn only_one_module_runs_the_programs_of_an_init_system() {
     });
 }
 
+/// The others name the file in a message or in a schema.
+#[test]
+fn only_one_module_knows_the_hosts_file() {
+    let marks = [
+        "/etc/hosts",
+        "/etc/cloud/templates",
+        "# BEGIN etcd",
+        "begin_mark",
+        "edit_hosts",
+        "edit_templates",
+    ];
+    let sentences = ["its /etc/hosts", "their /etc/hosts", "into /etc/hosts", "is /etc/hosts"];
+    let mut all = scripts();
+    // The guard calls `edit_hosts`. It is a file on the servers, so each change of it is drift.
+    all.retain(|(name, _)| !name.starts_with("host/hosts_file") && name != "etcd/unit/guard.sh");
+    for (name, lines) in all {
+        for line in lines {
+            let is_sentence = name.ends_with(".rs") && sentences.iter().any(|part| line.to_lowercase().contains(part));
+            let knows = marks.iter().any(|mark| line.contains(mark));
+            assert!(is_sentence || !knows, "use host/hosts_file.rs in {name}: {line}");
+        }
+    }
+}
+
 #[test]
 fn locks_are_roots() {
     only_in("a lock is taken", &["host/privilege.sh"], |line| {
@@ -153,7 +177,7 @@ fn nothing_is_deleted_through_mounts() {
         "host/mounts.sh",
         "etcd/release/fetch.sh",
         "etcd/program.sh",
-        "topology/hosts_block/edit.sh",
+        "host/hosts_file/edit.sh",
         "shared/scripts/binaries.sh",
         "etcd/restoring/restore_data.sh",
         "etcd/put_away.rs",
@@ -171,7 +195,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     // other's; nothing is followed there.
     let others = [
         "etcd/release/fetch.sh",
-        "topology/hosts_block/edit.sh",
+        "host/hosts_file/edit.sh",
         "resource/member/adopt.sh",
     ];
     only_in("root works in the data directory", &others, |line| {

@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::config::{ClientTls, PeerTls};
 use super::version::Version;
+use crate::host::unit::unit_path;
 use crate::topology::ClusterName;
 
 /// The longest name that a Linux user may have.
@@ -193,7 +194,7 @@ impl Layout {
     /// Where the service unit stands.
     #[must_use]
     pub fn unit_file(&self) -> ServerPath {
-        ServerPath(format!("/etc/systemd/system/{}", self.unit_name()))
+        ServerPath(unit_path(&self.unit_name()))
     }
 
     /// The system user, and its group: `etcd-<cluster>`, cut where that is too long, with a piece of a hash so that two

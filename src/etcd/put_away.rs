@@ -1,9 +1,9 @@
 //! The command that takes away by hand what this provider made on a server that it did not reach. The data is set aside there.
 
 use super::layout::Layout;
-use super::{look_up, names, scheduled};
+use super::scheduled;
+use crate::host::hosts_file::{self, look_up, watcher};
 use crate::host::retire_by_hand;
-use crate::topology::hosts_block;
 
 /// Timers that a server can have in addition to its member.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,9 +17,9 @@ pub struct Further {
 /// The command, on one line. A later apply that has the server in the cluster again finds nothing in the way.
 pub fn command(layout: &Layout, further: Further) -> String {
     let cluster = layout.cluster();
-    let (mut units, mut files) = (vec![layout.unit_name(), names::path_name(cluster)], Vec::new());
+    let (mut units, mut files) = (vec![layout.unit_name(), watcher::path_name(cluster)], Vec::new());
     files.extend([layout.etc_dir().to_string(), layout.unit_file().to_string()]);
-    files.extend(names::paths(layout));
+    files.extend(watcher::paths(cluster));
     if further.look_up {
         units.push(look_up::timer_name(cluster));
         files.extend(look_up::units(cluster));
@@ -32,11 +32,10 @@ pub fn command(layout: &Layout, further: Further) -> String {
     let data = format!("{}/member", layout.data_dir());
     format!(
         "{}; mv -T {data} {data}.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; systemctl daemon-reload 2>/dev/null; \
-         userdel {}; sed -i '/^{}$/,/^{}$/d' /etc/hosts $(grep -ls '^# BEGIN etcd' /etc/cloud/templates/hosts.*)",
+         userdel {}; {}",
         retire_by_hand(&units),
         files.join(" "),
         layout.user(),
-        hosts_block::begin_mark(cluster),
-        hosts_block::end_mark(cluster),
+        hosts_file::remove_by_hand(cluster),
     )
 }

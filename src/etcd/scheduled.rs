@@ -11,8 +11,8 @@ use super::layout::{Layout, PathError, ServerPath};
 use super::program;
 use super::restoring;
 use super::textfile;
-use super::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, WRITABLE};
 use super::version::Version;
+use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, MANAGED, WRITABLE, unit_path};
 use crate::host::{PRIVILEGE, SERVICE_STATE};
 use crate::topology::ClusterName;
 use bucket::Bucket;
@@ -108,13 +108,13 @@ pub fn service_name(cluster: &ClusterName) -> String {
 /// Where the timer stands.
 #[must_use]
 pub fn timer_file(cluster: &ClusterName) -> String {
-    format!("/etc/systemd/system/{}", timer_name(cluster))
+    unit_path(&timer_name(cluster))
 }
 
 /// Where the service stands.
 #[must_use]
 pub fn service_file(cluster: &ClusterName) -> String {
-    format!("/etc/systemd/system/{}", service_name(cluster))
+    unit_path(&service_name(cluster))
 }
 
 /// Where the script stands: `root`, 0755.
@@ -128,7 +128,7 @@ pub fn script_file(layout: &Layout) -> String {
 pub fn timer(cluster: &ClusterName, schedule: &str) -> String {
     format!(
         "\
-# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+{MANAGED}
 [Unit]
 Description=Snapshots of the etcd cluster {cluster}, from this server's member
 
@@ -160,7 +160,7 @@ pub fn service(layout: &Layout, what: &Scheduled) -> String {
     let copy = copy.unwrap_or_default();
     format!(
         "\
-# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+{MANAGED}
 [Unit]
 Description=Snapshot of the etcd cluster {cluster}, from this server's member
 Documentation=https://etcd.io/docs/
@@ -212,7 +212,7 @@ pub fn script(layout: &Layout, what: &Scheduled) -> String {
     }
     format!(
         "#!/bin/sh
-# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+{MANAGED}
 cluster={}
 unit={}
 directory={}

@@ -7,55 +7,17 @@
 //! The guard runs twice at each start: as root, to decide and to remove permits (`prepare`), and as the member's main
 //! process, which becomes etcd (`run`). So a refusal is the main process's own exit status, 78, and systemd can be told
 //! not to restart on that one (it looks at nobody else's). As root it also sees to the cluster's names in `/etc/hosts`:
-//! see [`super::names`].
+//! see [`hosts_file::watcher`].
 
 use super::layout::{Layout, ServerPath};
 use super::release::Arch;
 use super::version::{Minor, Version};
 use super::wal::HAS_LOG;
-use crate::host::PRIVILEGE;
-use crate::topology::hosts_block;
+use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, MANAGED, WRITABLE};
+use crate::host::{PRIVILEGE, hosts_file};
 
 /// The exit status of a refused start (`EX_CONFIG`).
 pub const REFUSED_STATUS: u8 = 78;
-
-/// What services of this provider's are kept from, in their units. What differs from service to service stands between this and
-/// [`KEPT_FROM_TOO`].
-pub const KEPT_FROM: &str = "\
-LockPersonality=yes
-MemoryDenyWriteExecute=yes
-NoNewPrivileges=yes
-PrivateDevices=yes
-PrivateTmp=yes
-ProtectClock=yes
-ProtectControlGroups=yes
-ProtectHome=yes
-ProtectHostname=yes
-ProtectKernelLogs=yes
-ProtectKernelModules=yes
-ProtectKernelTunables=yes
-ProtectProc=invisible
-ProtectSystem=strict";
-/// See [`KEPT_FROM`].
-pub const KEPT_FROM_TOO: &str = "\
-RestrictNamespaces=yes
-RestrictRealtime=yes
-RestrictSUIDSGID=yes
-SystemCallArchitectures=native
-SystemCallErrorNumber=EPERM
-SystemCallFilter=@system-service
-SystemCallFilter=~memfd_create
-UMask=0077";
-
-/// A service that runs as root needs these to write `/etc/hosts`: any user may own that file.
-pub(super) const WRITES_HOSTS: &str = "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER";
-
-/// Where programs that are not static have their loader and libraries.
-pub(super) const LIBRARIES: &str =
-    "-/lib -/lib32 -/lib64 -/libx32 -/usr/lib -/usr/lib32 -/usr/lib64 -/usr/libx32 -/usr/local/lib";
-
-/// Folders that a service can write to, each a mount of its own, which `NoExecPaths=/` alone would leave out (seen with systemd 252).
-pub(super) const WRITABLE: &str = "-/tmp -/var/tmp -/dev -/dev/shm -/run";
 
 /// What goes into a service unit beside the layout.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +51,7 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     };
     format!(
         "\
-# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+{MANAGED}
 [Unit]
 Description=etcd member of the cluster {cluster}
 Documentation=https://etcd.io/docs/
@@ -138,14 +100,14 @@ WantedBy=multi-user.target
 pub fn guard(layout: &Layout) -> String {
     format!(
         "#!/bin/sh
-# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+{MANAGED}
 cluster={}
 etc={}
 run={}
 data={}
 user={}
 refused={REFUSED_STATUS}
-hosts_file=/etc/hosts
+hosts_file={}
 rest=5
 {PRIVILEGE}{HAS_LOG}{}{}",
         layout.cluster(),
@@ -153,7 +115,8 @@ rest=5
         layout.run_dir(),
         layout.data_dir(),
         layout.user(),
-        hosts_block::script(),
+        hosts_file::PATH,
+        hosts_file::EDIT,
         include_str!("unit/guard.sh")
     )
 }

@@ -19,8 +19,11 @@
 //! | `schedule_fault EXPRESSION` | prints why a timer can't use it, or nothing |
 //! | `sandbox_omits` | sets `omitted` to the settings of the sandbox that the machine lacks. Fails if it can't tell |
 
+pub mod unit;
+
 use std::sync::LazyLock;
 
+use self::unit::MANAGED;
 use super::output::Output;
 use super::privilege::PRIVILEGE;
 use super::shell::{quote, without_comments};
@@ -65,7 +68,7 @@ impl Init {
                 include_str!("init/openrc/calendar.sh")
             );
             let supervisor = format!(
-                "#!/bin/sh\n# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.\n{}",
+                "#!/bin/sh\n{MANAGED}\n{}",
                 without_comments(&[PRIVILEGE, shared, include_str!("init/openrc/supervisor.sh")].concat())
             );
             let functions = without_comments(&[shared, include_str!("init/openrc.sh")].concat());

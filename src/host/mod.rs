@@ -4,7 +4,7 @@
 //! hands out [`Host`]s. A [`Host`] runs [`Script`]s as root (one after the other, one round trip each), uploads large
 //! files, opens TCP tunnels and tells [`Facts`].
 //!
-//! Nothing in here knows of etcd or Terraform.
+//! Nothing in here knows of Terraform. Only [`hosts_file`] knows of etcd: a cluster's names, and where their copy is.
 //!
 //! From the inside out:
 //!
@@ -27,6 +27,7 @@ mod files;
 pub mod framing;
 mod host_certificate;
 pub mod hosts;
+pub mod hosts_file;
 mod identity;
 mod init;
 pub mod known_hosts;
@@ -54,6 +55,7 @@ pub use facts::{CloudInit, Facts, InitSystem};
 pub use files::{Contents, FileSpec};
 pub use hosts::{ConnectOptions, Host, Hosts, Tunnel};
 pub use identity::Identity;
+pub use init::unit;
 pub use init::{SERVICE_STATE, retire_by_hand};
 pub use known_hosts::HostKey;
 pub use mounts::MOUNTS;

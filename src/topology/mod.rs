@@ -8,7 +8,6 @@
 //! * [`cluster`]: a set of servers that was checked as a whole ([`Topology`]), and every server's [`View`] of it.
 //! * [`diagram`]: a picture of it, as Mermaid and SVG.
 //! * [`dialled`]: what comes of dialling a server from another one.
-//! * [`hosts_block`]: the guarded block in the hosts file that makes a view real.
 //! * [`failure_domains`]: which networks a cluster can lose.
 //! * [`links`]: how members are reached that nobody can connect to.
 //! * [`translation`]: addresses for an etcd that knows no names, and the rules that give it a view all the same.
@@ -22,7 +21,6 @@ pub mod diagram;
 pub mod dialled;
 pub mod error;
 pub mod failure_domains;
-pub mod hosts_block;
 pub mod links;
 pub mod measured;
 pub mod names;

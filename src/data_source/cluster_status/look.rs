@@ -11,7 +11,7 @@ use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled;
-use crate::host::{ClockOffset, Output, Script};
+use crate::host::{ClockOffset, Output, Script, hosts_file};
 use crate::membership::health::Fsyncs;
 use crate::membership::sockets::Socket;
 use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError, Lent};
@@ -20,7 +20,7 @@ use crate::shared::servers::connections::Connections;
 use crate::shared::servers::dialling::{self, Target};
 use crate::shared::servers::ports;
 use crate::shared::servers::round_trips;
-use crate::topology::{Dialled, ServerName, Topology, hosts_block};
+use crate::topology::{Dialled, ServerName, Topology};
 
 /// How far back rejected connections are counted.
 const REJECTED_WITHIN: Duration = Duration::from_secs(600);
@@ -236,15 +236,13 @@ fn script(topology: &Topology) -> Script {
         .set("unit", unit_name(cluster))
         .set("hex_ports", hex.join(" "))
         .set("ports", decimal.join(" "))
-        .set("begin_mark", hosts_block::begin_mark(cluster))
-        .set("end_mark", hosts_block::end_mark(cluster))
         .set("timer", scheduled::timer_name(cluster))
         .set("taker", scheduled::service_name(cluster))
         .set("copier", scheduled::bucket::service_name(cluster))
         .set("seconds", REJECTED_WITHIN.as_secs().to_string())
         .line(include_str!("../../shared/scripts/lend.sh"))
         .line(ports::SCRIPT);
-    round_trips::append(script)
+    round_trips::append(hosts_file::with_marks(script, cluster).line(hosts_file::TELL))
 }
 
 pub(super) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerLook {
@@ -261,11 +259,8 @@ pub(super) fn read(output: &Output, topology: &Topology, own_port: u16, received
         .keys()
         .map(|server| (topology.domain().stable_name(server), server))
         .collect();
-    let lines = output.values("hosts").filter_map(|line| {
-        let line = hosts_block::Line::parse(line)?;
-        Some((names.get(line.member)?.to_string(), line))
-    });
-    let lines: BTreeMap<String, hosts_block::Line<'_>> = lines.collect();
+    let lines = hosts_file::Line::all(output).filter_map(|line| Some((names.get(line.member)?.to_string(), line)));
+    let lines: BTreeMap<String, hosts_file::Line<'_>> = lines.collect();
     let addresses = lines
         .iter()
         .map(|(server, line)| (server.clone(), line.address.to_owned()));

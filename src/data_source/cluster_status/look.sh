@@ -1,5 +1,5 @@
 # What this server shows of its member. Changes nothing. Given: cluster, unit, ports (of all peers), hex_ports (the same in four
-# hexadecimal digits, as /proc has them), own_ports, begin_mark, end_mark, seconds, timer, taker and copier (the units for snapshots).
+# hexadecimal digits, as /proc has them), own_ports, seconds, timer, taker and copier (the units for snapshots).
 set +e
 tell date_first "$(date +%s.%N)"
 pki=/etc/etcd/$cluster/pki
@@ -14,7 +14,6 @@ if [ "$service" != active ]; then
 fi
 tell election-timeout "$(sed -n 's/^election-timeout: *//p' "/etc/etcd/$cluster/etcd.yaml" 2>/dev/null | head -n 1)"
 tell machine "$(uname -m)"
-sed -n "/^$begin_mark\$/,/^$end_mark\$/p" /etc/hosts | sed -n '/^[^#]/p' | tell_lines hosts
 # Established connections with a port for peers at either end. Any user here could open tens of thousands.
 for port in $hex_ports; do
   cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | sed -n "s/^ *[0-9]*: \([0-9A-F]*:[0-9A-F]*\) \([0-9A-F]*:$port\) 01 .*/\1 \2/p" | head -n 1000 | tell_lines out

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{RESERVE_MIB, Scheduled};
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile;
-use crate::etcd::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, WRITABLE};
+use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, MANAGED, WRITABLE, unit_path};
 use crate::host::{PRIVILEGE, SERVICE_STATE};
 use crate::topology::ClusterName;
 
@@ -118,7 +118,7 @@ pub fn service_name(cluster: &ClusterName) -> String {
 /// Its unit's file.
 #[must_use]
 pub fn service_file(cluster: &ClusterName) -> String {
-    format!("/etc/systemd/system/{}", service_name(cluster))
+    unit_path(&service_name(cluster))
 }
 
 /// Its script: `root`, 0700.
@@ -133,7 +133,7 @@ pub fn service(layout: &Layout, what: &Scheduled) -> String {
     let (cluster, writable) = (layout.cluster(), what.writable());
     format!(
         "\
-# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+{MANAGED}
 [Unit]
 Description=Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket
 After={taker}
@@ -198,7 +198,7 @@ impl Bucket {
         };
         format!(
             "#!/bin/sh
-# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.
+{MANAGED}
 cluster={}
 taker={}
 directory={}

@@ -210,11 +210,11 @@ fn the_names_are_there_before_each_start_whatever_wrote_the_file() {
     assert_eq!(read(), "127.0.0.1 localhost\n");
 
     let cluster = ClusterName::parse("main").unwrap();
-    let other = hosts_block::render(
+    let other = hosts_file::render(
         &ClusterName::parse("other").unwrap(),
         &["10.0.0.9 x.other.etcd.internal".to_owned()],
     );
-    let block = hosts_block::render(&cluster, &["10.0.0.1 a1.main.etcd.internal".to_owned()]);
+    let block = hosts_file::render(&cluster, &["10.0.0.1 a1.main.etcd.internal".to_owned()]);
     fs::write(&copy, &block).unwrap();
     for before in [
         "127.0.0.1 localhost\n".to_owned(),
@@ -276,11 +276,11 @@ fn systemd_finds_little_that_a_service_may_do() {
         arch: Arch::Amd64,
         lowest_port: 2379,
     };
-    let [(_, names), _] = super::super::names::units(&layout);
+    let [(_, names), _] = hosts_file::watcher::units(&main, layout.guard_file().as_str());
     for (unit, most) in [
         (render(&layout, &spec), 1.7),
         (names, 3.1),
-        (super::super::look_up::service(&main), 3.7),
+        (hosts_file::look_up::service(&main), 3.7),
     ] {
         may_do_at_most(most, &unit);
     }

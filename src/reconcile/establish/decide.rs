@@ -206,9 +206,9 @@ impl<B: Backend> Establishing<'_, B> {
         }
         done.findings = self.backend.preflight(look, &fresh).await;
         done.verdict = judge(&done.findings);
-        match !done.verdict.refuses() {
-            true => Ok(()),
-            false => Err(Obstacle::Preflight),
+        match done.verdict.refuses() {
+            false => Ok(()),
+            true => Err(Obstacle::Preflight),
         }
     }
 }

@@ -1,5 +1,5 @@
 # Takes away what this provider made on the server for the cluster, if it is this cluster's. Given: cluster, token,
-# server (whose name leaves), begin_mark, end_mark, stamp, members (`refuse`: a member that runs or holds data is left as it is; `refuse-running`: one that runs, or that was stopped by other means than its delete).
+# server (whose name leaves), stamp, members (`refuse`: a member that runs or holds data is left as it is; `refuse-running`: one that runs, or that was stopped by other means than its delete).
 # Data is kept aside, unless the member that rests there was to leave none. What belongs to another cluster of the name is left alone.
 etc=/etc/etcd/$cluster
 if [ -f "$etc/token" ] && [ "$(cat "$etc/token")" != "$token" ]; then
@@ -23,11 +23,7 @@ if [ -f "$etc/resting" ]; then mode=$(cat "$etc/resting"); fi
 if ! nothing_mounted_in "$cluster" "$mode"; then exit 0; fi
 delete_trees "/var/lib/etcd-restore/$cluster"
 rmdir /var/lib/etcd-restore 2>/dev/null || true
-# Before the block goes: nothing puts it back.
-forget_look_up "$cluster"
-forget_names "$cluster"
-edit_hosts /etc/hosts "$begin_mark" "$end_mark" '' >/dev/null
-edit_templates "$begin_mark" "$end_mark" ''
+remove_block "$cluster"
 # A create that was cut off may have left a member that no state knows of.
 if [ -d "$etc" ]; then
   if [ -f "$etc/resting" ]; then

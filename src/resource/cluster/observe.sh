@@ -1,4 +1,4 @@
-# What this server holds of the cluster. Changes nothing. Given: cluster, ports, begin_mark, end_mark.
+# What this server holds of the cluster. Changes nothing. Given: cluster, ports.
 tell date_first "$(date +%s.%N)"
 etc=/etc/etcd/$cluster
 data=
@@ -25,6 +25,5 @@ find "$data/" -maxdepth 1 -name 'member.before-*' 2>/dev/null | tell_aside
 main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
 tell pid "${main:-0}"
 report_ports "$ports" "${main:-0}"
-sed -n "/^$begin_mark\$/,/^$end_mark\$/p" /etc/hosts | sed -n '/^[^#]/p' | tell_lines hosts
 member_name=
 if [ -f "$etc/etcd.yaml" ]; then member_name=$(sed -n 's/^name: *//p' "$etc/etcd.yaml" | head -n 1 | tr -d "\"'"); fi

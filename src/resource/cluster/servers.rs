@@ -8,8 +8,8 @@ use super::observation::Observation;
 use super::preflight::Preflight;
 use crate::etcd::restoring::Order;
 use crate::etcd::wal::HAS_LOG;
-use crate::etcd::{look_up, names};
-use crate::host::{ClockOffset, FileSpec, Host, MOUNTS, Output, PRIVILEGE, RunError, Script, said};
+use crate::host::hosts_file::{self, look_up};
+use crate::host::{ClockOffset, Host, MOUNTS, Output, RunError, Script, said};
 use crate::membership::founding::{Holding, Seen};
 use crate::reconcile::clear::{Cleared, Members};
 use crate::reconcile::establish::Permit;
@@ -18,7 +18,7 @@ use crate::shared::members::etcd_client::Lent;
 use crate::shared::servers::each::{Each, root_file, stamp};
 use crate::shared::servers::{mounted, ports, whereabouts};
 use crate::topology::links::Traffic;
-use crate::topology::{ServerName, Topology, hosts_block};
+use crate::topology::{ServerName, Topology};
 
 /// Observes one server. Changes nothing; with a preflight, it listens for that from now on.
 ///
@@ -54,15 +54,13 @@ pub async fn observe_and_borrow(
         // What an earlier one left has the port.
         script = preflight.ending(script);
     }
-    script = script
-        .set("cluster", cluster.as_str())
-        .set("ports", ports)
-        .set("begin_mark", hosts_block::begin_mark(cluster))
-        .set("end_mark", hosts_block::end_mark(cluster))
+    script = script.set("cluster", cluster.as_str()).set("ports", ports);
+    script = hosts_file::with_marks(script, cluster)
         .line(ports::SCRIPT)
         .line(HAS_LOG)
         .line(include_str!("../../shared/scripts/await_start.sh"))
         .line(include_str!("observe.sh"))
+        .line(hosts_file::TELL)
         .line(whereabouts::SCRIPT);
     let units = finding(topology, server);
     if !units.is_empty() {
@@ -101,10 +99,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         .map(|server| (topology.domain().stable_name(server), server))
         .collect();
     let mut addresses: BTreeMap<String, String> = BTreeMap::new();
-    for line in output.values("hosts") {
-        let Some(line) = hosts_block::Line::parse(line) else {
-            continue;
-        };
+    for line in hosts_file::Line::all(output) {
         let address = line.configured();
         let server = names.get(line.member).map_or(line.member, |server| server.as_str());
         addresses
@@ -175,47 +170,18 @@ pub async fn prepare(
     preflight: Option<&Preflight<'_>>,
 ) -> Result<(), RunError> {
     let cluster = topology.cluster();
-    let view = ServerName::parse(server)
-        .ok()
-        .and_then(|name| topology.view(&name).ok());
-    let looks_up = view.as_ref().is_some_and(look_up::is_needed);
-    let lines = view.map(|view| view.hosts_lines).unwrap_or_default();
     let directory = format!("/etc/etcd/{cluster}");
     let mut script = Script::new("writing the server's view into /etc/hosts");
     if let Some(preflight) = preflight {
         // Before anything that may fail.
         script = preflight.ending(script);
     }
-    script = script
-        .line(PRIVILEGE)
-        .line(hosts_block::script())
-        .line(hosts_block::TEMPLATES)
-        .set("begin_mark", hosts_block::begin_mark(cluster))
-        .set("end_mark", hosts_block::end_mark(cluster))
-        .set("block", hosts_block::render(cluster, &lines))
-        .set("directory", &directory)
-        .set("data", format!("/var/lib/etcd/{cluster}"))
-        .line("umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"");
-    // The copy first: what puts the block back from it never puts back an earlier one.
-    script = match looks_up {
-        true => look_up::resolve(script)
-            .set("copy", names::copy(cluster))
-            .line("write_text \"$copy\" \"$block\""),
-        false => script.write_file(&FileSpec::of_root(
-            names::copy(cluster),
-            0o600,
-            hosts_block::render(cluster, &lines),
-        )),
-    };
-    script = script
-        .line("edit_hosts /etc/hosts \"$begin_mark\" \"$end_mark\" \"$block\"")
-        .line("edit_templates \"$begin_mark\" \"$end_mark\" \"$block\"")
-        .line(hosts_block::check_script())
-        .line("names_hold /etc/hosts \"$block\"");
-    script = match looks_up {
-        true => look_up::begin(script, cluster),
-        false => script.line(look_up::FORGET).line(format!("forget_look_up {cluster}")),
-    };
+    script = hosts_file::write(script, topology, server, |script| {
+        script
+            .set("directory", &directory)
+            .set("data", format!("/var/lib/etcd/{cluster}"))
+            .line("umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"")
+    });
     if let Some(Permit { snapshot: order, .. }) = permit {
         // The token first: a permit never stands without it.
         script = script
@@ -260,15 +226,11 @@ pub async fn clear(
     members: Members,
 ) -> Result<Cleared, RunError> {
     let name = topology.cluster();
-    let script = Script::new("taking the cluster off the server")
-        .line(PRIVILEGE)
-        .line(hosts_block::script())
-        .line(hosts_block::TEMPLATES)
+    let script = hosts_file::with_editor(Script::new("taking the cluster off the server"))
         .set("cluster", name.as_str())
         .set("token", token)
-        .set("server", server)
-        .set("begin_mark", hosts_block::begin_mark(name))
-        .set("end_mark", hosts_block::end_mark(name))
+        .set("server", server);
+    let script = hosts_file::with_marks(script, name)
         .set("stamp", stamp())
         .set("members", word(members))
         .line(MOUNTS)
@@ -277,7 +239,7 @@ pub async fn clear(
         .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
         .line(include_str!("../../shared/scripts/put_data_aside.sh"))
         .line(include_str!("../../shared/scripts/remove_member.sh"))
-        .line(look_up::FORGET)
+        .line(hosts_file::REMOVE)
         .line(include_str!("clear.sh"));
     let output = host.run_checked(&script).await?;
     Ok(Cleared {

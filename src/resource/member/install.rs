@@ -14,16 +14,16 @@ use super::service_files::{guard_file, service_files};
 use super::textfile;
 use super::wanted::{self, Certificates, certificates, configurations};
 use crate::etcd::config::{check, restarting};
-use crate::etcd::names;
 use crate::etcd::restoring::{self, Order, snapshot_folder};
 use crate::etcd::version::{Minor, Version};
 use crate::etcd::wal::HAS_LOG;
+use crate::host::hosts_file::watcher;
 use crate::host::said;
 use crate::host::{Host, MOUNTS, Output, PRIVILEGE, RunError, Script};
 use crate::membership::member::Start;
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::each::root_file;
-use crate::topology::{ServerName, hosts_block, timing};
+use crate::topology::timing;
 
 /// What the start of a process may take longer on one server than on another.
 const LEEWAY: Duration = Duration::from_millis(50);
@@ -209,15 +209,7 @@ impl BringUp<'_> {
 
     /// Has the cluster's names kept in `/etc/hosts`, whatever else writes that file.
     pub(super) fn keeping_names(&self, script: Script) -> Script {
-        let cluster = self.topology.cluster();
-        let own = ServerName::parse(&self.member.server).ok();
-        let view = own.and_then(|own| self.topology.view(&own).ok());
-        let lines = view.map(|view| view.hosts_lines).unwrap_or_default();
-        script
-            .set("names", names::path_name(cluster))
-            .set("copy", names::copy(cluster))
-            .set("block", hosts_block::render(cluster, &lines))
-            .line(include_str!("keep_names.sh"))
+        watcher::start(script, self.topology, &self.member.server)
     }
 
     /// Brings new certificates into place in place of those that have ended: etcd reads them at each handshake.

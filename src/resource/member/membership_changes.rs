@@ -9,7 +9,8 @@ use tokio::time::timeout;
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use crate::etcd::api::{Api, ApiError, Member};
-use crate::host::{Host, MOUNTS, Output, PRIVILEGE, RunError, Script};
+use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
+use crate::host::{Host, MOUNTS, PRIVILEGE, RunError, Script};
 use crate::membership::member::PeerUrl;
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::members::list_changes::{Unlisted, until_listed};
@@ -18,17 +19,6 @@ use crate::shared::servers::connections::ConnectionError;
 use crate::shared::servers::each::{on_each, stamp};
 
 const QUESTION: Duration = Duration::from_secs(5);
-/// How long the members may take to see a changed hosts file: Go keeps what it read of it for 5 s
-/// (`net/hosts.go`, `cacheMaxAge`).
-pub(super) const RESOLVER: Duration = Duration::from_secs(6);
-/// Says how old a server's hosts file is.
-pub(super) const HOSTS_AGE: &str = "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts)))\"";
-
-/// How old the hosts file is, as the server says.
-pub(super) fn hosts_age(said: &Output) -> Duration {
-    let seconds = said.value("age").and_then(|age| age.parse().ok());
-    Duration::from_secs(seconds.unwrap_or(0))
-}
 
 impl BringUp<'_> {
     /// Which peer URLs the member list has of this member.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::membership_changes::{HOSTS_AGE, RESOLVER, hosts_age};
 use super::moved::dialled;
+use crate::host::hosts_file::{HOSTS_AGE, LOOK_UP, RESOLVER, hosts_age};
 use crate::host::{Host, Script};
-use crate::topology::{Endpoint, hosts_block};
+use crate::topology::Endpoint;
 
 /// How long the new connections may take, in tenths of a second: etcd tries again each 100 ms, and a connection with TLS takes a few
 /// round trips.
@@ -62,7 +62,7 @@ impl BringUp<'_> {
             .set("all", if self.moved.itself { "yes" } else { "no" })
             .set("port", own.map_or(String::new(), |server| server.peer_port.to_string()))
             .set("patience", PATIENCE.to_string())
-            .line(hosts_block::look_up_script())
+            .line(LOOK_UP)
             .line(include_str!("redial.sh"));
         let output = host.run_checked(&script).await?;
         let mut left: Vec<String> = output

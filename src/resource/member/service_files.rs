@@ -6,9 +6,9 @@ use super::file::WantedFile;
 use super::model::MemberModel;
 use super::observe::Seen;
 use crate::etcd::layout::Layout;
-use crate::etcd::names;
 use crate::etcd::unit::{self, UnitSpec};
 use crate::etcd::version::Version;
+use crate::host::hosts_file::watcher;
 use crate::topology::Topology;
 
 /// The guard and the service unit, and the units that keep the cluster's names.
@@ -34,7 +34,8 @@ pub(super) fn service_files(
         mode: 0o644,
         contents: unit::render(layout, &spec).into(),
     };
-    let [service, path] = names::units(layout).map(|(path, contents)| WantedFile {
+    let units = watcher::units(layout.cluster(), layout.guard_file().as_str());
+    let [service, path] = units.map(|(path, contents)| WantedFile {
         path,
         mode: 0o644,
         contents: contents.into(),

@@ -16,8 +16,9 @@ use crate::etcd::certificates::{
 };
 use crate::etcd::config::{ConfigError, InitialClusterState, MemberConfig, render};
 use crate::etcd::layout::Layout;
+use crate::etcd::textfile;
 use crate::etcd::version::Version;
-use crate::etcd::{names, textfile};
+use crate::host::hosts_file::watcher;
 use crate::shared::members::survey::Survey;
 use crate::shared::model::cluster::{Authorities, Authority};
 use crate::shared::model::keys::{KeyError, Keys};
@@ -394,7 +395,7 @@ pub fn compared_files(layout: &Layout) -> Vec<String> {
         layout.guard_file().to_string(),
         layout.unit_file().to_string(),
     ];
-    files.extend(names::paths(layout));
+    files.extend(watcher::paths(layout.cluster()));
     files.push(layout.founding_file().to_string());
     files.push(layout.revoked_file().to_string());
     files.push(textfile::member_file(layout.cluster()));

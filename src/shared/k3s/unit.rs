@@ -1,8 +1,8 @@
 //! The files that the translation and k3s need on a server.
 
 use super::{TRUST, directory};
-use crate::etcd::unit::{KEPT_FROM, KEPT_FROM_TOO};
 use crate::etcd::wal::HAS_LOG;
+use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO};
 use crate::host::{FileSpec, PRIVILEGE};
 use crate::topology::translation::table_name;
 use crate::topology::{ClusterName, ServerName, Translation};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use crate::etcd::unit::{KEPT_FROM, KEPT_FROM_TOO};
 use crate::host::FileSpec;
+use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO, unit_path};
 use crate::topology::links::{Links, Route, near_end};
 use crate::topology::{Server, ServerName};
 
@@ -62,7 +62,7 @@ pub(super) struct Unit {
 
 impl Unit {
     pub(super) fn file(&self, cluster: &str) -> FileSpec {
-        FileSpec::of_root(format!("/etc/systemd/system/{}", self.name), 0o644, self.text(cluster))
+        FileSpec::of_root(unit_path(&self.name), 0o644, self.text(cluster))
     }
 
     fn text(&self, cluster: &str) -> String {

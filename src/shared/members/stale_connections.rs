@@ -13,13 +13,14 @@ use tokio::time::timeout;
 use super::etcd_client::EtcdClient;
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::lost_peers;
+use crate::host::hosts_file::LOOK_UP;
 use crate::host::{Host, RunError, Script};
 use crate::membership::links;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::server::ServerModel;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
-use crate::topology::{Endpoint, Topology, hosts_block};
+use crate::topology::{Endpoint, Topology};
 
 /// How long a server may take to answer.
 const QUESTION: Duration = Duration::from_secs(5);
@@ -110,7 +111,7 @@ pub async fn close_stale_connections(
         .set("ports", words(ports.iter().map(u16::to_string).collect()))
         .set("dead", dead.map(|dead| dead.to_string()).unwrap_or_default())
         .set("lost", words(lost.iter().map(Endpoint::to_string).collect()))
-        .line(hosts_block::look_up_script())
+        .line(LOOK_UP)
         .line(include_str!("stale_connections.sh"));
     match timeout(QUESTION, host.run_checked(&script)).await {
         Ok(output) => Ok(output?.values("closed").map(str::to_owned).collect()),

@@ -1,15 +1,12 @@
 //! Servers whose public address is a name: each other server looks it up again and again, and keeps its hosts file up to date without Terraform.
 
-use super::names;
-use super::unit::{KEPT_FROM, KEPT_FROM_TOO, WRITES_HOSTS};
+use super::{EDIT, LOOK_UP, PATH, RESOLVER, WRITES_HOSTS, copy, view};
+use crate::host::init::unit::{KEPT_FROM, KEPT_FROM_TOO, MANAGED, unit_path};
 use crate::host::{FileSpec, PRIVILEGE, Script};
-use crate::topology::{ClusterName, Topology, View, hosts_block};
+use crate::topology::{ClusterName, Topology};
 
 /// The shell function that takes all of this away.
-pub const FORGET: &str = include_str!("look_up/forget.sh");
-/// How long etcd keeps what it has read of the hosts file, in seconds, and one more (Go, `net/hosts.go`: `cacheMaxAge`).
-const RESOLVER_S: u8 = 6;
-const MANAGED: &str = "# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.";
+pub(super) const FORGET: &str = include_str!("look_up/forget.sh");
 
 /// The unit that begins each lookup.
 #[must_use]
@@ -20,28 +17,20 @@ pub fn timer_name(cluster: &ClusterName) -> String {
 /// Where its units are.
 #[must_use]
 pub fn units(cluster: &ClusterName) -> [String; 2] {
-    ["service", "timer"].map(|kind| format!("/etc/systemd/system/etcd-look-up@{cluster}.{kind}"))
+    ["service", "timer"].map(|kind| unit_path(&format!("etcd-look-up@{cluster}.{kind}")))
 }
 
-/// Whether a server with this view has names to look up.
-#[must_use]
-pub fn is_needed(view: &View) -> bool {
-    view.addresses.values().any(|address| address.name().is_some())
-}
-
-/// The same for a server of this cluster.
+/// Whether this server has names to look up.
 #[must_use]
 pub fn is_needed_on(topology: &Topology, server: &str) -> bool {
-    let name = topology.find(server).ok().map(|(name, _)| name);
-    let view = name.and_then(|name| topology.view(name).ok());
-    view.is_some_and(|view| is_needed(&view))
+    view(topology, server).is_some_and(|view| view.addresses.values().any(|address| address.name().is_some()))
 }
 
 /// Has the script look up the names in its `block`, and write the copy of that. The script ends if one has no address.
 #[must_use]
-pub fn resolve(script: Script) -> Script {
+pub(super) fn resolve(script: Script) -> Script {
     script
-        .line(hosts_block::look_up_script())
+        .line(LOOK_UP)
         .line("block=$(look_up_names \"$block\" \"$(cat /etc/hosts 2>/dev/null)\"); all_known \"$block\"")
 }
 
@@ -50,7 +39,7 @@ fn program_file(cluster: &ClusterName) -> String {
 }
 
 /// The unit that looks the names up once.
-pub(super) fn service(cluster: &ClusterName) -> String {
+pub(crate) fn service(cluster: &ClusterName) -> String {
     let run = program_file(cluster);
     format!(
         "{MANAGED}\n[Unit]\nDescription=Looks up the addresses of servers of the etcd cluster {cluster}\nStartLimitIntervalSec=0\n\n\
@@ -62,13 +51,12 @@ pub(super) fn service(cluster: &ClusterName) -> String {
 
 /// Has the names looked up from now on.
 #[must_use]
-pub fn begin(script: Script, cluster: &ClusterName) -> Script {
+pub(super) fn begin(script: Script, cluster: &ClusterName) -> Script {
     let [service, timer] = units(cluster);
     let program = format!(
-        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file=/etc/hosts\nrest={RESOLVER_S}\n{PRIVILEGE}{}{}{}",
-        names::copy(cluster),
-        hosts_block::script(),
-        hosts_block::look_up_script(),
+        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\n{PRIVILEGE}{EDIT}{LOOK_UP}{}",
+        copy(cluster),
+        RESOLVER.as_secs(),
         include_str!("look_up/run.sh")
     );
     let timer_text = format!(

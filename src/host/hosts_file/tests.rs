@@ -148,11 +148,7 @@ fn by_script(shell: &[&str], file: &[u8], cluster: &ClusterName, block: &str) ->
         .unwrap();
     let locks = tempfile::tempdir().unwrap();
     let locks = locks.path().display();
-    let script = format!(
-        "locks={locks}\n{}{}\nedit_hosts \"$@\"\n",
-        include_str!("../../host/privilege.sh"),
-        script()
-    );
+    let script = format!("locks={locks}\n{}{}\nedit_hosts \"$@\"\n", PRIVILEGE, EDIT);
     child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
     let new = std::fs::read(&path).unwrap();
@@ -266,7 +262,7 @@ fn what_keeps_a_name_from_its_address_is_named() {
     let block = render(&main, &lines(&["10.0.0.11 a1.main.etcd.internal"]));
     let check = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        let functions = [include_str!("../../host/privilege.sh"), super::check_script()].concat();
+        let functions = [PRIVILEGE, CHECK].concat();
         let script = format!("{functions}\nnames_hold \"$1\" \"$2\"");
         let ran = Command::new("sh")
             .args(["-c", &script, "sh"])
@@ -308,15 +304,7 @@ fn look_up(shell: &[&str], answers: &str, call: &str, arguments: &[&str]) -> (bo
     let path = format!("{}:{}", bin.path().display(), std::env::var("PATH").unwrap());
     let ran = Command::new(shell[0])
         .args(&shell[1..])
-        .args([
-            "-euc",
-            &format!(
-                "{}\n{}\n{call}",
-                include_str!("../../host/privilege.sh"),
-                look_up_script()
-            ),
-            "sh",
-        ])
+        .args(["-euc", &format!("{}\n{}\n{call}", PRIVILEGE, LOOK_UP), "sh"])
         .args(arguments)
         .env("PATH", path)
         .output()

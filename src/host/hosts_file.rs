@@ -1,0 +1,189 @@
+//! A server's hosts file, and the cluster's block in it. No other module reads or writes that file (`tests/scripts.rs`). PURE.
+//!
+//! Everything outside of the block stays as it was, byte by byte, whatever it is. The file is edited in place: a hosts
+//! file that is bind-mounted into a container never sees a file that replaces it.
+
+pub mod look_up;
+pub mod watcher;
+
+use std::time::Duration;
+
+use super::files::FileSpec;
+use super::output::Output;
+use super::privilege::PRIVILEGE;
+use super::script::Script;
+use crate::topology::{ClusterName, Topology, View};
+
+/// The place of the file on every server.
+pub const PATH: &str = "/etc/hosts";
+/// A service that runs as root needs these to write `/etc/hosts`: any user may own that file.
+const WRITES_HOSTS: &str = "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER";
+/// How long the members may take to see a changed hosts file: Go keeps what it read of it for 5 s
+/// (`net/hosts.go`, `cacheMaxAge`).
+pub const RESOLVER: Duration = Duration::from_secs(6);
+/// Says how old a server's hosts file is.
+pub const HOSTS_AGE: &str = "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts)))\"";
+
+/// How old the hosts file is, as the server says.
+pub fn hosts_age(said: &Output) -> Duration {
+    let seconds = said.value("age").and_then(|age| age.parse().ok());
+    Duration::from_secs(seconds.unwrap_or(0))
+}
+
+/// What comes before the cluster's name in the first line of any cluster's block.
+const BEGIN_PREFIX: &str = "# BEGIN etcd cluster ";
+
+/// The first line of the cluster's block, without line end.
+fn begin_mark(cluster: &ClusterName) -> String {
+    format!("{BEGIN_PREFIX}{cluster} (managed by Terraform)")
+}
+
+/// The last line of the cluster's block, without line end.
+fn end_mark(cluster: &ClusterName) -> String {
+    format!("# END etcd cluster {cluster} (managed by Terraform)")
+}
+
+/// The cluster's block with these lines between its marks; every line ends with a newline.
+#[must_use]
+pub fn render(cluster: &ClusterName, lines: &[String]) -> String {
+    let mut block = begin_mark(cluster);
+    block.push('\n');
+    for line in lines {
+        block.push_str(line);
+        block.push('\n');
+    }
+    block.push_str(&end_mark(cluster));
+    block.push('\n');
+    block
+}
+
+/// A POSIX shell function that puts the cluster's block into a hosts file, or takes it out:
+///
+/// ```text
+/// edit_hosts FILE BEGIN_MARK END_MARK BLOCK
+/// ```
+///
+/// `BLOCK` is what [`render`] gives, or empty to remove the block. It prints `changed` or `unchanged` and returns 0;
+/// if the marks are not what it wrote, it returns 65 and says why on standard error, and 74 if the file can't be read
+/// or written. The file is written in place, never replaced, and only when its content changes; a lock (where the
+/// host has `flock`) keeps two clusters' edits apart. Needs only awk, head, tail, tr, wc, mktemp and cat.
+pub const EDIT: &str = include_str!("hosts_file/edit.sh");
+
+/// The shell function `edit_templates BEGIN_MARK END_MARK BLOCK`, for programs that write the hosts file from a template.
+const TEMPLATES: &str = include_str!("hosts_file/template.sh");
+
+/// A POSIX shell function that checks the outcome for other users than root:
+///
+/// ```text
+/// names_hold FILE BLOCK
+/// ```
+///
+/// It ends the script with the reason if a name has another address than the block says.
+const CHECK: &str = include_str!("hosts_file/names.sh");
+
+/// POSIX shell functions that look up the names of servers whose address may change:
+///
+/// ```text
+/// look_up_names BLOCK KNOWN; all_known BLOCK; at_present PLACE...
+/// ```
+pub const LOOK_UP: &str = include_str!("hosts_file/look_up.sh");
+
+/// Tells the lines of the cluster's block. Needs [`with_marks`].
+pub const TELL: &str = include_str!("hosts_file/tell.sh");
+/// The shell function `remove_block CLUSTER`. Needs [`with_editor`] and [`with_marks`].
+pub const REMOVE: &str = concat!(
+    include_str!("hosts_file/look_up/forget.sh"),
+    include_str!("hosts_file/remove.sh")
+);
+
+/// Gives a script the functions that edit the file and its templates.
+pub fn with_editor(script: Script) -> Script {
+    script.line(PRIVILEGE).line(EDIT).line(TEMPLATES)
+}
+
+/// Gives a script the first and the last line of the cluster's block.
+pub fn with_marks(script: Script, cluster: &ClusterName) -> Script {
+    script
+        .set("begin_mark", begin_mark(cluster))
+        .set("end_mark", end_mark(cluster))
+}
+
+fn view(topology: &Topology, server: &str) -> Option<View> {
+    topology.view(topology.find(server).ok()?.0).ok()
+}
+
+fn block(topology: &Topology, server: &str) -> String {
+    let lines = view(topology, server).map(|view| view.hosts_lines);
+    render(topology.cluster(), &lines.unwrap_or_default())
+}
+
+/// The copy of the cluster's block, for the [`watcher`].
+fn copy(cluster: &ClusterName) -> String {
+    format!("/etc/etcd/{cluster}/hosts")
+}
+
+/// Writes a server's view, and checks that the names resolve. `make_folder` creates the cluster's folder, which gets the copy.
+pub fn write(script: Script, topology: &Topology, server: &str, make_folder: impl FnOnce(Script) -> Script) -> Script {
+    let (cluster, block) = (topology.cluster(), block(topology, server));
+    let looks_up = look_up::is_needed_on(topology, server);
+    let script = make_folder(with_marks(with_editor(script), cluster).set("block", &block));
+    // The copy comes first, so that the watcher never puts an earlier block back.
+    let script = match looks_up {
+        true => look_up::resolve(script)
+            .set("copy", copy(cluster))
+            .line("write_text \"$copy\" \"$block\""),
+        false => script.write_file(&FileSpec::of_root(copy(cluster), 0o600, block)),
+    };
+    let script = script
+        .line("edit_hosts /etc/hosts \"$begin_mark\" \"$end_mark\" \"$block\"")
+        .line("edit_templates \"$begin_mark\" \"$end_mark\" \"$block\"")
+        .line(CHECK)
+        .line("names_hold /etc/hosts \"$block\"");
+    match looks_up {
+        true => look_up::begin(script, cluster),
+        false => script.line(look_up::FORGET).line(format!("forget_look_up {cluster}")),
+    }
+}
+
+/// The command with which a user removes the cluster's block from the file and its templates.
+pub fn remove_by_hand(cluster: &ClusterName) -> String {
+    let (begin, end) = (begin_mark(cluster), end_mark(cluster));
+    format!("sed -i '/^{begin}$/,/^{end}$/d' {PATH} $(grep -ls '^# BEGIN etcd' /etc/cloud/templates/hosts.*)")
+}
+
+/// A line of a block on a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Line<'a> {
+    /// The address that the member's name has there.
+    pub address: &'a str,
+    /// The member's name.
+    pub member: &'a str,
+    /// The name of the server whose address that is now.
+    pub name: Option<&'a str>,
+}
+
+impl<'a> Line<'a> {
+    /// Reads the answers to [`TELL`].
+    pub fn all(output: &'a Output) -> impl Iterator<Item = Self> {
+        output.values("hosts").filter_map(Self::parse)
+    }
+
+    fn parse(text: &'a str) -> Option<Self> {
+        let (entry, name) = match text.split_once(" # ") {
+            Some((entry, name)) => (entry, Some(name.trim())),
+            None => (text, None),
+        };
+        let mut words = entry.split_whitespace();
+        let (address, member) = (words.next()?, words.next()?);
+        Some(Self { address, member, name })
+    }
+
+    /// The text in the configuration: the name, or else the address.
+    #[must_use]
+    pub fn configured(&self) -> &'a str {
+        self.name.unwrap_or(self.address)
+    }
+}
+
+#[cfg(test)]
+mod tests;
