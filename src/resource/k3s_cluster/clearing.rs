@@ -70,8 +70,7 @@ impl Before {
             ..
         } = &self.whole;
         let tls = etcd_client::borrowed(connections, cluster, "").await?;
-        let etcd_client =
-            EtcdClient::new(connections, etcd, topology, Some(tls)).with_peer_urls(translation.as_ref()?.peer_urls());
+        let etcd_client = EtcdClient::new(connections, etcd, topology, Some(tls)).by_address(translation.as_ref()?);
         survey_as(&etcd_client, "", None, topology).await
     }
 }

@@ -37,8 +37,7 @@ impl K3sServerResource {
         let Some(tls) = certificate(host).await else {
             return diagnostics;
         };
-        let etcd_client =
-            EtcdClient::new(&self.connections, &whole.etcd, &whole.topology, Some(tls)).with_peer_urls(all.peer_urls());
+        let etcd_client = EtcdClient::new(&self.connections, &whole.etcd, &whole.topology, Some(tls)).by_address(all);
         let of_cluster = of_cluster(
             &self.connections,
             (&whole.etcd, &whole.server.cluster.name),

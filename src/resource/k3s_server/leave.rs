@@ -223,8 +223,7 @@ impl<'a> Leave<'a> {
         }
         let all = self.translation?;
         let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await?;
-        let etcd_client =
-            EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls)).with_peer_urls(all.peer_urls());
+        let etcd_client = EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls)).by_address(all);
         let etcd_client = Some(Arc::new(etcd_client));
         known().clone_from(&etcd_client);
         etcd_client

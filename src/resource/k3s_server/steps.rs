@@ -22,7 +22,7 @@ impl<'a> BringUp<'a> {
     /// The client for the cluster's etcd, with this certificate.
     pub(super) fn etcd_client(&self, tls: Option<&TlsMaterial>) -> Option<EtcdClient<'a>> {
         let etcd_client = EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls?.clone()));
-        Some(etcd_client.with_peer_urls(self.translation?.peer_urls()))
+        Some(etcd_client.by_address(self.translation?))
     }
 
     /// Takes the right to found from a server. Returns whether it was still there.

@@ -86,8 +86,7 @@ impl K3sClusterModel {
         self.service.as_deref().unwrap_or("k3s.service")
     }
 
-    /// The same cluster as those see it that talk to etcd: one that was made by other means, so that a member is known by its address and by
-    /// what it says of itself.
+    /// The name, servers and ID of its etcd, for the code that both kinds of cluster share. A client for it needs `EtcdClient::by_address`.
     pub fn as_etcd(&self) -> ClusterModel {
         ClusterModel {
             name: format!("k3s-{}", self.name),
@@ -100,7 +99,7 @@ impl K3sClusterModel {
             certificate_authorities: None,
             preflight: None,
             restore: None,
-            adopted_from: Some(self.service().to_owned()),
+            adopted_from: None,
         }
     }
 }

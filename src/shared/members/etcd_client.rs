@@ -16,7 +16,7 @@ use crate::etcd::metrics::Metrics;
 use crate::host::{Host, Output, Secret};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::servers::connections::{ConnectionError, Connections};
-use crate::topology::{Topology, ViewError};
+use crate::topology::{Topology, Translation, ViewError};
 
 /// How long a member may take from listening to serving before it is dialled again.
 const EARLY: Duration = Duration::from_secs(30);
@@ -67,6 +67,17 @@ impl Lent {
     }
 }
 
+/// How the member list and the certificates identify the member of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MemberIdentity {
+    /// By the stable name that the provider gave it.
+    Name,
+    /// By that name once it is adopted. Until then it has the addresses and the certificate of its former setup.
+    Adopted,
+    /// By an address, for good.
+    Address,
+}
+
 /// The client for the members of one cluster.
 pub struct EtcdClient<'a> {
     connections: &'a Connections,
@@ -74,6 +85,7 @@ pub struct EtcdClient<'a> {
     topology: &'a Topology,
     tls: Option<TlsMaterial>,
     open: Mutex<BTreeMap<String, Arc<OpenApis>>>,
+    identity: MemberIdentity,
     /// The names of the servers by the peer URLs of their members.
     peer_urls: BTreeMap<String, String>,
     /// The names of the servers by the IDs that their members gave themselves.
@@ -101,6 +113,10 @@ impl<'a> EtcdClient<'a> {
             cluster,
             topology,
             tls,
+            identity: match cluster.adopted_from {
+                Some(_) => MemberIdentity::Adopted,
+                None => MemberIdentity::Name,
+            },
             peer_urls: peer_urls(topology),
             open: Mutex::default(),
             known: Mutex::default(),
@@ -118,10 +134,11 @@ impl<'a> EtcdClient<'a> {
         self.in_doubt.load(Ordering::Relaxed)
     }
 
-    /// The same for members with other peer URLs than the topology's: the names of the servers by them.
+    /// For members whose peer URLs have the addresses of a translation, as in k3s.
     #[must_use]
-    pub fn with_peer_urls(mut self, peer_urls: BTreeMap<String, String>) -> Self {
-        self.peer_urls = peer_urls;
+    pub fn by_address(mut self, translation: &Translation) -> Self {
+        self.identity = MemberIdentity::Address;
+        self.peer_urls = translation.peer_urls();
         self
     }
 
@@ -234,10 +251,9 @@ impl<'a> EtcdClient<'a> {
             elsewhere: Some(elsewhere),
             tls: self.tls.clone(),
             server_name: self.topology.domain().stable_name(server),
-            // A member that was not taken over yet listens where it was told to, and shows the certificate that it was given.
-            other_addresses: match &self.cluster.adopted_from {
-                Some(_) => vec![place.private_address],
-                None => Vec::new(),
+            other_addresses: match self.identity {
+                MemberIdentity::Name => Vec::new(),
+                MemberIdentity::Adopted | MemberIdentity::Address => vec![place.private_address],
             },
         };
         Ok((host, target))
@@ -291,7 +307,7 @@ impl<'a> EtcdClient<'a> {
     /// Keeps what the members on these servers said of themselves: in a cluster that was made by other means the member list does not
     /// have their names yet.
     pub fn know<'n>(&self, members: impl IntoIterator<Item = (u64, &'n String)>) {
-        if self.cluster.adopted_from.is_some() {
+        if self.identity != MemberIdentity::Name {
             let members = members.into_iter().map(|(id, name)| (id, name.clone()));
             self.known
                 .lock()
