@@ -82,7 +82,7 @@ async fn restart(
         }
         let (turn, seen) = site.turn(etcd_client, name).await?;
         let outcome = match step(site, &seen, others_wait, leader_moves) {
-            Step::Install(Start::Restart) => anew(site, etcd_client, &seen, name, progress)
+            Step::Install(Start::Restart) => restart_member(site, etcd_client, &seen, name, progress)
                 .await
                 .map(|()| Some(true)),
             Step::LetOthersFirst => Ok(Some(false)),
@@ -139,7 +139,7 @@ fn step(site: &Site<'_>, seen: &Survey, others_wait: bool, leader_moves: u8) -> 
 }
 
 /// Restarts the member, and waits until it takes part again and everybody is connected with it.
-async fn anew(
+async fn restart_member(
     site: &Site<'_>,
     etcd_client: &EtcdClient<'_>,
     seen: &Survey,

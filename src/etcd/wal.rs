@@ -55,9 +55,7 @@ pub fn member_id(mut head: &[u8]) -> Option<u64> {
 
 /// The same, from those bytes in hexadecimal.
 pub fn member_id_of_hex(text: &str) -> Option<u64> {
-    let pairs = text.as_bytes().chunks(2);
-    let bytes = pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok());
-    member_id(&bytes.collect::<Option<Vec<u8>>>()?)
+    member_id(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)
 }
 
 #[cfg(test)]

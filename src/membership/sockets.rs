@@ -4,6 +4,11 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+/// Whether a machine of this `uname -m` writes the highest byte first.
+pub fn is_big_endian(machine: &str) -> bool {
+    matches!(machine, "s390x" | "ppc64" | "mips" | "mips64")
+}
+
 /// One established connection, seen from one end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Socket {

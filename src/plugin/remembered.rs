@@ -158,8 +158,7 @@ fn summary(one: &Attribute, value: &Value, digits: usize) -> String {
         }
     }
     let text = without_nulls(json(value)).to_string();
-    let digest = Sha256::digest(text.as_bytes());
-    let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(text.as_bytes()));
     parts.push(digest[..digits].to_owned());
     parts.join(", ")
 }

@@ -12,3 +12,12 @@ pub mod model;
 pub mod ownership;
 pub mod servers;
 pub mod snapshot;
+
+/// The shell function `remove_member`, with the functions that it calls. Needs `host::PRIVILEGE` and `host::MOUNTS`.
+pub const REMOVE_MEMBER: &str = concat!(
+    include_str!("scripts/binaries.sh"),
+    include_str!("scripts/tcp_retries.sh"),
+    include_str!("scripts/scheduled_snapshots.sh"),
+    include_str!("scripts/put_data_aside.sh"),
+    include_str!("scripts/remove_member.sh"),
+);

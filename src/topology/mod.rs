@@ -33,7 +33,7 @@ pub use cluster::{Scheme, Topology, View};
 pub use dialled::Dialled;
 pub use error::{AddressField, ServerField, TopologyError, ViewError};
 pub use failure_domains::{FailureDomainWarning, FailureDomains, quorum};
-pub use names::{ClusterName, ClusterToken, Domain, HostName, NameError, NetworkName, ServerName};
+pub use names::{ClusterName, Domain, HostName, NameError, NetworkName, ServerName};
 pub use server::{LINK_PORT, Server, address};
 pub use timing::Timing;
 pub use translation::{Pool, Translation, TranslationError};

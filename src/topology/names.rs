@@ -103,13 +103,6 @@ name!(
     "domain",
     domain
 );
-name!(
-    /// The `initial-cluster-token`: part of every member ID and of the cluster ID. 1 to 128 printable ASCII
-    /// characters without blanks.
-    ClusterToken,
-    "cluster token",
-    token
-);
 
 name!(
     /// A DNS name of a server, such as `home.example.net`. It has two labels at least: a search domain, which completes a single one, differs
@@ -193,19 +186,6 @@ fn printable(text: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn token(text: &str) -> Result<(), &'static str> {
-    if text.is_empty() {
-        return Err("it is empty");
-    }
-    if text.len() > 128 {
-        return Err("it has more than 128 characters");
-    }
-    if !text.bytes().all(|b| b.is_ascii_graphic()) {
-        return Err("only printable ASCII characters without blanks are allowed");
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -254,7 +234,5 @@ mod tests {
         assert!(serde_json::from_str::<ServerName>("\"a 1\"").is_err());
         assert!(NetworkName::parse("Büro 1").is_ok());
         assert!(NetworkName::parse("a\nb").is_err());
-        assert!(ClusterToken::parse("main-6f1c").is_ok());
-        assert!(ClusterToken::parse("two words").is_err());
     }
 }

@@ -13,7 +13,7 @@ use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled;
 use crate::host::{ClockOffset, Output, Script, hosts_file};
 use crate::membership::health::Fsyncs;
-use crate::membership::sockets::Socket;
+use crate::membership::sockets::{Socket, is_big_endian};
 use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError, Lent};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::servers::connections::Connections;
@@ -247,7 +247,7 @@ fn script(topology: &Topology) -> Script {
 
 pub(super) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerLook {
     let decoded = |key: &str| output.text(key).map(str::to_owned);
-    let big_endian = matches!(output.value("machine"), Some("s390x" | "ppc64" | "mips" | "mips64"));
+    let big_endian = output.value("machine").is_some_and(is_big_endian);
     let sockets = |key| {
         output
             .values(key)

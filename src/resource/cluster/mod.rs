@@ -250,25 +250,13 @@ impl ClusterResource {
                     } else {
                         "Its last known view is kept."
                     };
-                    let server = cluster.servers.get(name);
-                    unreached.insert(name.as_str(), blind::why(&self.connections, server, error));
-                    if let StepError::Connections(error) = error {
-                        let unseen = Unseen {
-                            connections: &self.connections,
-                            name,
-                            server,
-                            what: taken.to_owned(),
-                        };
-                        diagnostics.append(unseen.explain(error));
-                        continue;
-                    }
-                    diagnostics.push(
-                        Diagnostic::warning(
-                            format!("Server {name} could not be observed"),
-                            format!("{taken} {error}"),
-                        )
-                        .at(Path::of("servers").key(name)),
-                    );
+                    let unseen = Unseen {
+                        connections: &self.connections,
+                        name,
+                        server: cluster.servers.get(name),
+                        what: taken.to_owned(),
+                    };
+                    diagnostics.append(unseen.note(error, &mut unreached));
                 }
             }
         }

@@ -13,6 +13,7 @@ use crate::host::{ClockOffset, Host, MOUNTS, Output, RunError, Script, said};
 use crate::membership::founding::{Holding, Seen};
 use crate::reconcile::clear::{Cleared, Members};
 use crate::reconcile::establish::Permit;
+use crate::shared::REMOVE_MEMBER;
 use crate::shared::linking;
 use crate::shared::members::etcd_client::Lent;
 use crate::shared::servers::each::{Each, root_file, stamp};
@@ -234,11 +235,7 @@ pub async fn clear(
         .set("stamp", stamp())
         .set("members", word(members))
         .line(MOUNTS)
-        .line(include_str!("../../shared/scripts/binaries.sh"))
-        .line(include_str!("../../shared/scripts/tcp_retries.sh"))
-        .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
-        .line(include_str!("../../shared/scripts/put_data_aside.sh"))
-        .line(include_str!("../../shared/scripts/remove_member.sh"))
+        .line(REMOVE_MEMBER)
         .line(hosts_file::REMOVE)
         .line(include_str!("clear.sh"));
     let output = host.run_checked(&script).await?;

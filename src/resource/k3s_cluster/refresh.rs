@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{FOUNDED, K3sClusterResource, PREPARED, READ, STRANDED, rules, whole};
 use crate::membership::k3s::{is_stranded, known};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::k3s::observe;
 use crate::shared::linking;
 use crate::shared::servers::blind::{self, Unseen};
-use crate::shared::servers::each::{StepError, on_each};
+use crate::shared::servers::each::on_each;
 
 impl K3sClusterResource {
     pub(super) async fn refresh(&self, mut state: Value, unwritten: &BTreeSet<String>) -> (Value, Diagnostics) {
@@ -45,25 +44,13 @@ impl K3sClusterResource {
                         rules.insert(name.clone(), "".into());
                     }
                     let what = "The last known state of its translation is kept.".to_owned();
-                    let server = cluster.servers.get(name);
-                    unreached.insert(name.as_str(), blind::why(&self.connections, server, error));
-                    if let StepError::Connections(error) = error {
-                        let unseen = Unseen {
-                            connections: &self.connections,
-                            name,
-                            server,
-                            what,
-                        };
-                        diagnostics.append(unseen.explain(error));
-                        continue;
-                    }
-                    diagnostics.push(
-                        Diagnostic::warning(
-                            format!("Server {name} could not be observed"),
-                            format!("{what} {error}"),
-                        )
-                        .at(Path::of("servers").key(name)),
-                    );
+                    let unseen = Unseen {
+                        connections: &self.connections,
+                        name,
+                        server: cluster.servers.get(name),
+                        what,
+                    };
+                    diagnostics.append(unseen.note(error, &mut unreached));
                 }
             }
         }

@@ -78,14 +78,7 @@ impl BringUp<'_> {
             .set("verb", "start")
             .line(HAS_LOG)
             .line(include_str!("../../shared/scripts/start.sh"));
-        let look = Look {
-            files: &wanted::compared_files(self.layout),
-            ..Look::default()
-        };
-        let script = observe::append(script, self.member, self.layout, look);
-        let output = host.run_checked(&script).await?;
-        self.accepted(&output)?;
-        Ok(observe::seen(&output).after(seen))
+        self.run_and_observe(host, script, seen).await
     }
 
     fn with_files(&self, mut script: Script, plan: &Plan, service: &str, data: &str) -> Script {

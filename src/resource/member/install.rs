@@ -357,6 +357,14 @@ impl BringUp<'_> {
                 .line("delete_trees \"$folder\"; rmdir /var/lib/etcd-restore 2>/dev/null || true");
         }
         // The ports are the member's own now, and the binary is what it was.
+        let after = self.run_and_observe(host, script, seen).await?;
+        // The same process runs the same program.
+        let running_sum = seen.running_sum.clone().filter(|_| start == Start::No);
+        Ok(Seen { running_sum, ..after })
+    }
+
+    /// Runs a script that installs the member, and observes its files in the same round trip.
+    pub(super) async fn run_and_observe(&self, host: &Host, script: Script, seen: &Seen) -> Result<Seen, BringUpError> {
         let look = Look {
             files: &wanted::compared_files(self.layout),
             ..Look::default()
@@ -364,10 +372,7 @@ impl BringUp<'_> {
         let script = observe::append(script, self.member, self.layout, look);
         let output = host.run_checked(&script).await?;
         self.accepted(&output)?;
-        let after = observe::seen(&output).after(seen);
-        // The same process runs the same program.
-        let running_sum = seen.running_sum.clone().filter(|_| start == Start::No);
-        Ok(Seen { running_sum, ..after })
+        Ok(observe::seen(&output).after(seen))
     }
 
     /// Has etcd say whether it accepts the wanted configuration, before any file is another but those with certificates: it reads those, and the member

@@ -27,6 +27,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle, WithoutMember};
 use crate::reconcile::limits::Limits;
+use crate::shared::REMOVE_MEMBER;
 use crate::shared::members::etcd_client::{EtcdClient, Lent};
 use crate::shared::members::leaving::{
     StepError, explain, left_to_successor, not_healthy, reach, still_runs, try_to_hand_over,
@@ -323,11 +324,7 @@ impl<'a> Leave<'a> {
             .set("server", &self.member.server)
             .line(PRIVILEGE)
             .line(MOUNTS)
-            .line(include_str!("../../shared/scripts/binaries.sh"))
-            .line(include_str!("../../shared/scripts/tcp_retries.sh"))
-            .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"))
-            .line(include_str!("../../shared/scripts/put_data_aside.sh"))
-            .line(include_str!("../../shared/scripts/remove_member.sh"))
+            .line(REMOVE_MEMBER)
     }
 
     /// What becomes of the member on its server.

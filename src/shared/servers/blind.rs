@@ -25,7 +25,23 @@ pub struct Unseen<'a> {
     pub what: String,
 }
 
-impl Unseen<'_> {
+impl<'a> Unseen<'a> {
+    /// Explains a failed observation of a cluster's server, and adds it to the errors for [`refuse`].
+    pub fn note(self, error: &StepError, errors: &mut BTreeMap<&'a str, String>) -> Diagnostics {
+        errors.insert(self.name, error.to_string());
+        match (error, self.server) {
+            (StepError::Connections(error), _) => return self.explain(error),
+            // Without root the provider can do no more than without a login.
+            (StepError::Run(RunError::Root { .. }), Some(server)) => {
+                self.connections.note_refusal(server, error.to_string())
+            }
+            _ => {}
+        }
+        let summary = format!("Server {} could not be observed", self.name);
+        let warning = Diagnostic::warning(summary, format!("{} {error}", self.what));
+        warning.at(Path::of("servers").key(self.name)).into()
+    }
+
     /// A warning, once for a server and run, or once if the provider's configuration is not known yet. Each block asks the same server, and the first one to ask says it. An error, once for a run,
     /// if the provider's own configuration is at fault.
     pub fn explain(self, error: &ConnectionError) -> Diagnostics {
@@ -55,14 +71,6 @@ impl Unseen<'_> {
         }
         .into()
     }
-}
-
-/// The error of a server that was not observed. If it let us log in and not become root, it refuses this run as much as one that refuses the login.
-pub fn why(connections: &Connections, server: Option<&ServerModel>, error: &StepError) -> String {
-    if let (StepError::Run(RunError::Root { .. }), Some(server)) = (error, server) {
-        connections.note_refusal(server, error.to_string());
-    }
-    error.to_string()
 }
 
 /// An error for each server that stays where it is and plainly refused this run: what is known of it can't be trusted, and no apply mends that. A

@@ -3,7 +3,7 @@
 use super::DIALLING;
 use crate::host::Output;
 use crate::membership::preflight::{Answers, Bulk, CHECKS, Outcome, Server, Trip};
-use crate::membership::sockets::Socket;
+use crate::membership::sockets::{Socket, is_big_endian};
 use crate::topology::{Dialled, measured};
 
 impl Answers for Output {
@@ -46,7 +46,6 @@ pub(super) fn only_dialled(dialled: &Dialled, listens: bool) -> Outcome {
 
 /// What the lines of one probe amount to; `None` if there are none.
 pub(super) fn probed<'a>(lines: impl Iterator<Item = &'a str>, to: &str, machine: &str) -> Option<Outcome> {
-    let big_endian = matches!(machine, "s390x" | "ppc64" | "mips" | "mips64");
     let mut outcome = None;
     let mut trip = Trip::default();
     let mut connected: Option<f64> = None;
@@ -72,7 +71,7 @@ pub(super) fn probed<'a>(lines: impl Iterator<Item = &'a str>, to: &str, machine
                     outcome = Some(Outcome::Other(name.to_owned()));
                 }
                 let ends = words.get(1..3).map(|ends| ends.join(" "));
-                let socket = ends.and_then(|ends| Socket::parse(&ends, big_endian));
+                let socket = ends.and_then(|ends| Socket::parse(&ends, is_big_endian(machine)));
                 trip.source = socket.map(|socket| socket.remote.ip());
             }
             "back" => trip.back = bulk(),
