@@ -228,7 +228,7 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
 
 #[test]
 fn what_a_plan_leaves_out_is_kept() -> Result<()> {
-    goes_on("kept", "1.15")
+    goes_on("plan-kept", "1.15")
 }
 
 #[test]

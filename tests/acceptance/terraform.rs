@@ -5,7 +5,6 @@ use std::io::Read;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -308,14 +307,15 @@ impl<'a> Terraform<'a> {
 
 /// The provider that was just built, at half its size. Each Terraform command hashes the whole file, which took a seventh of all processor time.
 fn without_symbols() -> Result<String> {
-    static MADE: Mutex<()> = Mutex::new(());
-    let _one_at_a_time = MADE.lock().unwrap_or_else(PoisonError::into_inner);
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    // Each test may be a process of its own.
+    let lock = fs::File::create(folder.join("strip.lock"))?;
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)?;
     let stripped = folder.join("terraform-provider-etcd");
     let age = |path: &Path| fs::metadata(path).and_then(|file| file.modified());
     let built = age(Path::new(PROVIDER))?;
     if !age(&stripped).is_ok_and(|made| made > built) {
-        // Another run of the tests may make it too.
+        // A test that is killed must not leave half a program.
         let whole = tempfile::NamedTempFile::new_in(folder)?.into_temp_path();
         let done = Command::new("strip").arg("-o").arg(&whole).arg(PROVIDER).status()?;
         ensure!(done.success(), "strip {PROVIDER}: {done}");
