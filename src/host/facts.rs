@@ -42,10 +42,6 @@ pub struct Facts {
     pub clock_uncertainty_ms: i64,
     /// What cloud-init is doing; `None` where there is none.
     pub cloud_init: Option<CloudInit>,
-    /// Memory in MiB.
-    pub memory_mib: u64,
-    /// Free space in MiB where `/var/lib` is.
-    pub disk_free_mib: u64,
 }
 
 /// What starts services.
@@ -124,9 +120,7 @@ fi
     )
     .line(ADDRESSES)
     .line(
-        r#"while read -r key value unit; do [ "$key" = MemTotal: ] && tell memory_kib "$value"; done </proc/meminfo
-df -Pk /var/lib 2>/dev/null | while read -r device total used free rest; do tell_each disk_free_kib "$free"; done
-if [ -e /run/cloud-init/disabled ]; then tell cloud_init disabled
+        r#"if [ -e /run/cloud-init/disabled ]; then tell cloud_init disabled
 elif [ -e /var/lib/cloud/instance/boot-finished ] || [ -e /run/cloud-init/result.json ]; then tell cloud_init done
 elif [ -d /run/cloud-init ]; then tell cloud_init running
 fi
@@ -143,9 +137,6 @@ fn addresses(output: &Output, key: &str) -> Vec<IpAddr> {
 
 fn parse(output: &Output, received: SystemTime) -> Facts {
     let text = |key| output.value(key).unwrap_or_default().trim().to_owned();
-    let number = |text: Option<&str>| text.and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0);
-    // Behind a heading.
-    let disk_free = output.values("disk_free_kib").last();
     let init_system = match output.value("systemd") {
         Some(version) => InitSystem::Systemd {
             version: version.trim().parse().unwrap_or(0),
@@ -181,8 +172,6 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
             Some("disabled") => Some(CloudInit::Disabled),
             _ => None,
         },
-        memory_mib: number(output.value("memory_kib")) / 1024,
-        disk_free_mib: number(disk_free) / 1024,
     }
 }
 
@@ -241,7 +230,7 @@ mod tests {
     fn a_debian() {
         let facts = parse(
             &answer(
-                "date_first=1700000005.000000000\nos_id=debian\nos_version=12\nos_name=Debian GNU/Linux 12 (bookworm)\nmachine=x86_64\nkernel=6.1.0\nhostname=a1\ninit=systemd\nsystemd=252\naddress[]=127.0.0.1\naddress[]=10.0.0.11\naddress[]=100.64.77.1\npassing[]=127.0.0.1\npassing[]=100.64.77.1\naddress[]=::1\naddress[]=fe80::1\nmemory_kib=2097152\ndisk_free_kib[]=Available\ndisk_free_kib[]=1048576\ncloud_init=running\ndate_last=1700000005.020000000\n",
+                "date_first=1700000005.000000000\nos_id=debian\nos_version=12\nos_name=Debian GNU/Linux 12 (bookworm)\nmachine=x86_64\nkernel=6.1.0\nhostname=a1\ninit=systemd\nsystemd=252\naddress[]=127.0.0.1\naddress[]=10.0.0.11\naddress[]=100.64.77.1\npassing[]=127.0.0.1\npassing[]=100.64.77.1\naddress[]=::1\naddress[]=fe80::1\ncloud_init=running\ndate_last=1700000005.020000000\n",
                 120,
             ),
             at(1_700_000_000_070),
@@ -255,7 +244,6 @@ mod tests {
         assert_eq!(facts.addresses.len(), 5);
         assert_eq!(facts.passing.len(), 2);
         assert_eq!(facts.cloud_init, Some(CloudInit::Running));
-        assert_eq!((facts.memory_mib, facts.disk_free_mib), (2048, 1024));
         // 120 ms, of which 20 in the script: 50 ms on the way back. The host wrote 5.020 when we had 0.020.
         assert_eq!((facts.clock_offset_ms, facts.clock_uncertainty_ms), (5000, 51));
     }
@@ -287,7 +275,7 @@ mod tests {
                 .expect("the shell runs");
             let facts = parse(&answer(&String::from_utf8_lossy(&ran.stdout), 0), SystemTime::now());
             assert!(
-                !facts.kernel.is_empty() && !facts.arch.is_empty() && facts.memory_mib > 0,
+                !facts.kernel.is_empty() && !facts.arch.is_empty(),
                 "{shell:?}: {facts:?}"
             );
             assert!(
