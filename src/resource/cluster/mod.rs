@@ -53,7 +53,6 @@ use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
-use crate::shared::servers::each::StepError;
 use crate::topology::{ClusterName, Topology};
 use async_trait::async_trait;
 use clearing::{Before, Former};
