@@ -322,25 +322,16 @@ impl Backend for Member<'_> {
 
     async fn remove(&self, survey: &Survey, id: u64) -> Result<(), Why> {
         let (history, id) = (survey.history, member_id(id));
+        if survey.own == Some(id) {
+            self.world.lock().stop_joining(self.plan.server);
+        }
         self.until_listed(|world| {
             world.tell(|| format!("s{} has {id} removed from {:?}", self.plan.server, survey.list.keys()));
             let locked = self.is_locked(world, survey);
             world.may_remove(history, id, survey, locked)?;
             Ok(world.remove(history, id))
         })
-        .await?;
-        if self.k3s && survey.own == Some(id) {
-            // `forget` of `k3s_server/steps.rs`.
-            self.script(|world| {
-                let machine = &mut world.machines[self.plan.server];
-                if machine.log.is_none() {
-                    machine.end(Runs::Stopped);
-                }
-                Ok(())
-            })
-            .await?;
-        }
-        Ok(())
+        .await
     }
 
     async fn promote(&self, survey: &Survey, id: u64) -> Result<(), Why> {

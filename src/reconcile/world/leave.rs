@@ -248,6 +248,7 @@ impl Backend for Leave<'_> {
 
     async fn remove(&self, survey: &Survey, id: u64, limits: &Limits) -> Result<(), Why> {
         let id = u32::try_from(id).unwrap_or(u32::MAX);
+        self.world.lock().stop_joining(self.server);
         let remove = |world: &mut World| {
             world.tell(|| format!("s{} has {id} removed from {:?}", self.server, survey.list.keys()));
             let locked = world.has_lock(survey.history, self.process.number);

@@ -279,6 +279,11 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        if survey.list.own == Some(id) {
+            self.host
+                .run_checked(&install::stop_joining(&self.up.server.cluster.name))
+                .await?;
+        }
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         self.up
             .listed("removing an old member", survey, gone, || {

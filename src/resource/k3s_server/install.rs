@@ -12,7 +12,7 @@ use crate::etcd::{program, wal};
 use crate::host::shell::quote;
 use crate::host::{DOWNLOAD, FileSpec, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, Upload};
 use crate::membership::incarnation::Incarnation;
-use crate::shared::k3s::{TRUST, directory, unit};
+use crate::shared::k3s::{DATA, TRUST, directory, unit};
 
 const PLACE_OF: &str = include_str!("place.sh");
 
@@ -302,6 +302,15 @@ pub(super) enum Permit {
     Found,
     /// To join through this address.
     Join(String),
+}
+
+/// Comes before the removal of the server's member. Otherwise a k3s without data would add itself again at once, by its joining permit.
+pub(super) fn stop_joining(cluster: &str) -> Script {
+    Script::new("keeping k3s from joining by itself")
+        .set("etc", directory(cluster))
+        .set("data", format!("{DATA}/server/db/etcd"))
+        .line(wal::HAS_LOG)
+        .line(include_str!("stop_joining.sh"))
 }
 
 /// Brings the guard up to date, which the next start reads.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 
+use super::install::stop_joining;
 use super::model::K3sServerModel;
 use super::object::thing;
 use crate::etcd::api::Member;
@@ -139,6 +140,12 @@ impl Backend for Leave<'_> {
     }
 
     async fn remove(&self, survey: &Survey, id: u64, limits: &Limits) -> Result<(), StepError> {
+        if let Some(Ok(host)) = self.reached.get()
+            && let Err(error) = host.run_checked(&stop_joining(&self.server.cluster.name)).await
+        {
+            // The member of a broken server has to leave all the same.
+            tracing::debug!(%error, "k3s may keep its joining permit");
+        }
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         let remove = || survey.api.member_remove(id, QUESTION);
         let mend = || {

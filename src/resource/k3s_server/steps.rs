@@ -55,7 +55,7 @@ impl<'a> BringUp<'a> {
         // That the cluster is founded is a mark that outlives the data.
         let done = Script::new("noting that k3s runs")
             .set("etc", &etc)
-            .line("rm -f \"$etc/restart-pending\"")
+            .line("rm -f \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .line(PRIVILEGE)
             .write_file(&root_file(format!("{etc}/founded"), self.server.cluster.id()));
         loop {
@@ -132,7 +132,6 @@ impl<'a> BringUp<'a> {
             .set("etcd", format!("{DATA}/server/db/etcd"))
             .set("aside", format!("{DATA}/server/db/etcd.removed-{}", stamp()))
             .line(HAS_LOG)
-            // With a joining permit from before, k3s may have joined again by itself.
             .line("has_log \"$etcd\" || service_do stop k3s.service 2>/dev/null || true")
             .line("if [ -d \"$etcd\" ] && ! has_log \"$etcd\"; then mv -T \"$etcd\" \"$aside\"; fi");
         host.run_checked(&script).await?;

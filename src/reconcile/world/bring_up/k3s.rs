@@ -98,6 +98,7 @@ impl bring_up::k3s::Backend for Member<'_> {
             let votes = self.answer_now(world).is_some_and(|says| says.answer == Answer::Voter);
             let machine = &mut world.machines[self.plan.server];
             machine.founded |= votes;
+            machine.joining.take_if(|_| votes);
             machine.restart_pending &= !votes;
             match machine.process {
                 Runs::Failed | Runs::Stopped => Err(Why::NotStarted),

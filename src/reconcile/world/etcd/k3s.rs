@@ -44,6 +44,14 @@ impl World {
             .map(|(id, _)| (history, *id))
     }
 
+    /// `k3s_server/stop_joining.sh`.
+    pub(crate) fn stop_joining(&mut self, server: Server) {
+        let machine = &mut self.machines[server];
+        if self.k3s && machine.up && machine.joining.take().is_some() && machine.log.is_none() {
+            machine.end(Process::Stopped);
+        }
+    }
+
     /// Now and then the leader's k3s promotes a learner that has caught up.
     pub(super) fn manage_learners(&mut self, history: usize) {
         let learner = self.histories[history]
