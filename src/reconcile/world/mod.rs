@@ -43,7 +43,9 @@ fn no_story_ends_badly() {
     let config = Config {
         cases: stories(),
         max_shrink_iters: 20_000,
-        max_shrink_time: 20_000,
+        max_shrink_time: Some(Config::default().max_shrink_time)
+            .filter(|given| *given > 0)
+            .unwrap_or(20_000),
         source_file: Some(file!()),
         ..Config::default()
     };
