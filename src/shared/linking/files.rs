@@ -134,7 +134,7 @@ pub(super) fn sshd_config(cluster: &str, port: u16, links: &Links) -> String {
         "# Managed by Terraform.\nPort {port}\nHostKey {FOLDER}/{cluster}/host_key\nAuthorizedKeysFile {FOLDER}/{cluster}/authorized_keys\n\
          AllowUsers etcd-link\nAuthenticationMethods publickey\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM no\n\
          PermitTTY no\nPermitUserRC no\nForceCommand /bin/false\nX11Forwarding no\nAllowAgentForwarding no\nAllowStreamLocalForwarding no\n\
-         AllowTcpForwarding yes\nGatewayPorts no\nPermitOpen {open}\nClientAliveInterval 3\nClientAliveCountMax 3\nLoginGraceTime 20\n\
+         AllowTcpForwarding yes\nGatewayPorts no\nPermitOpen {open}\nClientAliveInterval 1\nClientAliveCountMax 5\nLoginGraceTime 20\n\
          PidFile none\nUseDNS no\n"
     )
 }

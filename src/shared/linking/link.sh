@@ -5,7 +5,7 @@
 set -f
 here=/etc/etcd-links/@CLUSTER@
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-# connect -L|-R ROUTE: an SSH connection that is given up when nothing has come for nine seconds.
+# connect -L|-R ROUTE: an SSH connection that is given up when nothing has come for six seconds. etcd gives its own up after five.
 connect() {
   way=$1 IFS=,+
   # shellcheck disable=SC2086 # fields
@@ -14,7 +14,7 @@ connect() {
   shift 3
   for forward in "$@"; do shift; set -- "$@" "$way" "$forward"; done
   exec ssh -N -T -F none -i "$here/key" -p "$port" -o BatchMode=yes -o IdentitiesOnly=yes -o IdentityAgent=none -o ExitOnForwardFailure=yes \
-    -o ConnectTimeout=5 -o ServerAliveInterval=3 -o ServerAliveCountMax=3 -o StrictHostKeyChecking=yes -o GlobalKnownHostsFile=/dev/null \
+    -o ConnectTimeout=5 -o ServerAliveInterval=1 -o ServerAliveCountMax=5 -o StrictHostKeyChecking=yes -o GlobalKnownHostsFile=/dev/null \
     -o UserKnownHostsFile="$here/known_hosts" -o HostKeyAlias="$relay" -o UpdateHostKeys=no "$@" "etcd-link@$address"
 }
 # reach ROUTE: until the connection ends, or the relay does not reach the member. Only ssh's log tells that.
