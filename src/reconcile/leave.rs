@@ -359,6 +359,13 @@ impl<B: Backend> Departure<'_, B> {
             Leaving::Remove => {
                 self.backend.may_be_taken_off().await.map_err(Obstacle::Step)?;
                 self.backend.hand_over(survey).await;
+                // The others were seen to reach this leader. They may not reach each other.
+                if list.leads() {
+                    let now = self.backend.survey().await.map(|survey| self.backend.list(&survey));
+                    if let refusal @ Leaving::Refuse(_) = self.decide(now.as_ref()).await {
+                        return Ok(refusal);
+                    }
+                }
                 self.backend.close_stale_connections(survey).await;
                 if let Some(id) = list.own {
                     self.remove(survey, id).await?;
