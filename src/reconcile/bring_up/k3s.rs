@@ -42,7 +42,7 @@ pub trait Backend: super::Backend {
     async fn take_permit(&self, holder: &str) -> Result<bool, Self::Error>;
     /// Waits until k3s says that it is ready, and marks the server as one of a founded cluster.
     async fn until_ready(&self) -> Result<(), Self::Error>;
-    /// Notes on the server that k3s was started with its present files.
+    /// Notes on the server that k3s was started with its present files. Fails if k3s has ended.
     async fn note_started(&self) -> Result<(), Self::Error>;
 }
 

@@ -487,6 +487,15 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
     }
 
     async fn note_started(&self) -> Result<(), BringUpError> {
+        // k3s ends at once if it refuses its options.
+        let script = Script::new("looking whether k3s runs")
+            .line("sleep 2; tell state \"$(service_value SubState k3s.service)\"");
+        if matches!(
+            self.host.run_checked(&script).await?.value("state"),
+            Some("auto-restart" | "failed")
+        ) {
+            return self.up.until_ready(self.host).await;
+        }
         let script = Script::new("noting that k3s was started")
             .set("etc", self.folder())
             .line("rm -f \"$etc/restart-pending\"");

@@ -119,6 +119,9 @@ impl bring_up::k3s::Backend for Member<'_> {
 
     async fn note_started(&self) -> Result<(), Why> {
         self.script(|world| {
+            if world.machines[self.plan.server].process == Runs::Failed {
+                return Err(Why::NotStarted);
+            }
             world.note("k3s started without a quorum");
             world.machines[self.plan.server].restart_pending = false;
             Ok(())

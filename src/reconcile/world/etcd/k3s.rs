@@ -38,6 +38,8 @@ impl World {
 
     fn add_itself(&mut self, server: Server, files: Wanted) -> Option<(usize, Id)> {
         let history = (0..self.histories.len()).find(|history| self.reaches_leader(*history, server))?;
+        // Without its address in the translation, the leader never reaches it.
+        self.machines[self.commits_at(history)?].view.get(&server)?;
         self.add_learner(history, server, files.port);
         let mut list = self.histories[history].list().iter();
         list.find(|(_, one)| one.server == server && !one.started)

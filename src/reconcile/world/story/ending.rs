@@ -1,6 +1,7 @@
 //! How a story ends: all faults go, the user applies until nothing changes any more, and takes the whole cluster down.
 
 use super::{End, SERVERS, Stage, boot, wipe};
+use crate::membership::k3s::K3sRefusal;
 use crate::membership::{founding, leaving, member, quorum};
 use crate::reconcile::world::call::Why;
 use crate::reconcile::world::etcd::Violation;
@@ -30,7 +31,8 @@ impl Stage {
         let mut back = self.bring_back(&listed, &end).await?;
         if back != End::Whole && !is_for_the_user(&back) {
             // Another one that is to leave in the same apply needs the quorum which is to come back.
-            back = self.bring_back(&(&listed | &wish.servers), &back).await?;
+            let all = &(&listed | &wish.servers) | &self.state.members();
+            back = self.bring_back(&all, &back).await?;
         }
         for (what, wish) in [("brought back", None), ("brought to what is wished", Some(wish))] {
             if wish.is_some() && !once {
@@ -284,7 +286,11 @@ fn needs_another_wish(why: &Why) -> bool {
                 | member::MemberRefusal::Version { .. }
         ),
         Why::Leaving(refusal) => matches!(refusal, leaving::LeavingRefusal::LastOne),
-        Why::Founding(refusals) => refusals.contains(&founding::FoundingRefusal::PermitLost),
+        Why::Founding(refusals) => refusals.iter().any(|one| match one {
+            // The server was down when a former cluster was destroyed. That destroy gave the command that clears it.
+            founding::FoundingRefusal::K3s(refusal) => matches!(refusal, K3sRefusal::OtherCluster { .. }),
+            other => *other == founding::FoundingRefusal::PermitLost,
+        }),
         _ => false,
     }
 }

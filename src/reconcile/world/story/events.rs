@@ -110,8 +110,9 @@ impl Stage {
         self.state.recover(backend.token, survivor, &backend.lost);
         (self.config.servers, self.config.members) = (left.clone(), left);
         let end = self.converge().await?;
-        for server in &backend.lost {
-            self.world().machines[*server] = Machine::new();
+        // Servers with files of the old cluster are refused, so the user installs them again.
+        for server in (0..SERVERS).filter(|server| !self.config.servers.contains(server)) {
+            self.world().machines[server] = Machine::new();
         }
         (end == End::Whole)
             .then_some(())
