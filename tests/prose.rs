@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// The longest sentence, in words.
 const LONGEST: usize = 20;
-/// Words that nobody searches for, or that hide the actor; as whole words.
+/// Words that users don't search for, or that hide the actor; as whole words.
 const AVOIDED: &[&str] = &[
     "anew",
     "goes by",
@@ -167,7 +167,7 @@ fn without_links(text: &str) -> String {
     plain.replace(['[', ']'], "")
 }
 
-/// The texts in a Rust file that are for people: strings of several words, without shell and units of systemd. What is in braces is one word.
+/// The texts in a Rust file that are for people: strings of several words, without shell and units of systemd. A placeholder is one word.
 fn texts(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let mut all = Vec::new();
@@ -321,6 +321,46 @@ fn no_place_breaks_more_rules_than_before() {
         worse.is_empty(),
         "Make the sentences shorter, or name the actor first. To see all of a place: PROSE_SHOW={{place}} cargo test --test prose\n{worse}"
     );
+}
+
+/// The sentences in a Rust file's comment lines that begin with one of [`BEGINNINGS`], capitalized.
+fn clauses_in_comments(source: &str) -> Vec<String> {
+    let mut page = String::new();
+    for line in source.lines() {
+        // A line of code becomes an empty line, which ends the paragraph.
+        let comment = line.trim_start().strip_prefix("//").unwrap_or_default();
+        page.push_str(comment.trim_start_matches(['/', '!']));
+        page.push('\n');
+    }
+    let mut all = Vec::new();
+    for paragraph in paragraphs(&page) {
+        all.extend(sentences(&paragraph));
+    }
+    all.retain(|sentence| {
+        let first = sentence.split_whitespace().next().unwrap_or_default();
+        first.contains(char::is_uppercase) && BEGINNINGS.contains(&bare(first).as_str())
+    });
+    all
+}
+
+#[test]
+fn no_comment_begins_a_sentence_with_what_or_who() {
+    let mut sources = Vec::new();
+    files(&root().join("src"), ".rs", &mut sources);
+    let mut wrong = String::new();
+    for source in sources {
+        for sentence in clauses_in_comments(&std::fs::read_to_string(&source).unwrap()) {
+            let _ = writeln!(wrong, "{}: {sentence}", source.display());
+        }
+    }
+    assert!(wrong.is_empty(), "Name the actor or the thing first:\n{wrong}");
+}
+
+#[test]
+fn clauses_in_comments_are_found() {
+    let source =
+        "//! What runs\nf(\"Who\");\n  /// It waits. Whoever\n  /// comes joins.\n// `What` says\n// what runs.";
+    assert_eq!(clauses_in_comments(source), ["What runs", "Whoever comes joins."]);
 }
 
 #[test]
