@@ -1,4 +1,4 @@
-# Three k3s servers with embedded etcd at three sites, with no VPN between them.
+# Three k3s servers with embedded etcd in three networks, with no VPN between them.
 
 locals {
   servers = {

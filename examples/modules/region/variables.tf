@@ -1,10 +1,10 @@
 variable "network" {
-  description = "The network that the servers of this region share. They reach each other by private address, and are reached by all others by public address."
+  description = "The network that these servers share. They reach each other by private address, and are reached by all others by public address."
   type        = string
 }
 
 variable "servers" {
-  description = "The region's servers by name. Names have to differ from those of the cluster's other regions."
+  description = "The network's servers by name. Names have to differ from those of the cluster's other networks."
   type = map(object({
     private_address = string
     public_address  = optional(string)
@@ -15,7 +15,7 @@ variable "servers" {
 }
 
 variable "ssh" {
-  description = "How this region is entered, where that differs from what the provider says: a user, a port, a bastion of its own."
+  description = "SSH settings of this network that differ from the provider's: a user, a port, a bastion."
   type = object({
     user = optional(string)
     port = optional(number)
@@ -66,7 +66,7 @@ variable "etcd_binary" {
 }
 
 variable "etcd_config" {
-  description = "Options of etcd, by the names of its flags. The same in all regions of a cluster."
+  description = "Options of etcd, by the names of its flags. The same in all networks of a cluster."
   type        = map(string)
   default     = null
 }

@@ -1,4 +1,4 @@
-# Two sites behind NAT. Both use 10.0.0.0/24, and their first servers even have the same private address.
+# Two networks behind NAT. Both use 10.0.0.0/24, and their first servers even have the same private address.
 locals {
   servers = {
     a1 = { network = "site-a", private = "10.0.0.11", public = "203.0.113.11" }
