@@ -34,6 +34,7 @@ jobs:
           - clean-line
           - poor-line
           - worlds
+          - mutants
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
