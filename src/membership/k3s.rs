@@ -298,6 +298,18 @@ pub enum NotNow {
              keeps the data aside, and the server joins the others"
     )]
     Apart,
+    /// Another server's learner does not answer.
+    #[error(
+        "another server was added, has no vote yet, and does not answer. etcd takes no second one meanwhile. Repair that server, or remove \
+         it from the configuration"
+    )]
+    SilentLearner,
+    /// It is to be restarted, and is listed only by its name.
+    #[error(
+        "the member list has its name at another address, and its etcd does not answer as that member. Run `systemctl stop k3s` there, and \
+         apply again. The apply starts it with its data"
+    )]
+    OtherAddress,
     /// There is a quorum, and no member list that most members confirm.
     #[error("the cluster has a quorum, and most of its members did not give the same member list in time")]
     InDoubt,

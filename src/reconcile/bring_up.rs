@@ -201,7 +201,13 @@ impl<B: Backend> Run<'_, B> {
                 Step::LetOthersFirst => self.let_others_first().await?,
                 Step::AwaitHealth => self.await_health().await?,
                 Step::Perform(operation) => kind.perform(self, operation).await?,
-                Step::Install(start) => self.install(start).await?,
+                Step::Install(start) => {
+                    // It changes no list, and others that are to make the quorum may wait for their turn.
+                    if matches!(start, Start::Resume | Start::AsItIs) {
+                        self.give_turn_away().await;
+                    }
+                    self.install(start).await?;
+                }
                 Step::SetAside => {
                     backend.set_aside().await?;
                     self.seen = backend.observe().await?;
@@ -246,11 +252,9 @@ impl<B: Backend> Run<'_, B> {
             return Err(self.backend.not_kept(&self.seen).into());
         }
         match start {
-            // It changes no list, and others that are to make the quorum may wait for their turn.
-            Start::Resume | Start::AsItIs => self.give_turn_away().await,
             Start::Restart | Start::Snapshot => self.may_restart()?,
             Start::Found | Start::Join => self.began_empty = true,
-            Start::No => {}
+            Start::Resume | Start::AsItIs | Start::No => {}
         }
         let survey = self.survey.take();
         self.seen = self.backend.install(&self.seen, start, survey.as_ref()).await?;

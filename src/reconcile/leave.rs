@@ -243,7 +243,7 @@ impl<B: Backend> Departure<'_, B> {
             // Said before it is asked whether the member has a successor: a create that comes later waits.
             *removing = Some(self.session.removing(&self.wish.server));
             match self.alone(&mut turn).await {
-                Ok(Leaving::Refuse(refusal)) => {
+                Ok(Some(Leaving::Refuse(refusal))) => {
                     turn.end().await;
                     if !refusal.may_pass() || !wait.goes_on(&refusal, self.limits) {
                         return Err(Obstacle::Refused(refusal));
@@ -253,16 +253,16 @@ impl<B: Backend> Departure<'_, B> {
                     self.limits.pause(AGAIN).await?;
                 }
                 // The lock has to be given back while there is a quorum. The next one of this process looks when this member is stopped.
-                Ok(Leaving::Rest) => {
+                Ok(Some(Leaving::Rest)) => {
                     turn.unlock().await;
                     return Ok((Leaving::Rest, Some(turn)));
                 }
-                // One less that counts: it is decided again.
-                Ok(Leaving::RemoveGivenUp) => {
+                // The cluster has changed, so it is decided again.
+                Ok(Some(Leaving::RemoveGivenUp) | None) => {
                     turn.end().await;
                     *removing = None;
                 }
-                Ok(how) => return Ok((how, Some(turn))),
+                Ok(Some(how)) => return Ok((how, Some(turn))),
                 Err(Obstacle::Superseded) => {
                     turn.end().await;
                     return Err(Obstacle::Superseded);
@@ -326,7 +326,7 @@ impl<B: Backend> Departure<'_, B> {
         self.wish.cluster == ClusterPlan::Stays || self.session.cluster_stays()
     }
 
-    async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Leaving, Obstacle<B::Error>> {
+    async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Option<Leaving>, Obstacle<B::Error>> {
         let mut survey = self.backend.survey().await;
         if let Some(seen) = &survey {
             let lock = self.backend.lock(seen, self.limits);
@@ -347,7 +347,7 @@ impl<B: Backend> Departure<'_, B> {
         };
         tracing::debug!(server = self.wish.server, ?decision, "leaving");
         let (Some(survey), Some(list)) = (&survey, &list) else {
-            return Ok(decision);
+            return Ok(Some(decision));
         };
         match &decision {
             Leaving::Rest => self.session.ends(list),
@@ -362,8 +362,10 @@ impl<B: Backend> Departure<'_, B> {
                 // The others were seen to reach this leader. They may not reach each other.
                 if list.leads() {
                     let now = self.backend.survey().await.map(|survey| self.backend.list(&survey));
-                    if let refusal @ Leaving::Refuse(_) = self.decide(now.as_ref()).await {
-                        return Ok(refusal);
+                    match self.decide(now.as_ref()).await {
+                        Leaving::Remove => {}
+                        refusal @ Leaving::Refuse(_) => return Ok(Some(refusal)),
+                        _ => return Ok(None),
                     }
                 }
                 self.backend.close_stale_connections(survey).await;
@@ -373,7 +375,7 @@ impl<B: Backend> Departure<'_, B> {
             }
             _ => {}
         }
-        Ok(decision)
+        Ok(Some(decision))
     }
 
     /// Whether others of this run rest already, which took the quorum. A quorum had confirmed the list by which they do.

@@ -18,12 +18,14 @@ pub type Step = member::Step<Operation>;
 /// The operations that only k3s knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
+    /// Take the turn in this process. Then observe the server, and ask the members.
+    TakeTurn,
     /// See the data and permits of all servers.
     LookAtServers,
     /// See whether the other servers run, with valid certificates.
     LookAtOthers,
-    /// Ask for the member list once more. k3s may have added itself after the last answer.
-    ConfirmUnlisted,
+    /// Take the cluster's lock, and ask the members once more.
+    Lock,
     /// Take the permit from this server, and start k3s with it. Only one process can take it.
     Found(String),
     /// Bring the files into place and start k3s.
@@ -83,8 +85,10 @@ pub struct Facts {
     pub entry: Option<Entry>,
     /// Only of use if the member list lacks the server.
     pub unlisted: Unlisted,
-    /// Whether the member list is from after the server's data was seen.
-    pub confirmed: bool,
+    /// Whether the member list is from under the cluster's lock, and from after the servers were observed.
+    pub locked: bool,
+    /// Whether another member is a learner, also at an address that no server has.
+    pub other_learner: bool,
     /// Whether there is a quorum, and no member list that most members confirm.
     pub in_doubt: bool,
     /// How often the run gave its turn to others.
@@ -94,7 +98,10 @@ pub struct Facts {
 /// Decides on the next step.
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
     match (facts.progress, &facts.others) {
-        (Progress::Untouched, _) => before_start(observed, memory, desired, facts),
+        (Progress::Untouched, _) => match (before_start(observed, memory, desired, facts), memory.cluster) {
+            (step, Some(Cluster::Lives(_))) if needs_lock(&step) && !facts.locked => Step::Perform(Operation::Lock),
+            (step, _) => step,
+        },
         (Progress::Started, _) => Step::Perform(Operation::AwaitReady),
         (Progress::Joining, _) => once_it_votes(memory, Step::Perform(Operation::AwaitReady)),
         (Progress::WithoutQuorum, None) => Step::Perform(Operation::LookAtOthers),
@@ -106,6 +113,18 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired, facts:
         (Progress::Ready, _) if facts.members == 0 => Step::Done,
         (Progress::Ready, _) => once_it_votes(memory, Step::Verify),
     }
+}
+
+/// The start of a stopped server needs none. An alarm may keep etcd from granting it.
+fn needs_lock(step: &Step) -> bool {
+    matches!(
+        step,
+        Step::SetAside
+            | Step::RemoveOld
+            | Step::PromoteOther
+            | Step::MoveLeader
+            | Step::Perform(Operation::Start(Start::Restart | Start::Join, _))
+    )
 }
 
 fn once_it_votes(memory: &Memory, then: Step) -> Step {
@@ -125,9 +144,8 @@ fn refuse(why: NotNow) -> Step {
 }
 
 fn before_start(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
-    // This takes the turn, also if there is no etcd to ask.
     let Some(cluster) = memory.cluster else {
-        return Step::LookAtCluster;
+        return Step::Perform(Operation::TakeTurn);
     };
     let runs = observed.service == Service::Running;
     if facts.members == 0 {
@@ -177,8 +195,7 @@ fn unusable_data(cluster: Cluster, memory: &Memory, facts: &Facts) -> Option<Ste
     match facts.unlisted {
         Unlisted::OtherAddress => None,
         Unlisted::Apart => Some(refuse(NotNow::Apart)),
-        Unlisted::Removed if facts.confirmed => Some(Step::SetAside),
-        Unlisted::Removed => Some(Step::Perform(Operation::ConfirmUnlisted)),
+        Unlisted::Removed => Some(Step::SetAside),
     }
 }
 
@@ -193,6 +210,7 @@ fn restart(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Fact
             Some(others) if others.contains(&Other::Expired) => renew,
             Some(_) => refusal,
         },
+        Some(Step::Refuse(MemberRefusal::Unlisted)) => refuse(NotNow::OtherAddress),
         Some(step) => step,
     }
 }
@@ -200,7 +218,10 @@ fn restart(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Fact
 fn enter(memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
     let starts = Step::Install(Start::Join);
     match (join(memory, desired, starts.clone()), facts.entry.clone()) {
+        // k3s promotes learners by itself, so one that does not answer may vote by now.
+        (Step::RemoveOther, _) => refuse(NotNow::SilentLearner),
         (step, _) if step != starts => step,
+        _ if facts.other_learner => refuse(NotNow::SilentLearner),
         (_, Some(Entry::Await(other, options))) => Step::Perform(Operation::Yield(NotNow::Differs(other, options))),
         (_, Some(Entry::Differs(other, options))) => refuse(NotNow::Differs(other, options)),
         (_, Some(Entry::Open) | None) => begin(Start::Join, Progress::Joining),
@@ -243,6 +264,7 @@ mod tests {
     fn only_expired_certificates_allow_a_restart_without_a_quorum() {
         let beside = |other| Facts {
             others: Some(vec![Other::Well, other]),
+            locked: true,
             ..Facts::default()
         };
         let (renews, weak) = (begin(Start::Restart, Progress::WithoutQuorum), lives(Listed::Voter, 1));
@@ -264,26 +286,20 @@ mod tests {
 
     #[test]
     fn data_is_set_aside_only_if_a_quorum_says_twice_that_its_member_was_removed() {
-        let step = |unlisted, confirmed| {
+        let step = |unlisted, locked| {
             step(
                 lives(Listed::Not, 2),
                 false,
                 Facts {
                     unlisted,
-                    confirmed,
+                    locked,
                     ..Facts::default()
                 },
             )
         };
-        assert_eq!(
-            step(Unlisted::Removed, false),
-            Step::Perform(Operation::ConfirmUnlisted)
-        );
+        assert_eq!(step(Unlisted::Removed, false), Step::Perform(Operation::Lock));
         assert_eq!(step(Unlisted::Removed, true), Step::SetAside);
         assert_eq!(step(Unlisted::Apart, true), refuse(NotNow::Apart));
-        assert_eq!(
-            step(Unlisted::OtherAddress, true),
-            Step::Refuse(MemberRefusal::Unlisted)
-        );
+        assert_eq!(step(Unlisted::OtherAddress, true), refuse(NotNow::OtherAddress));
     }
 }

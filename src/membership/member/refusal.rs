@@ -95,7 +95,7 @@ impl MemberRefusal {
                 | Self::Unsettled
                 | Self::NoRoom { .. }
                 | Self::Quorum { .. }
-                | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::Differs(..))
+                | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::SilentLearner | NotNow::Differs(..))
         )
     }
 }

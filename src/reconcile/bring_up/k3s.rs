@@ -30,6 +30,8 @@ pub trait Backend: super::Backend {
     fn options(&self) -> Shared;
     /// Brings the program and the token, which takes time and needs no turn. Then observes the server.
     async fn prepare(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
+    /// Fails if the version is too far from that of a running server. Deletes the node password of a former machine with this name.
+    async fn fit_in(&self, seen: &Self::Seen) -> Result<(), Self::Error>;
     /// Observes all servers.
     async fn fleet(&self) -> Fleet;
     /// The other servers that were reached and have k3s.
@@ -88,9 +90,6 @@ impl<B: Backend> Kind<B> for K3s {
                 // The leader must not wait for it: to join, it may have to wait for the leader's restart.
                 false => run.restarting = None,
             }
-            if run.memory.cluster.is_none() {
-                (facts.servers, facts.others, facts.entry, facts.confirmed) = (None, None, None, false);
-            }
         }
         run.memory.others_wait = run.others_wait();
         facts.unlisted = run
@@ -98,6 +97,10 @@ impl<B: Backend> Kind<B> for K3s {
             .as_ref()
             .map(|survey| backend.unlisted(survey))
             .unwrap_or_default();
+        facts.other_learner = run
+            .survey
+            .as_ref()
+            .is_some_and(|survey| backend.list(survey).others().any(|one| !one.voter));
         facts.in_doubt = backend.is_in_doubt();
         Ok(next_step(&observed, &run.memory, &run.wish.desired, facts))
     }
@@ -105,18 +108,32 @@ impl<B: Backend> Kind<B> for K3s {
     async fn perform(&mut self, run: &mut Run<'_, B>, operation: Operation) -> Result<(), Obstacle<B::Error>> {
         let (backend, facts) = (run.backend, &mut self.facts);
         match operation {
+            Operation::TakeTurn => {
+                run.take_turn().await?;
+                run.seen = backend.observe().await?;
+                backend.fit_in(&run.seen).await?;
+                let survey = backend.survey().await?;
+                run.saw(survey.as_ref());
+                run.survey = survey;
+                (facts.servers, facts.others, facts.entry, facts.locked) = (None, None, None, false);
+            }
             Operation::LookAtServers => {
-                let (mut fleet, seen) = tokio::join!(backend.fleet(), backend.observe());
-                run.seen = seen?;
+                let mut fleet = backend.fleet().await;
                 let answers = |name: &String| run.scope.as_ref().is_some_and(|scope| scope.contains(name));
                 fleet.options.retain(|name, _| *name != facts.server && answers(name));
                 facts.entry = Some(entry(&backend.options(), &fleet.options, run.session.restarts_wait()));
                 facts.servers = Some(fleet.servers);
             }
             Operation::LookAtOthers => facts.others = Some(backend.others().await),
-            Operation::ConfirmUnlisted => {
+            Operation::Lock => {
+                let before = backend.observed(&run.seen);
                 run.look().await?;
-                facts.confirmed = true;
+                run.seen = backend.observe().await?;
+                facts.locked = true;
+                // Another run was at work, or k3s has joined by itself.
+                if backend.observed(&run.seen).data != before.data {
+                    run.memory.cluster = None;
+                }
             }
             Operation::Found(holder) => {
                 run.memory.cluster = None;

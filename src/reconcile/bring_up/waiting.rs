@@ -9,16 +9,22 @@ impl<B: Backend> Run<'_, B> {
         }
     }
 
+    /// Waits for the turn among the calls of this process.
+    pub(super) async fn take_turn(&mut self) -> Result<(), Obstacle<B::Error>> {
+        if self.turn.is_none() {
+            let turn = Turn::take(self.session, self.limits.deadline).await;
+            self.turn = Some(turn.map_err(Obstacle::Late)?);
+        }
+        if self.limits.stopped() {
+            return Err(self.stopped());
+        }
+        Ok(())
+    }
+
     /// Looks at the cluster when it is this member's turn: what is seen then stays true as long as the turn does.
     pub(super) async fn look(&mut self) -> Result<(), Obstacle<B::Error>> {
         let (backend, limits) = (self.backend, self.limits);
-        if self.turn.is_none() {
-            let turn = Turn::take(self.session, limits.deadline).await;
-            self.turn = Some(turn.map_err(Obstacle::Late)?);
-        }
-        if limits.stopped() {
-            return Err(self.stopped());
-        }
+        self.take_turn().await?;
         let mut survey = backend.survey().await?;
         // What has no quorum has no lock either, and nothing is done then that would need one.
         if let (Some(found), Some(turn)) = (&survey, &mut self.turn)

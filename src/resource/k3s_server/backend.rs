@@ -245,14 +245,8 @@ impl Backend for Reached<'_, '_> {
             .not_now("its files differ again each time that they are written".to_owned())
     }
 
-    async fn install(
-        &self,
-        seen: &Installed,
-        start: Start,
-        survey: Option<&Survey>,
-    ) -> Result<Installed, BringUpError> {
+    async fn install(&self, _: &Installed, start: Start, survey: Option<&Survey>) -> Result<Installed, BringUpError> {
         let program = self.program().await?;
-        self.up.fit_in(seen, &program.version).await?;
         let (token, permit) = match (start, survey) {
             (Start::Found, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Found),
             (Start::Found, _) => (self.up.token.cloned(), Permit::None),
@@ -278,22 +272,14 @@ impl Backend for Reached<'_, '_> {
         self.up.end_stale_connections(&survey.names).await;
     }
 
+    /// Only the server's own former member is removed.
     async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
-        if survey.list.own == Some(id) {
-            self.host
-                .run_checked(&install::stop_joining(&self.up.server.cluster.name))
-                .await?;
-        }
+        let script = install::stop_joining(&self.up.server.cluster.name);
+        self.host.run_checked(&script).await?;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
-        self.up
-            .listed("removing an old member", survey, gone, || {
-                survey.api.member_remove(id, QUESTION)
-            })
-            .await?;
-        match survey.list.own == Some(id) {
-            true => self.up.forget(self.host).await,
-            false => Ok(()),
-        }
+        let remove = || survey.api.member_remove(id, QUESTION);
+        self.up.listed("removing its old member", survey, gone, remove).await?;
+        self.up.forget(self.host).await
     }
 
     /// k3s promotes learners too, every 15 seconds.
@@ -411,6 +397,10 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
         self.observe().await
     }
 
+    async fn fit_in(&self, seen: &Installed) -> Result<(), BringUpError> {
+        self.up.fit_in(seen, &self.program().await?.version).await
+    }
+
     async fn fleet(&self) -> Fleet {
         let cluster = &self.up.server.cluster;
         let observed = on_each(
@@ -487,18 +477,6 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
     }
 
     async fn note_started(&self) -> Result<(), BringUpError> {
-        // k3s ends at once if it refuses its options.
-        let script = Script::new("looking whether k3s runs")
-            .line("sleep 2; tell state \"$(service_value SubState k3s.service)\"");
-        if matches!(
-            self.host.run_checked(&script).await?.value("state"),
-            Some("auto-restart" | "failed")
-        ) {
-            return self.up.until_ready(self.host).await;
-        }
-        let script = Script::new("noting that k3s was started")
-            .set("etc", self.folder())
-            .line("rm -f \"$etc/restart-pending\"");
-        Ok(self.host.run_checked(&script).await.map(drop)?)
+        self.up.note_started(self.host).await
     }
 }

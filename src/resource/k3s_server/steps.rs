@@ -49,6 +49,19 @@ impl<'a> BringUp<'a> {
         Ok(())
     }
 
+    /// For a k3s that can't be ready before other servers run. If it refuses its options, it ends at once, and again 5 s later.
+    pub(super) async fn note_started(&self, host: &Host) -> Result<(), BringUpError> {
+        let script = Script::new("noting that k3s was started")
+            .set("etc", directory(&self.server.cluster.name))
+            .line("ended() { sleep \"$1\"; case $(service_value SubState k3s.service) in auto-restart* | failed) ;; *) return 1 ;; esac; }")
+            .line("if ended 2 && ended 6; then tell ended yes; else rm -f \"$etc/restart-pending\"; fi");
+        match host.run_checked(&script).await?.value("ended") {
+            // That error has the log.
+            Some(_) => self.until_ready(host).await,
+            None => Ok(()),
+        }
+    }
+
     /// Waits until k3s says that it is ready.
     pub(super) async fn until_ready(&self, host: &Host) -> Result<(), BringUpError> {
         let etc = directory(&self.server.cluster.name);

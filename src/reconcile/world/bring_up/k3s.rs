@@ -52,6 +52,10 @@ impl bring_up::k3s::Backend for Member<'_> {
         self.observe().await
     }
 
+    async fn fit_in(&self, _: &Machine) -> Result<(), Why> {
+        Ok(())
+    }
+
     /// Each server answers at its own moment.
     async fn fleet(&self) -> Fleet {
         let seen = self.plan.servers.iter().map(|server| async {

@@ -1,7 +1,7 @@
 //! How a story ends: all faults go, the user applies until nothing changes any more, and takes the whole cluster down.
 
 use super::{End, SERVERS, Stage, boot, wipe};
-use crate::membership::k3s::K3sRefusal;
+use crate::membership::k3s::{K3sRefusal, NotNow};
 use crate::membership::{founding, leaving, member, quorum};
 use crate::reconcile::world::call::Why;
 use crate::reconcile::world::etcd::Violation;
@@ -284,6 +284,7 @@ fn needs_another_wish(why: &Why) -> bool {
             member::MemberRefusal::Skew { .. }
                 | member::MemberRefusal::JoinsApart { .. }
                 | member::MemberRefusal::Version { .. }
+                | member::MemberRefusal::K3s(NotNow::SilentLearner)
         ),
         Why::Leaving(refusal) => matches!(refusal, leaving::LeavingRefusal::LastOne),
         Why::Founding(refusals) => refusals.iter().any(|one| match one {
