@@ -20,8 +20,7 @@ use crate::function::{AccessFlows, InitialCluster, K3sFlows, PeerAddresses, Peer
 use crate::list::cluster::Clusters;
 use crate::plugin::block::{Action, Context, DataSource, Deferral, Ephemeral, Function, List, Provider, Resource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use crate::resource::auth::AuthResource;
 use crate::resource::client_certificate::ClientCertificateResource;
@@ -34,9 +33,10 @@ use crate::resource::server::ServerResource;
 use crate::resource::snapshot::SnapshotResource;
 use crate::resource::user::UserResource;
 use crate::shared::ownership::other_aliases;
+use crate::shared::schema::provider::PROVIDER;
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
-use crate::shared::servers::ssh_settings::{self, ConfigError, SshConfig};
-use crate::shared::snapshot::stores::{self, Stores};
+use crate::shared::servers::ssh_settings::{ConfigError, SSH, SshConfig};
+use crate::shared::snapshot::stores::Stores;
 
 /// The provider.
 #[must_use]
@@ -101,38 +101,15 @@ struct Etcd {
 #[async_trait]
 impl Provider for Etcd {
     fn schema(&self) -> Schema {
-        let authority = vec![
-            Attribute::string("peer_private_key")
-                .sensitive()
-                .describe("The private key of the authority for peers, in PEM."),
-            Attribute::string("client_private_key")
-                .sensitive()
-                .describe("The private key of the authority for clients, in PEM."),
-        ];
-        let [s3, age_identity] = stores::attributes();
         Schema {
             version: 0,
             description: "Forms etcd clusters whose servers are in different networks, over SSH and without a VPN.",
-            attributes: vec![
-                Attribute::object("ssh", ssh_settings::provider_attributes()).describe("How servers are reached."),
-                Attribute::bool("allow_unreachable").describe(
-                    "Whether a refresh continues if no server of a cluster can be reached, as after losing all machines. Also whether a plan \
-                     continues if a server refuses the login. By default both fail, since nothing would be known of the cluster or of that \
-                     server. Also from `ETCD_ALLOW_UNREACHABLE`. Default: false.",
-                ),
-                Attribute::map_of("certificate_authorities", authority).describe(
-                    "Private keys of your own certificate authorities, by the name of the cluster. Their certificates are in the cluster's `tls`. \
-                     Provider configurations are never stored.",
-                ),
-                s3,
-                age_identity,
-            ],
+            attributes: PROVIDER.attributes(),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        let ssh = ssh_config(config).and_then(Result::err);
-        ssh.into_iter().chain(stores::validate(config)).collect()
+        ssh_config(config).and_then(Result::err).into_iter().collect()
     }
 
     async fn configure(&self, context: &Context, config: &Value) -> Diagnostics {
@@ -142,7 +119,7 @@ impl Provider for Etcd {
             // Known only after apply: blocks say so if they need a server before.
             return Diagnostics::new();
         };
-        let authorities = config.get("certificate_authorities");
+        let authorities = config.get(PROVIDER.certificate_authorities());
         let authorities = if authorities.is_wholly_known() && !authorities.is_null() {
             from_value::<BTreeMap<String, AuthorityKeys>>(authorities)
         } else {
@@ -158,7 +135,7 @@ impl Provider for Etcd {
             }
             (Err(diagnostic), _) => diagnostic.into(),
             (_, Err(error)) => Diagnostic::error("Invalid certificate authorities", error.to_string())
-                .at(Path::of("certificate_authorities"))
+                .at(PROVIDER.certificate_authorities())
                 .into(),
         }
     }
@@ -203,15 +180,15 @@ impl Provider for Etcd {
 /// What `allow_unreachable` or its environment variable says.
 fn allows_unreachable(config: &Value) -> bool {
     let variable = || std::env::var("ETCD_ALLOW_UNREACHABLE").is_ok_and(|text| text == "true");
-    config.get("allow_unreachable").as_bool().unwrap_or_else(variable)
+    config.known(PROVIDER.allow_unreachable()).unwrap_or_else(variable)
 }
 
 fn invalid(error: &ConfigError) -> Diagnostic {
-    let ssh = Path::of("ssh");
+    let ssh = PROVIDER.ssh().to_path();
     let at = match error {
-        ConfigError::Duration { name, .. } => ssh.attribute(name),
-        ConfigError::KeyFile { .. } => ssh.attribute("private_key_file"),
-        ConfigError::OpenSsh { .. } => ssh.attribute("config_file"),
+        ConfigError::Duration { name, .. } => ssh.join(**name),
+        ConfigError::KeyFile { .. } => ssh.join(SSH.private_key_file()),
+        ConfigError::OpenSsh { .. } => ssh.join(SSH.config_file()),
         ConfigError::Value { .. } => ssh,
     };
     Diagnostic::error("Invalid SSH configuration", error.to_string()).at(at)
@@ -219,7 +196,7 @@ fn invalid(error: &ConfigError) -> Diagnostic {
 
 /// The SSH configuration with the environment; `None` while something in it is unknown.
 fn ssh_config(config: &Value) -> Option<Result<SshConfig, Diagnostic>> {
-    let ssh = config.get("ssh");
+    let ssh = config.get(PROVIDER.ssh());
     if !ssh.is_wholly_known() {
         return None;
     }
@@ -228,7 +205,7 @@ fn ssh_config(config: &Value) -> Option<Result<SshConfig, Diagnostic>> {
     } else {
         from_value::<SshConfig>(ssh)
     };
-    let unreadable = |detail: String| Diagnostic::error("Invalid SSH configuration", detail).at(Path::of("ssh"));
+    let unreadable = |detail: String| Diagnostic::error("Invalid SSH configuration", detail).at(PROVIDER.ssh());
     let parsed = parsed.map_err(|error| unreadable(error.to_string()));
     Some(parsed.and_then(|ssh| {
         ssh.with_environment(|name| std::env::var(name).ok())

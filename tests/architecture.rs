@@ -201,6 +201,53 @@ fn only_the_transport_knows_its_library() {
     assert!(files.is_empty(), "{files:?}");
 }
 
+/// The code of a file without its tests and without white space.
+fn product(file: &Path) -> String {
+    if file.components().any(|part| part.as_os_str() == "tests") || file.ends_with("tests.rs") {
+        return String::new();
+    }
+    let text = std::fs::read_to_string(file).unwrap();
+    let product = text.split("mod tests {").next().unwrap_or_default();
+    product.split_whitespace().collect()
+}
+
+/// The ways to name an attribute by a string. The compiler refuses a string in `Value::get` and `Value::set`.
+const NAMES_BY_STRING: &[&str] = &[
+    "Attribute::",
+    "Path::of",
+    "Type::Object",
+    "Value::object",
+    ".at(&",
+    ".set_entry(\"",
+];
+
+fn names_by_string(code: &str) -> bool {
+    // Without an argument, `attribute` gives the schema of a field. The `entry` of Rust's maps takes an owned key.
+    let code = code.replace(".attribute()", "");
+    // Each preflight check declares its own switch.
+    let code = code.replace("Attribute::bool(check.name)", "");
+    let owned = |rest: &str| {
+        rest.split_once('"')
+            .is_some_and(|(_, rest)| rest.starts_with(".to_owned()"))
+    };
+    code.contains(".attribute(")
+        || code.split(".entry(\"").skip(1).any(|rest| !owned(rest))
+        || NAMES_BY_STRING.iter().any(|way| code.contains(way))
+}
+
+#[test]
+fn only_declarations_name_attributes() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = vec![src.join("provider.rs")];
+    for (room, _) in ROOMS.iter().filter(|(_, used)| used.contains(&"plugin")) {
+        sources(&src.join(room), &mut files);
+    }
+    files.retain(|file| names_by_string(&product(file)));
+    assert!(files.is_empty(), "use `attributes!` and its fields: {files:#?}");
+    let wrong = ["state.entry(\"id\")", "at.attribute(name)", "Path::of(\"id\")"];
+    assert!(wrong.into_iter().all(names_by_string), "the test sees no string");
+}
+
 /// What the product does with its own sentences that it may not: read them. Without white space, as lines may break anywhere.
 const READS_SENTENCES: &[&str] = &[
     ".to_string().contains(",
@@ -223,15 +270,11 @@ fn no_decision_reads_a_sentence() {
     sources(&src, &mut files);
     let mut wrong = Vec::new();
     for file in files {
-        let text = std::fs::read_to_string(&file).unwrap();
-        let of_tests = file.components().any(|part| part.as_os_str() == "tests") || file.ends_with("tests.rs");
-        let product = text.split("#[cfg(all(test").next().unwrap_or_default();
-        let product = product.split("#[cfg(test)]").next().unwrap_or_default();
-        let code: String = product.split_whitespace().collect();
-        let drift = !file.starts_with(src.join("resource/member/drift")) && code.contains("get(\"drift\")");
+        let code = product(&file);
+        let drift = !file.starts_with(src.join("resource/member/drift")) && code.contains("(MEMBER.drift())");
         let found = READS_SENTENCES.iter().filter(|one| code.contains(**one)).copied();
-        let found = found.chain(drift.then_some("get(\"drift\")")).collect::<Vec<_>>();
-        if !of_tests && !found.is_empty() {
+        let found = found.chain(drift.then_some("MEMBER.drift()")).collect::<Vec<_>>();
+        if !found.is_empty() {
             wrong.push(format!("{}: {}", file.display(), found.join(", ")));
         }
     }

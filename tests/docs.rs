@@ -1,16 +1,14 @@
 //! The pages in `docs/` against the schemas, and the examples against the pages: what a user reads is what there is.
 
-use std::collections::BTreeMap;
+#[path = "docs/schema.rs"]
+mod schema;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use schema::type_label;
 use terraform_provider_etcd::plugin::block::Provider;
-use terraform_provider_etcd::plugin::schema::{Attribute, Kind, Presence, Type};
 use terraform_provider_etcd::provider;
-
-/// By the path of the nested object ("" at the top) and the attribute's name: the list that the attribute stands
-/// in, and its label.
-type Listing = BTreeMap<String, BTreeMap<String, (String, String)>>;
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -38,137 +36,6 @@ fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
     }
     found.sort();
     found
-}
-
-fn type_label(r#type: &Type) -> String {
-    match r#type {
-        Type::Bool => "Boolean".to_owned(),
-        Type::Number => "Number".to_owned(),
-        Type::String => "String".to_owned(),
-        Type::Dynamic => "Dynamic".to_owned(),
-        Type::List(of) => format!("List of {}", type_label(of)),
-        Type::Set(of) => format!("Set of {}", type_label(of)),
-        Type::Map(of) => format!("Map of {}", type_label(of)),
-        Type::Object(_) => "Object".to_owned(),
-        Type::Tuple(_) => "Tuple".to_owned(),
-    }
-}
-
-fn label(attribute: &Attribute) -> String {
-    let mut label = match &attribute.kind {
-        Kind::Plain(r#type) => type_label(r#type),
-        Kind::Single(_) => "Attributes".to_owned(),
-        Kind::List(_) => "Attributes List".to_owned(),
-        Kind::Set(_) => "Attributes Set".to_owned(),
-        Kind::Map(_) => "Attributes Map".to_owned(),
-    };
-    if attribute.sensitive {
-        label.push_str(", Sensitive");
-    }
-    if attribute.write_only || attribute.remembered.is_some() {
-        label.push_str(", Write-only");
-    }
-    label
-}
-
-fn section(attribute: &Attribute) -> &'static str {
-    match attribute.presence {
-        Presence::Required => "Required",
-        Presence::Optional | Presence::OptionalComputed => "Optional",
-        Presence::Computed => "Read-Only",
-    }
-}
-
-/// What the schema says.
-fn wanted(path: &str, attributes: &[Attribute], listing: &mut Listing) {
-    for attribute in attributes {
-        let entry = (section(attribute).to_owned(), label(attribute));
-        let here = listing.entry(path.to_owned()).or_default();
-        here.insert(attribute.name.to_owned(), entry);
-        if let Kind::Single(nested) | Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) = &attribute.kind {
-            let dot = if path.is_empty() { "" } else { "." };
-            wanted(&format!("{path}{dot}{}", attribute.name), nested, listing);
-        }
-    }
-}
-
-/// What the page's section "Schema" says.
-fn documented(page: &str) -> Listing {
-    let mut listing = Listing::new();
-    let Some((_, schema)) = page.split_once("\n## Schema\n") else {
-        return listing;
-    };
-    let schema = schema.split("\n## ").next().unwrap_or_default();
-    let (mut path, mut list) = (String::new(), String::new());
-    for line in schema.lines() {
-        if let Some(nested) = line.strip_prefix("### Nested Schema for `") {
-            path = nested.trim_end_matches('`').to_owned();
-        } else if let Some(name) = line.strip_prefix("### ") {
-            list = name.to_owned();
-        } else if let Some(name) = line.strip_suffix(':').filter(|name| !name.contains(' ')) {
-            list = name.to_owned();
-        } else if let Some((name, rest)) = line.strip_prefix("- `").and_then(|line| line.split_once("` (")) {
-            let label = rest.split(')').next().unwrap_or_default();
-            let here = listing.entry(path.clone()).or_default();
-            here.insert(name.to_owned(), (list.clone(), label.to_owned()));
-        }
-    }
-    listing
-}
-
-fn differences(wanted: &Listing, documented: &Listing) -> Vec<String> {
-    let flat = |listing: &Listing| {
-        let entries = listing.iter().flat_map(|(path, attributes)| {
-            attributes
-                .iter()
-                .map(move |(name, (section, label))| format!("{path}: {section}: `{name}` ({label})"))
-        });
-        entries.collect::<Vec<_>>()
-    };
-    let (wanted, documented) = (flat(wanted), flat(documented));
-    let missing = wanted.iter().filter(|entry| !documented.contains(entry));
-    let extra = documented.iter().filter(|entry| !wanted.contains(entry));
-    let missing = missing.map(|entry| format!("the page lacks   {entry}"));
-    missing
-        .chain(extra.map(|entry| format!("the schema lacks {entry}")))
-        .collect()
-}
-
-fn assert_documented(page: &str, attributes: &[Attribute]) {
-    let mut listing = Listing::new();
-    wanted("", attributes, &mut listing);
-    let differences = differences(&listing, &documented(&read(page)));
-    assert!(differences.is_empty(), "{page}:\n{}", differences.join("\n"));
-}
-
-#[test]
-fn pages_list_exactly_what_the_schemas_have() {
-    let provider = provider::provider();
-    assert_documented("docs/index.md", &provider.schema().attributes);
-    for resource in provider.resources() {
-        let name = resource.name().trim_start_matches("etcd_");
-        assert_documented(&format!("docs/resources/{name}.md"), &resource.schema().attributes);
-    }
-    for data_source in provider.data_sources() {
-        let name = data_source.name().trim_start_matches("etcd_");
-        assert_documented(
-            &format!("docs/data-sources/{name}.md"),
-            &data_source.schema().attributes,
-        );
-    }
-    let short = |name: &'static str| name.trim_start_matches("etcd_");
-    for one in provider.actions() {
-        let page = format!("docs/actions/{}.md", short(one.name()));
-        assert_documented(&page, &one.schema().attributes);
-    }
-    for one in provider.ephemerals() {
-        let page = format!("docs/ephemeral-resources/{}.md", short(one.name()));
-        assert_documented(&page, &one.schema().attributes);
-    }
-    for one in provider.lists() {
-        let page = format!("docs/list-resources/{}.md", short(one.name()));
-        assert_documented(&page, &one.schema().attributes);
-    }
 }
 
 #[test]

@@ -200,6 +200,16 @@ fn texts(source: &str) -> Vec<String> {
     all.iter().map(|text| without_code(&without_braces(text))).collect()
 }
 
+/// The doc comments of declared attributes. Terraform shows them to users.
+fn descriptions(source: &str) -> Vec<String> {
+    let declarations = source.split("\nattributes! {\n").skip(1);
+    let lines = declarations.flat_map(|rest| rest.lines().take_while(|line| *line != "}"));
+    let text: String = lines
+        .map(|line| line.strip_prefix("        ///").unwrap_or("\n"))
+        .collect();
+    text.lines().map(without_code).collect()
+}
+
 /// How many hashes a raw string has whose quote comes next.
 fn raw(before: &str) -> Option<usize> {
     let name = before.trim_end_matches('#');
@@ -267,7 +277,8 @@ fn everything() -> BTreeMap<String, Found> {
         // A file may move within its room.
         let room: Vec<&str> = path.split('/').take(2).collect();
         let found = all.entry(room.join("/")).or_default();
-        for text in texts(&std::fs::read_to_string(&source).unwrap()) {
+        let source = std::fs::read_to_string(&source).unwrap();
+        for text in texts(&source).into_iter().chain(descriptions(&source)) {
             text.split("\n\n").for_each(|paragraph| found.take(paragraph));
         }
     }

@@ -7,12 +7,25 @@ use async_trait::async_trait;
 use super::site::{self, Site};
 use crate::membership::upkeep::{History, compaction};
 use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::field::Field;
+use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::shared::members::survey::QUESTION;
 use crate::shared::servers::connections::Connections;
+
+attributes! {
+    /// The action's own attributes.
+    struct Arguments as COMPACT {
+        /// Values that were replaced or deleted before this revision are removed.
+        revision: i64,
+        /// How many of the latest revisions stay. Either this or `revision`.
+        keep: i64,
+        /// Whether to wait until the database has removed it, so that a defragmentation frees the space. Default: true.
+        physical: bool [default(true)],
+    }
+}
 
 /// The block.
 pub struct Compact {
@@ -32,15 +45,14 @@ impl Compact {
         let seen = site.survey(&etcd_client, "").await?;
         let current = seen.api.revision(QUESTION).await;
         let current = current.map_err(|error| site.trouble("can't be asked", format!("{error}.")))?;
-        let refused =
-            |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(Path::of(attribute(wish)));
+        let refused = |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(attribute(wish));
         let Some(revision) = compaction(current, wish).map_err(refused)? else {
             progress.say(format!(
                 "the cluster is at revision {current}: there is nothing to compact"
             ));
             return Ok(());
         };
-        let physical = config.get("physical").as_bool() == Some(true);
+        let physical = config.known(COMPACT.physical()) == Some(true);
         match seen.api.compact(revision, physical, site.remaining()).await {
             Ok(()) => progress.say(format!(
                 "values that were replaced before revision {revision} are removed. The cluster is at {current}"
@@ -55,24 +67,24 @@ impl Compact {
     }
 }
 
-fn attribute(wish: History) -> &'static str {
+fn attribute(wish: History) -> Field<i64> {
     match wish {
-        History::From(_) => "revision",
-        History::Keep(_) => "keep",
+        History::From(_) => COMPACT.revision(),
+        History::Keep(_) => COMPACT.keep(),
     }
 }
 
 fn wish(config: &Value) -> Result<History, Diagnostic> {
-    match (config.get("revision").as_i64(), config.get("keep").as_i64()) {
+    match (config.known(COMPACT.revision()), config.known(COMPACT.keep())) {
         (Some(revision), None) if revision > 0 => Ok(History::From(revision)),
         (None, Some(keep)) if keep >= 0 => Ok(History::Keep(keep)),
         (Some(_), Some(_)) | (None, None) => Err(Diagnostic::error(
             "Set either revision or keep",
             "`revision` removes values that were replaced before it. `keep` is the number of revisions that stay.",
         )),
-        (Some(_), None) => Err(Diagnostic::error("No such revision", "Revisions begin at 1.").at(Path::of("revision"))),
+        (Some(_), None) => Err(Diagnostic::error("No such revision", "Revisions begin at 1.").at(COMPACT.revision())),
         (None, Some(_)) => {
-            Err(Diagnostic::error("keep is not valid", "The number can't be negative.").at(Path::of("keep")))
+            Err(Diagnostic::error("keep is not valid", "The number can't be negative.").at(COMPACT.keep()))
         }
     }
 }
@@ -87,21 +99,13 @@ impl Action for Compact {
         Schema {
             version: 0,
             description: "Removes values that were replaced or deleted before a revision.",
-            attributes: vec![
-                site::cluster_attribute(),
-                Attribute::number("revision").describe("Values that were replaced or deleted before this revision are removed."),
-                Attribute::number("keep").describe("How many of the latest revisions stay. Either this or `revision`."),
-                Attribute::bool("physical").describe(
-                    "Whether to wait until the database has removed it, so that a defragmentation frees the space. Default: true.",
-                ).default(true),
-                site::timeout_attribute(),
-            ],
+            attributes: site::attributes_with(COMPACT.attributes()),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = site::validate(config);
-        if !config.get("revision").is_unknown() && !config.get("keep").is_unknown() {
+        if !config.get(COMPACT.revision()).is_unknown() && !config.get(COMPACT.keep()).is_unknown() {
             diagnostics.append(wish(config).err().into_iter().collect());
         }
         diagnostics

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::move_leader::hand_to;
-use super::site::{self, Site, members, name_of, size};
+use super::site::{self, SITE, Site, members, name_of, size};
 use crate::etcd::api::Status;
 use crate::membership::upkeep::{Next, defragment, successor};
 use crate::plugin::block::{Action, Context, Progress};
@@ -137,14 +137,13 @@ impl Action for Defragment {
     }
 
     fn schema(&self) -> Schema {
+        let servers = SITE
+            .servers()
+            .input("The servers whose members are defragmented. Default: all.");
         Schema {
             version: 0,
             description: "Rewrites the members' databases without their free space, one after the other, the leader last.",
-            attributes: vec![
-                site::cluster_attribute(),
-                site::servers_attribute("The servers whose members are defragmented. Default: all."),
-                site::timeout_attribute(),
-            ],
+            attributes: site::attributes_with(vec![servers]),
         }
     }
 

@@ -4,17 +4,25 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::site::{self, Site, name_of};
+use super::site::{self, SITE, Site, name_of};
 use crate::etcd::api::Alarm;
 use crate::membership::upkeep::{NOBODY_KNOWS_WHOSE, has_room};
 use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::QUESTION;
 use crate::shared::servers::connections::Connections;
+
+attributes! {
+    /// The action's own attributes.
+    struct Arguments as DISARM {
+        /// Whether `CORRUPT` is disarmed too. Set it only after you replaced the member whose data differed. Default: false.
+        corrupt: bool,
+    }
+}
 
 /// The block.
 pub struct DisarmAlarms {
@@ -36,7 +44,7 @@ impl DisarmAlarms {
         if alarms.is_empty() {
             progress.say("no alarm is raised");
         }
-        let corrupt = config.get("corrupt").as_bool() == Some(true);
+        let corrupt = config.known(DISARM.corrupt()) == Some(true);
         let mut refused = Diagnostics::new();
         for (id, alarm) in &alarms {
             let listed = seen.members.iter().any(|one| one.id == *id);
@@ -58,9 +66,13 @@ impl DisarmAlarms {
             };
             match fit {
                 Err(why) => {
-                    let at = if *alarm == Alarm::Corrupt { "corrupt" } else { "cluster" };
+                    let at = if *alarm == Alarm::Corrupt {
+                        DISARM.corrupt().any()
+                    } else {
+                        SITE.cluster().any()
+                    };
                     let summary = format!("The alarm of {name} stays");
-                    refused.push(Diagnostic::error(summary, format!("{why}.")).at(Path::of(at)));
+                    refused.push(Diagnostic::error(summary, format!("{why}.")).at(at));
                 }
                 Ok(()) => {
                     let disarmed = seen.api.disarm(*id, *alarm, QUESTION).await;
@@ -102,13 +114,7 @@ impl Action for DisarmAlarms {
         Schema {
             version: 0,
             description: "Disarms alarms whose reason is gone, so that the cluster accepts writes again.",
-            attributes: vec![
-                site::cluster_attribute(),
-                Attribute::bool("corrupt").describe(
-                    "Whether `CORRUPT` is disarmed too. Set it only after you replaced the member whose data differed. Default: false.",
-                ),
-                site::timeout_attribute(),
-            ],
+            attributes: site::attributes_with(DISARM.attributes()),
         }
     }
 

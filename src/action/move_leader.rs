@@ -6,12 +6,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::site::{self, Site, members, name_of};
+use super::site::{self, SITE, Site, members, name_of};
 use crate::membership::upkeep::successor;
 use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{QUESTION, Survey};
@@ -19,6 +19,14 @@ use crate::shared::servers::connections::Connections;
 
 /// How long the new leader may take to show.
 const SHOWS: Duration = Duration::from_secs(30);
+
+attributes! {
+    /// The action's own attributes.
+    struct Arguments as MOVE {
+        /// The server whose member is to lead. Default: the healthy voting member that has applied most of the log.
+        server: String,
+    }
+}
 
 /// The block.
 pub struct MoveLeader {
@@ -35,7 +43,7 @@ impl MoveLeader {
         let site = Site::of(&self.connections, config)?;
         let etcd_client = site.etcd_client().await?;
         let (turn, seen) = site.turn(&etcd_client, "").await?;
-        let outcome = to(&site, &etcd_client, &seen, config.get("server").as_str(), progress).await;
+        let outcome = to(&site, &etcd_client, &seen, config.known(MOVE.server()), progress).await;
         turn.end().await;
         Ok(outcome?)
     }
@@ -49,12 +57,16 @@ async fn to(
     progress: &Progress,
 ) -> Result<(), Diagnostic> {
     let refused = |why: String| {
-        let at = if wanted.is_some() { "server" } else { "cluster" };
+        let at = if wanted.is_some() {
+            MOVE.server().any()
+        } else {
+            SITE.cluster().any()
+        };
         Diagnostic::error(
             "The leadership stays where it is",
             format!("Nothing was changed: {why}."),
         )
-        .at(Path::of(at))
+        .at(at)
     };
     let chosen = successor(&members(seen), seen.leader, wanted).map_err(refused)?;
     let from = name_of(seen, seen.leader);
@@ -121,25 +133,19 @@ impl Action for MoveLeader {
         Schema {
             version: 0,
             description: "Moves the leadership to another member.",
-            attributes: vec![
-                site::cluster_attribute(),
-                Attribute::string("server").describe(
-                    "The server whose member is to lead. Default: the healthy voting member that has applied most of the log.",
-                ),
-                site::timeout_attribute(),
-            ],
+            attributes: site::attributes_with(MOVE.attributes()),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = site::validate(config);
-        let servers = config.at(&["cluster", "servers"]);
-        if let (Some(known), Some(name)) = (servers.as_map(), config.get("server").as_str())
+        let servers = config.get(SITE.cluster().servers());
+        if let (Some(known), Some(name)) = (servers.as_map(), config.known(MOVE.server()))
             && !known.contains_key(name)
         {
             let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
             let detail = format!("The cluster has no server {name:?}. It has: {known}.");
-            diagnostics.push(Diagnostic::error("No such server", detail).at(Path::of("server")));
+            diagnostics.push(Diagnostic::error("No such server", detail).at(MOVE.server()));
         }
         diagnostics
     }

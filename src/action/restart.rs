@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::site::{self, Site, name_of};
+use super::site::{self, SITE, Site, name_of};
 use crate::etcd::metrics::active_peers;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::Script;
@@ -221,14 +221,13 @@ impl Action for Restart {
     }
 
     fn schema(&self) -> Schema {
+        let servers = SITE
+            .servers()
+            .input("The servers whose members are restarted. Default: all.");
         Schema {
             version: 0,
             description: "Restarts the members one at a time, the leader last, and only if a quorum stays.",
-            attributes: vec![
-                site::cluster_attribute(),
-                site::servers_attribute("The servers whose members are restarted. Default: all."),
-                site::timeout_attribute(),
-            ],
+            attributes: site::attributes_with(vec![servers]),
         }
     }
 

@@ -8,69 +8,57 @@ use tokio::time::Instant;
 use crate::etcd::api::Status;
 use crate::etcd::version::Version;
 use crate::membership::upkeep::{Member, Says};
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Type};
+use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::members::borrowing::borrow;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{QUESTION, Survey, survey_as};
 use crate::shared::members::turn::{Turn, take_lock};
 use crate::shared::model::cluster::{self as model, ClusterModel};
-use crate::shared::model::durations::WAIT;
 use crate::shared::model::mocked::without_mocked_ports;
+use crate::shared::model::timeouts;
+use crate::shared::schema::cluster::inputs_of_clients;
 use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 
 /// How long an action may take.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The attribute `cluster`. Private keys have no place in it, so Terraform drops them.
-pub(super) fn cluster_attribute() -> Attribute {
-    let mut attributes = model::shared_attributes();
-    attributes.extend(model::attributes_without_keys());
-    attributes.push(Attribute::string("adopted_from").describe("The service that ran its members before."));
-    Attribute::object("cluster", attributes)
-        .required()
-        .describe("The cluster: `etcd_cluster.<name>`.")
+attributes! {
+    /// The attributes that actions share. Private keys have no place in `cluster`, so Terraform drops them.
+    pub(super) struct Common as SITE {
+        /// The cluster: `etcd_cluster.<name>`.
+        cluster: ClusterModel [required, nested(inputs_of_clients())],
+        // Only some actions have it, and each describes it.
+        servers: Vec<String>,
+        /// How long all of it may take, from `1s` to `7d`. Default: `10m`.
+        timeout: String [check(timeouts::check)],
+    }
 }
 
-/// The attribute `timeout`.
-pub(super) fn timeout_attribute() -> Attribute {
-    Attribute::string("timeout").describe("How long all of it may take, from `1s` to `7d`. Default: `10m`.")
-}
-
-/// The attribute `servers`.
-pub(super) fn servers_attribute(description: &'static str) -> Attribute {
-    Attribute::list("servers", Type::String).describe(description)
+/// The attributes of an action, with its own ones.
+pub(super) fn attributes_with(own: Vec<Attribute>) -> Vec<Attribute> {
+    [vec![SITE.cluster().attribute()], own, vec![SITE.timeout().attribute()]].concat()
 }
 
 /// Checks what is known of a configuration.
 pub(super) fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let cluster = without_mocked_ports(config.get("cluster"));
-    model::topology(&cluster, &Path::of("cluster"), &mut diagnostics);
-    diagnostics.append(timeout(config).err().into_iter().collect());
-    if let (Some(known), Some(named)) = (
-        config.at(&["cluster", "servers"]).as_map(),
-        config.get("servers").as_list(),
-    ) {
+    let cluster = without_mocked_ports(config.get(SITE.cluster()));
+    model::topology(&cluster, &SITE.cluster().to_path(), &mut diagnostics);
+
+    if let (Some(known), Some(named)) = (config.known(SITE.cluster().servers()), config.known(SITE.servers())) {
         for name in named.iter().filter_map(Value::as_str) {
             if !known.contains_key(name) {
                 let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
                 let detail = format!("The cluster has no server {name:?}. It has: {known}.");
-                diagnostics.push(Diagnostic::error("No such server", detail).at(Path::of("servers")));
+                diagnostics.push(Diagnostic::error("No such server", detail).at(SITE.servers()));
             }
         }
     }
     diagnostics
-}
-
-fn timeout(config: &Value) -> Result<Duration, Diagnostic> {
-    let Some(text) = config.get("timeout").as_str() else {
-        return Ok(TIMEOUT);
-    };
-    WAIT.read(text, "Invalid time-out", Path::of("timeout"))
 }
 
 /// The cluster that is worked on.
@@ -92,16 +80,17 @@ impl<'a> Site<'a> {
     /// What is wrong with it.
     pub(super) fn of(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
-        let topology = model::topology(config.get("cluster"), &Path::of("cluster"), &mut diagnostics);
-        let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(Path::of("cluster"));
-        let model = from_value::<ClusterModel>(config.get("cluster")).map_err(|error| unread(error.to_string()))?;
+        let topology = model::topology_in(config, SITE.cluster(), &mut diagnostics);
+        let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(SITE.cluster());
+        let model =
+            from_value::<ClusterModel>(config.get(SITE.cluster())).map_err(|error| unread(error.to_string()))?;
         let Some(topology) = topology else {
             if !diagnostics.has_errors() {
                 diagnostics.push(unread("Something in it is not known yet.".to_owned()));
             }
             return Err(diagnostics);
         };
-        let deadline = Instant::now() + timeout(config)?;
+        let deadline = Instant::now() + timeouts::read(config, SITE.timeout(), TIMEOUT)?;
         Ok(Self {
             connections,
             model,
@@ -175,7 +164,7 @@ impl<'a> Site<'a> {
 
     /// The servers that are named in `servers`, or all.
     pub(super) fn wanted(&self, config: &Value) -> BTreeSet<String> {
-        match config.get("servers").as_list() {
+        match config.known(SITE.servers()) {
             Some(named) => named.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
             None => self.model.servers.keys().cloned().collect(),
         }
@@ -188,7 +177,7 @@ impl<'a> Site<'a> {
 
     /// An error about the cluster.
     pub(super) fn trouble(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
-        Diagnostic::error(format!("Cluster {} {what}", self.model.name), detail).at(Path::of("cluster"))
+        Diagnostic::error(format!("Cluster {} {what}", self.model.name), detail).at(SITE.cluster())
     }
 
     /// That Terraform asked to stop.

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 
-use super::site::{self, Site, size};
+use super::site::{self, SITE, Site, size};
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
+use crate::shared::schema::snapshot::SNAPSHOT;
 use crate::shared::servers::connections::Connections;
 use crate::shared::snapshot::diagnostics::{explain, warnings};
 use crate::shared::snapshot::model::{self, SnapshotModel};
@@ -45,7 +45,7 @@ impl Snapshot {
             connections: &self.connections,
             cluster: &site.model,
             topology: &site.topology,
-            member: config.get("member").as_str(),
+            member: config.known(SNAPSHOT.member()),
             place: &place,
             recipients: wanted.age_recipients.clone(),
             stop: &context.stop,
@@ -88,15 +88,13 @@ impl Action for Snapshot {
     }
 
     fn schema(&self) -> Schema {
-        let mut attributes = vec![site::cluster_attribute()];
-        let places = model::shared_attributes().into_iter();
-        attributes.extend(places.filter(|attribute| attribute.name != "cluster"));
-        attributes.extend([
-            Attribute::string("member").describe(
-                "The server whose member it is taken from. Default: a healthy voting member that has caught up and does not lead. The one that is \
-                 named here is taken even if it has lost its quorum.",
-            ),
-            site::timeout_attribute(),
+        let attributes = site::attributes_with(vec![
+            SNAPSHOT.path().attribute(),
+            SNAPSHOT.directory().attribute(),
+            SNAPSHOT.keep().attribute(),
+            SNAPSHOT.max_age().attribute(),
+            SNAPSHOT.age_recipients().attribute(),
+            SNAPSHOT.member().as_input(),
         ]);
         Schema {
             version: 0,
@@ -108,13 +106,11 @@ impl Action for Snapshot {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = site::validate(config);
         model::validate_place(config, &mut diagnostics);
-        if let (Some(servers), Some(member)) = (
-            config.at(&["cluster", "servers"]).as_map(),
-            config.get("member").as_str(),
-        ) && !servers.contains_key(member)
+        if let (Some(servers), Some(member)) = (config.known(SITE.cluster().servers()), config.known(SNAPSHOT.member()))
+            && !servers.contains_key(member)
         {
             let text = format!("The cluster has no server {member:?}.");
-            diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(Path::of("member")));
+            diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(SNAPSHOT.member()));
         }
         diagnostics
     }

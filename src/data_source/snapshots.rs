@@ -6,16 +6,44 @@ use async_trait::async_trait;
 use time::OffsetDateTime;
 
 use crate::plugin::block::{Context, DataResponse, DataSource};
+use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
+use crate::shared::schema::snapshot::check_directory;
 use crate::shared::servers::connections::Connections;
-use crate::shared::snapshot::model::validate_path;
 use crate::shared::snapshot::store::Listed;
 
 /// The state holds each one.
 const SHOWN: usize = 1000;
+
+attributes! {
+    /// The data source.
+    struct Listing as SNAPSHOTS {
+        /// `s3://bucket/folder` with all folders below it, or one folder on this machine.
+        directory: String [required, check(check_directory)],
+        /// The name of the cluster that the snapshots were taken from.
+        cluster_name: String [required],
+        /// Up to 1000 snapshots, the newest first.
+        snapshots: Vec<Stored> [computed],
+        /// The first of `snapshots`. Null if there is none.
+        newest: Stored [computed],
+    }
+
+    /// One snapshot.
+    struct Stored as STORED {
+        /// Its path, for `restore.snapshot_file`.
+        file: String [computed],
+        /// When it was taken, in RFC 3339.
+        taken_at: String [computed],
+        /// The revision of the newest change in it.
+        revision: i64 [computed],
+        /// The size of the file in bytes.
+        size: i64 [computed],
+        /// Whether a restore needs the provider's `age_identity`.
+        encrypted: bool [computed],
+    }
+}
 
 /// The block.
 pub struct Snapshots {
@@ -29,34 +57,14 @@ impl Snapshots {
     }
 }
 
-fn attributes() -> Vec<Attribute> {
-    vec![
-        Attribute::string("file")
-            .computed()
-            .describe("Its path, for `restore.snapshot_file`."),
-        Attribute::string("taken_at")
-            .computed()
-            .describe("When it was taken, in RFC 3339."),
-        Attribute::number("revision")
-            .computed()
-            .describe("The revision of the newest change in it."),
-        Attribute::number("size")
-            .computed()
-            .describe("The size of the file in bytes."),
-        Attribute::bool("encrypted")
-            .computed()
-            .describe("Whether a restore needs the provider's `age_identity`."),
-    ]
-}
-
 fn value(listed: &Listed) -> Value {
-    Value::object([
-        ("file", listed.file.as_str().into()),
-        ("taken_at", listed.name.time().into()),
-        ("revision", listed.name.revision.into()),
-        ("size", i64::try_from(listed.size).ok().into()),
-        ("encrypted", listed.name.encrypted.into()),
-    ])
+    object!(STORED {
+        file: listed.file.as_str(),
+        taken_at: listed.name.time(),
+        revision: listed.name.revision,
+        size: i64::try_from(listed.size).ok(),
+        encrypted: listed.name.encrypted
+    })
 }
 
 #[async_trait]
@@ -69,42 +77,26 @@ impl DataSource for Snapshots {
         Schema {
             version: 0,
             description: "Lists the snapshots of a cluster in a bucket, or in a folder on the machine that runs Terraform.",
-            attributes: vec![
-                Attribute::string("directory")
-                    .required()
-                    .describe("`s3://bucket/folder` with all folders below it, or one folder on this machine."),
-                Attribute::string("cluster_name")
-                    .required()
-                    .describe("The name of the cluster that the snapshots were taken from."),
-                Attribute::list_of("snapshots", attributes())
-                    .computed()
-                    .describe("Up to 1000 snapshots, the newest first."),
-                Attribute::object("newest", attributes())
-                    .computed()
-                    .describe("The first of `snapshots`. Null if there is none."),
-            ],
+            attributes: SNAPSHOTS.attributes(),
         }
     }
 
-    async fn validate(&self, config: &Value) -> Diagnostics {
-        validate_path(config, "directory").into_iter().collect()
-    }
-
     async fn read(&self, _context: &Context, config: Value) -> DataResponse {
-        let [folder, cluster] = ["directory", "cluster_name"].map(|name| config.get(name).as_str().unwrap_or_default());
+        let [folder, cluster] =
+            [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
         let store = self.connections.stores().of(folder);
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
         match store.list(folder, cluster, OffsetDateTime::now_utc()).await {
             Ok(listed) => {
-                state.set("newest", listed.last().map(value));
+                state.set(SNAPSHOTS.newest(), listed.last().map(value));
                 state.set(
-                    "snapshots",
+                    SNAPSHOTS.snapshots(),
                     listed.iter().rev().take(SHOWN).map(value).collect::<Vec<_>>(),
                 );
             }
             Err(error) => {
                 let detail = format!("{folder} can't be read: {error}.");
-                diagnostics.push(Diagnostic::error("The snapshots can't be listed", detail).at(Path::of("directory")));
+                diagnostics.push(Diagnostic::error("The snapshots can't be listed", detail).at(SNAPSHOTS.directory()));
             }
         }
         DataResponse { state, diagnostics }

@@ -9,6 +9,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::shared::client_certificate::{issue, model};
+use crate::shared::schema::certificate::ephemeral_attributes;
 use crate::shared::servers::connections::Connections;
 
 /// The block.
@@ -33,7 +34,7 @@ impl Ephemeral for ClientCertificate {
         Schema {
             version: 0,
             description: "A certificate for a client of etcd, with its key, issued for this run. Neither is stored anywhere.",
-            attributes: model::ephemeral_attributes(),
+            attributes: ephemeral_attributes(),
         }
     }
 

@@ -7,16 +7,34 @@ use async_trait::async_trait;
 
 use crate::host::Script;
 use crate::plugin::block::{Context, Deferral, Ephemeral, Opened};
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::k3s::API_PORT;
 use crate::shared::k3s::model::K3sClusterModel;
-use crate::shared::model::server;
+use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::connections::Connections;
 
 const WITHIN: Duration = Duration::from_secs(30);
+
+attributes! {
+    /// The ephemeral resource.
+    struct Kubeconfig as KUBECONFIG {
+        /// Its cluster: `etcd_k3s_cluster.<name>`.
+        cluster: K3sClusterModel [required, nested(vec![
+            K3S_CLUSTER.name().input("Its name.").required(),
+            K3S_CLUSTER.servers().input("Its servers by name.").required(),
+        ])],
+        /// The server that it is read from, and that `kubectl` connects to. Either `etcd_k3s_server.<name>.id`, which is not known before k3s is
+        /// there, or a key of the cluster's `servers`.
+        server: String [required],
+        /// The address that it connects to.
+        url: String [computed],
+        /// The whole of it, in YAML.
+        kubeconfig: String [computed, sensitive],
+    }
+}
 
 /// The block.
 pub struct K3sKubeconfig {
@@ -30,12 +48,12 @@ impl K3sKubeconfig {
     }
 
     async fn look(&self, config: &Value) -> Result<(String, String), Diagnostic> {
-        let cluster: K3sClusterModel = from_value(config.get("cluster"))
+        let cluster: K3sClusterModel = from_value(config.get(KUBECONFIG.cluster()))
             .map_err(|error| Diagnostic::error("The cluster can't be read", error.to_string()))?;
-        let given = config.get("server").as_str().unwrap_or_default();
+        let given = config.known(KUBECONFIG.server()).unwrap_or_default();
         let name = given.rsplit('/').next().unwrap_or(given);
         let failed = |detail: String| {
-            Diagnostic::error(format!("There is no kubeconfig from server {name}"), detail).at(Path::of("server"))
+            Diagnostic::error(format!("There is no kubeconfig from server {name}"), detail).at(KUBECONFIG.server())
         };
         let Some(server) = cluster.servers.get(name) else {
             return Err(failed("It is not a server of the cluster.".to_owned()));
@@ -72,24 +90,10 @@ impl Ephemeral for K3sKubeconfig {
     }
 
     fn schema(&self) -> Schema {
-        let cluster = vec![
-            Attribute::string("name").required().describe("Its name."),
-            Attribute::map_of("servers", server::element_attributes())
-                .required()
-                .describe("Its servers by name."),
-        ];
         Schema {
             version: 0,
             description: "The administrator's access to a k3s cluster, for kubectl and other providers. It is read from a server and stored nowhere.",
-            attributes: vec![
-                Attribute::object("cluster", cluster).required().describe("Its cluster: `etcd_k3s_cluster.<name>`."),
-                Attribute::string("server").required().describe(
-                    "The server that it is read from, and that `kubectl` connects to. Either `etcd_k3s_server.<name>.id`, which is not known before \
-                     k3s is there, or a key of the cluster's `servers`.",
-                ),
-                Attribute::string("url").computed().describe("The address that it connects to."),
-                Attribute::string("kubeconfig").computed().sensitive().describe("The whole of it, in YAML."),
-            ],
+            attributes: KUBECONFIG.attributes(),
         }
     }
 
@@ -101,8 +105,8 @@ impl Ephemeral for K3sKubeconfig {
         match self.look(&config).await {
             Ok((kubeconfig, url)) => {
                 let mut result = config;
-                result.set("url", url);
-                result.set("kubeconfig", kubeconfig);
+                result.set(KUBECONFIG.url(), url);
+                result.set(KUBECONFIG.kubeconfig(), kubeconfig);
                 Opened {
                     result,
                     ..Opened::default()

@@ -9,6 +9,7 @@ use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 use crate::shared::model::flows::{ACCESS, Flow, K3S, LINK, PEER, Service, between, flows_type, is_outbound_only};
+use crate::shared::schema::server::SERVER;
 
 /// `peer_flows(servers)`.
 pub struct PeerFlows;
@@ -125,8 +126,8 @@ impl Function for AccessFlows {
             };
             for (to, server) in servers {
                 for (source, range) in ranges {
-                    let address = match server.get("public_address") {
-                        Value::Null => server.get("private_address"),
+                    let address = match server.get(SERVER.public_address()) {
+                        Value::Null => server.get(SERVER.private_address()),
                         public => public,
                     };
                     let flow = Flow {
@@ -174,15 +175,15 @@ fn checked(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, Function
     let Some(entries) = servers.as_map() else {
         return Ok(None);
     };
-    if entries.values().any(|server| server.get("network").is_unknown()) {
+    if entries.values().any(|server| server.get(SERVER.network()).is_unknown()) {
         return Ok(None);
     }
     for (name, server) in entries {
         let elsewhere = entries
             .iter()
-            .find(|(_, other)| other.get("network") != server.get("network"));
+            .find(|(_, other)| other.get(SERVER.network()) != server.get(SERVER.network()));
         if let (Some((viewer, _)), Value::Null, false) =
-            (elsewhere, server.get("public_address"), is_outbound_only(server))
+            (elsewhere, server.get(SERVER.public_address()), is_outbound_only(server))
         {
             let message = format!("the server {name:?} has no public_address, and {viewer} is in another network");
             return Err(wrong(0, message));

@@ -5,12 +5,15 @@ mod flows;
 use std::collections::BTreeMap;
 
 use crate::plugin::block::{Function, FunctionError, Parameter};
+use crate::plugin::codec::attributes_type;
+use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 use crate::shared::model::mocked;
 use crate::shared::model::server as model;
+use crate::shared::schema::server::SERVER;
 use crate::topology::diagram::Diagram;
 use crate::topology::{ClusterName, Domain, Scheme, ServerName, Topology, View};
 
@@ -89,6 +92,14 @@ impl Function for PeerAddresses {
 /// `topology_diagram(servers)`.
 pub struct TopologyDiagram;
 
+attributes! {
+    /// The result of `topology_diagram`.
+    struct Pictures as PICTURES {
+        mermaid: String,
+        svg: String,
+    }
+}
+
 impl Function for TopologyDiagram {
     fn name(&self) -> &'static str {
         "topology_diagram"
@@ -108,8 +119,7 @@ impl Function for TopologyDiagram {
     }
 
     fn returns(&self) -> Type {
-        let entry = |name: &str| (name.to_owned(), Type::String);
-        Type::Object([entry("mermaid"), entry("svg")].into())
+        attributes_type(&PICTURES.attributes())
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
@@ -123,10 +133,10 @@ impl Function for TopologyDiagram {
             return Ok(Value::Unknown);
         };
         let diagram = Diagram::of(&topology, "Who dials whom");
-        Ok(Value::object([
-            ("mermaid", diagram.mermaid().into()),
-            ("svg", diagram.svg().into()),
-        ]))
+        Ok(object!(PICTURES {
+            mermaid: diagram.mermaid(),
+            svg: diagram.svg()
+        }))
     }
 }
 
@@ -189,8 +199,8 @@ fn topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
     let mut diagnostics = Diagnostics::new();
     for (key, entry) in entries {
         let mut entry = mocked::of_server(entry);
-        match entry.get("name") {
-            Value::Null => entry.set("name", key.as_str()),
+        match entry.get(SERVER.name()) {
+            Value::Null => entry.set(SERVER.name(), key.as_str()),
             Value::String(name) if name != key => {
                 return Err(wrong(
                     0,
@@ -199,7 +209,7 @@ fn topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
             }
             _ => {}
         }
-        for needed in ["network", "private_address"] {
+        for needed in [SERVER.network(), SERVER.private_address()] {
             if entry.get(needed).is_null() {
                 return Err(wrong(0, format!("the server {key:?} has no {needed}")));
             }

@@ -9,16 +9,25 @@ use futures::future::join_all;
 
 use crate::host::Script;
 use crate::plugin::block::{Context, Findings, Found, ImportRequest, List, ListRequest, Resource};
+use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::schema::Schema;
 use crate::plugin::value::{Number, Value, from_value};
-use crate::shared::model::server::{self, ServerModel};
+use crate::shared::model::server::ServerModel;
+use crate::shared::schema::identity::IDENTITY;
 use crate::shared::servers::connections::Connections;
 use crate::topology::ClusterName;
 
 /// How long a server may take to answer.
 const QUESTION: Duration = Duration::from_secs(15);
+
+attributes! {
+    /// The `config` of the list.
+    struct Query as QUERY {
+        /// The servers to look at, by name, with the arguments of `etcd_server`.
+        servers: BTreeMap<String, ServerModel> [required],
+    }
+}
 
 /// The block.
 pub struct Clusters {
@@ -77,19 +86,15 @@ impl List for Clusters {
         Schema {
             version: 0,
             description: "The clusters of this provider whose members are on these servers.",
-            attributes: vec![
-                Attribute::map_of("servers", server::element_attributes())
-                    .required()
-                    .describe("The servers to look at, by name, with the arguments of `etcd_server`."),
-            ],
+            attributes: QUERY.attributes(),
         }
     }
 
     async fn list(&self, context: &Context, request: ListRequest, findings: &Findings) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        let Some(servers) = request.config.get("servers").as_map() else {
+        let Some(servers) = request.config.known(QUERY.servers()) else {
             return Diagnostic::error("No servers", "Say which servers to look at.")
-                .at(Path::of("servers"))
+                .at(QUERY.servers())
                 .into();
         };
         let looked = servers
@@ -107,7 +112,7 @@ impl List for Clusters {
                 Err(why) => {
                     let summary = format!("Server {name} was not looked at");
                     let detail = format!("Clusters on it are not listed. {why}");
-                    let at = Path::of("servers").key(name);
+                    let at = QUERY.servers().entry(name);
                     diagnostics.push(Diagnostic::warning(summary, detail).at(at));
                 }
             }
@@ -115,11 +120,11 @@ impl List for Clusters {
         for (cluster, servers) in clusters.into_iter().take(request.limit.unwrap_or(usize::MAX)) {
             let names = servers.keys().cloned().collect::<Vec<_>>().join(", ");
             let servers = json(&Value::Map(servers)).to_string();
-            let identity = Value::object([
-                ("name", cluster.as_str().into()),
-                ("servers", servers.into()),
-                ("adopted_from", Value::Null),
-            ]);
+            let identity = object!(IDENTITY {
+                name: cluster.as_str(),
+                servers,
+                adopted_from: Value::Null
+            });
             let mut found = Found {
                 identity: identity.clone(),
                 display_name: format!("{cluster} on {names}"),

@@ -14,7 +14,9 @@ use std::net::IpAddr;
 
 pub use disk::{Disk, WRITE_REFUSED_MS};
 pub use firewall::{Filtered, Firewall};
-pub use round_trips::percent;
+pub use peer_ports::CHECK as PEER_PORTS;
+pub use ports::CHECK as PORTS;
+pub use round_trips::{CHECK as ROUND_TRIPS, percent};
 pub use table::table;
 
 /// All checks. The list gives the switches of the attribute `preflight`, the scripts that servers run, and the verdict.

@@ -169,7 +169,7 @@ pub trait Resource: Send + Sync {
         Value::Map(
             self.identity()
                 .iter()
-                .map(|one| (one.name.to_owned(), state.get(one.name).clone()))
+                .map(|one| (one.name.to_owned(), state.entry(one.name).clone()))
                 .collect(),
         )
     }

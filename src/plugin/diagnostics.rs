@@ -45,8 +45,8 @@ impl Diagnostic {
 
     /// The same, about one attribute.
     #[must_use]
-    pub fn at(mut self, path: Path) -> Self {
-        self.path = Some(path);
+    pub fn at(mut self, path: impl Into<Path>) -> Self {
+        self.path = Some(path.into());
         self
     }
 }

@@ -1,6 +1,6 @@
 //! Terraform's plugin protocol. Knows nothing of etcd.
 //!
-//! Blocks see [`value`], [`schema`], [`path`], [`diagnostics`] and the traits of [`block`]; everything else is the
+//! Blocks see [`declare`], [`field`], [`value`], [`schema`], [`path`], [`diagnostics`] and the traits of [`block`]; everything else is the
 //! way from those to Terraform: [`serve`] (the process), [`handshake`], [`listener`], [`tls`] and [`companions`]
 //! (what go-plugin expects), [`service`] (the RPCs), [`plan`] and [`remembered`] (what the framework owes to every
 //! block), [`codec`] and [`wire`] (values, schemas and diagnostics as messages), [`text`] (what of a text may reach a terminal), [`log`].
@@ -8,7 +8,9 @@
 pub mod block;
 pub mod codec;
 pub mod companions;
+pub mod declare;
 pub mod diagnostics;
+pub mod field;
 pub mod handshake;
 pub mod listener;
 pub mod log;

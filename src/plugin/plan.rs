@@ -36,7 +36,7 @@ pub(super) fn fill_defaults(attributes: &[Attribute], planned: &mut Value, confi
     let Value::Map(object) = planned else { return };
     for one in attributes {
         let slot = object.entry(one.name.to_owned()).or_default();
-        let given = match (config.get(one.name), &one.default) {
+        let given = match (config.entry(one.name), &one.default) {
             (Value::Null, Some(default)) => {
                 *slot = default.clone();
                 default
@@ -59,7 +59,7 @@ fn mark_unknown(attributes: &[Attribute], planned: &mut Value, config: &Value, p
     let Value::Map(object) = planned else { return };
     for one in attributes {
         let slot = object.entry(one.name.to_owned()).or_default();
-        let (given, before) = (config.get(one.name), prior.get(one.name));
+        let (given, before) = (config.entry(one.name), prior.entry(one.name));
         let computed = matches!(one.presence, Presence::Computed | Presence::OptionalComputed);
         if given.is_null() && computed && one.default.is_none() {
             *slot = if one.use_state && !before.is_null() {
@@ -88,8 +88,8 @@ fn for_each_nested(kind: &Kind, planned: &mut Value, config: &Value, prior: &Val
         (Kind::Single(attributes), planned) if !config.is_null() => act(attributes, planned, config, prior),
         (Kind::Map(attributes), Value::Map(entries)) => {
             for (key, planned) in entries {
-                if !config.get(key).is_null() {
-                    act(attributes, planned, config.get(key), prior.get(key));
+                if !config.entry(key).is_null() {
+                    act(attributes, planned, config.entry(key), prior.entry(key));
                 }
             }
         }
@@ -123,7 +123,7 @@ fn for_each_nested(kind: &Kind, planned: &mut Value, config: &Value, prior: &Val
 fn agrees(config: &Value, value: &Value) -> bool {
     match (config, value) {
         (Value::Null, _) => true,
-        (Value::Map(entries), Value::Map(_)) => entries.iter().all(|(name, config)| agrees(config, value.get(name))),
+        (Value::Map(entries), Value::Map(_)) => entries.iter().all(|(name, config)| agrees(config, value.entry(name))),
         (Value::List(configs), Value::List(values)) => {
             configs.len() == values.len() && configs.iter().zip(values).all(|(config, value)| agrees(config, value))
         }
@@ -165,7 +165,7 @@ pub fn same(r#type: &Type, one: &Value, other: &Value) -> bool {
                     .all(|(key, one)| others.get(key).is_some_and(|other| same(of, one, other)))
         }
         (Type::Object(of), Value::Map(_), Value::Map(_)) => {
-            of.iter().all(|(name, of)| same(of, one.get(name), other.get(name)))
+            of.iter().all(|(name, of)| same(of, one.entry(name), other.entry(name)))
         }
         _ => one == other,
     }
@@ -183,7 +183,7 @@ pub fn replacements(schema: &Schema, prior: &Value, planned: &Value) -> Vec<Path
 
 fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value, path: &Path, found: &mut Vec<Path>) {
     for one in attributes {
-        let (before, after) = (prior.get(one.name), planned.get(one.name));
+        let (before, after) = (prior.entry(one.name), planned.entry(one.name));
         let here = path.attribute(one.name);
         let changed = || !same(&attributes_type(std::slice::from_ref(one)), prior, planned);
         if one.requires_replace {
@@ -205,9 +205,15 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
                         .collect()
                 };
                 let mut all: Vec<String> = keys(before);
-                all.extend(keys(after).into_iter().filter(|key| before.get(key).is_null()));
+                all.extend(keys(after).into_iter().filter(|key| before.entry(key).is_null()));
                 for key in all {
-                    collect_replacements(attributes, before.get(&key), after.get(&key), &here.key(&key), found);
+                    collect_replacements(
+                        attributes,
+                        before.entry(&key),
+                        after.entry(&key),
+                        &here.key(&key),
+                        found,
+                    );
                 }
             }
             Kind::List(attributes) => {
@@ -291,7 +297,7 @@ pub fn refuse_write_only(schema: &Schema, config: &Value) -> Diagnostics {
 
 fn collect_write_only(attributes: &[Attribute], config: &Value, path: &Path, found: &mut Diagnostics) {
     for one in attributes {
-        let (given, here) = (config.get(one.name), path.attribute(one.name));
+        let (given, here) = (config.entry(one.name), path.attribute(one.name));
         if one.write_only && !given.is_null() {
             let detail = format!(
                 "{here} is write-only: it must not be stored, and this version of Terraform would store it. \

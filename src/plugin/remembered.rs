@@ -59,7 +59,7 @@ pub fn has_any(schema: &Schema) -> bool {
 /// Whether Terraform leaves the values out that the configuration has.
 #[must_use]
 pub fn are_left_out(schema: &Schema, config: &Value, value: &Value) -> bool {
-    !value.is_null() && all(schema).any(|(one, _)| !config.get(one.name).is_null() && value.get(one.name).is_null())
+    !value.is_null() && all(schema).any(|(one, _)| !config.entry(one.name).is_null() && value.entry(one.name).is_null())
 }
 
 /// Puts the values into a state: from private state, or as they were carried over.
@@ -70,8 +70,8 @@ pub fn recall(schema: &Schema, mut state: Value, private: &[u8]) -> Recalled {
     if !state.is_null() {
         for (one, next) in all(schema) {
             let r#type = type_of(one);
-            if state.get(one.name).is_null() {
-                let carried = state.get(next.carried).as_str();
+            if state.entry(one.name).is_null() {
+                let carried = state.entry(next.carried).as_str();
                 let carried = carried.and_then(|text| serde_json::from_str(text).ok());
                 let value = { [kept.get(one.name), carried.as_ref()] }
                     .into_iter()
@@ -81,9 +81,9 @@ pub fn recall(schema: &Schema, mut state: Value, private: &[u8]) -> Recalled {
                 if value.is_null() {
                     missing = Some(one.name);
                 }
-                state.set(one.name, value);
+                state.set_entry(one.name, value);
             }
-            state.set(next.carried, Value::Null);
+            state.set_entry(next.carried, Value::Null);
         }
     }
     Recalled {
@@ -100,14 +100,14 @@ pub fn take_from_configuration(schema: &Schema, planned: &mut Value, config: &Va
         return;
     }
     for (one, next) in all(schema) {
-        if planned.get(one.name).is_null() {
+        if planned.entry(one.name).is_null() {
             let this = std::slice::from_ref(one);
-            let mut value = Value::object([(one.name, config.get(one.name).clone())]);
+            let mut value = Value::object([(one.name, config.entry(one.name).clone())]);
             plan::fill_defaults(this, &mut value, config);
             plan::null_write_only(this, &mut value);
-            planned.set(one.name, value.get(one.name).clone());
+            planned.set_entry(one.name, value.entry(one.name).clone());
         }
-        planned.set(next.carried, Value::Null);
+        planned.set_entry(next.carried, Value::Null);
     }
 }
 
@@ -117,7 +117,7 @@ pub fn revise(schema: &Schema, value: &mut Value, before: &[&Value]) {
         return;
     }
     for (one, next) in all(schema) {
-        let now = value.get(one.name);
+        let now = value.entry(one.name);
         let text = if now.is_null() {
             Value::Null
         } else if now.is_wholly_known() {
@@ -125,13 +125,14 @@ pub fn revise(schema: &Schema, value: &mut Value, before: &[&Value]) {
         } else {
             Value::Unknown
         };
-        value.set(next.revision, text);
-        value.set(next.carried, Value::Null);
+        value.set_entry(next.revision, text);
+        value.set_entry(next.carried, Value::Null);
     }
 }
 
 fn revision(one: &Attribute, now: &Value, named: &str, before: &[&Value]) -> String {
-    let former = || { before.iter() }.filter_map(|before| Some((before.get(one.name), before.get(named).as_str()?)));
+    let former =
+        || { before.iter() }.filter_map(|before| Some((before.entry(one.name), before.entry(named).as_str()?)));
     if let Some((_, text)) = former().find(|(value, _)| *value == now) {
         return text.to_owned();
     }
@@ -145,10 +146,13 @@ fn revision(one: &Attribute, now: &Value, named: &str, before: &[&Value]) -> Str
 
 /// Such as `main, 3 servers, 4f2a91c0`: its name, how many entries its maps of objects have, and a digest of all of it.
 fn summary(one: &Attribute, value: &Value, digits: usize) -> String {
-    let mut parts: Vec<String> = value.get("name").as_str().map(str::to_owned).into_iter().collect();
+    let title = one
+        .remembered
+        .and_then(|remembered| value.entry(remembered.title).as_str());
+    let mut parts: Vec<String> = title.map(str::to_owned).into_iter().collect();
     if let Kind::Single(attributes) = &one.kind {
         for map in attributes.iter().filter(|nested| matches!(nested.kind, Kind::Map(_))) {
-            let count = value.get(map.name).as_map().map_or(0, BTreeMap::len);
+            let count = value.entry(map.name).as_map().map_or(0, BTreeMap::len);
             let name = if count == 1 {
                 map.name.trim_end_matches('s')
             } else {
@@ -197,11 +201,11 @@ pub fn hide(schema: &Schema, value: &mut Value) -> Kept {
         return kept;
     }
     for (one, _) in all(schema) {
-        let taken = value.get(one.name);
+        let taken = value.entry(one.name);
         if !taken.is_null() {
             kept.insert(one.name.to_owned(), json(&taken.unknown_as_null()));
         }
-        value.set(one.name, Value::Null);
+        value.set_entry(one.name, Value::Null);
     }
     kept
 }
@@ -214,18 +218,18 @@ pub fn carry(schema: &Schema, state: &mut Value) {
     revise_those_there(schema, state);
     for (name, json) in hide(schema, state) {
         if let Some((_, next)) = all(schema).find(|(one, _)| one.name == name) {
-            state.set(next.carried, json.to_string());
+            state.set_entry(next.carried, json.to_string());
         }
     }
 }
 
 /// A plan that changes nothing leaves what was carried over where it is.
 pub fn leave_carried(schema: &Schema, stored: &Value, planned: &mut Value) {
-    let carries = |(_, next): &(&Attribute, Remembered)| !stored.get(next.carried).is_null();
+    let carries = |(_, next): &(&Attribute, Remembered)| !stored.entry(next.carried).is_null();
     if all(schema).any(|one| carries(&one)) {
         let mut same = planned.clone();
         for (_, next) in all(schema) {
-            same.set(next.carried, stored.get(next.carried).clone());
+            same.set_entry(next.carried, stored.entry(next.carried).clone());
         }
         if plan::same(&attributes_type(&schema.attributes), stored, &same) {
             *planned = same;
@@ -237,9 +241,9 @@ fn revise_those_there(schema: &Schema, state: &mut Value) {
     let before = state.clone();
     revise(schema, state, &[&before]);
     for (one, next) in all(schema) {
-        if before.get(one.name).is_null() {
+        if before.entry(one.name).is_null() {
             for name in [next.revision, next.carried] {
-                state.set(name, before.get(name).clone());
+                state.set_entry(name, before.entry(name).clone());
             }
         }
     }
@@ -273,7 +277,7 @@ fn open(private: &[u8]) -> (Kept, Vec<u8>) {
 #[must_use]
 pub fn revision_of(schema: &Schema, state: &Value) -> Option<String> {
     let texts: Vec<&str> = all(schema)
-        .filter_map(|(_, next)| state.get(next.revision).as_str())
+        .filter_map(|(_, next)| state.entry(next.revision).as_str())
         .collect();
     (!texts.is_empty()).then(|| texts.join("\n"))
 }
@@ -281,7 +285,7 @@ pub fn revision_of(schema: &Schema, state: &Value) -> Option<String> {
 /// The values of a state alone.
 #[must_use]
 pub fn only(schema: &Schema, state: &Value) -> Value {
-    let values = all(schema).map(|(one, _)| (one.name.to_owned(), state.get(one.name).clone()));
+    let values = all(schema).map(|(one, _)| (one.name.to_owned(), state.entry(one.name).clone()));
     Value::Map(values.collect())
 }
 
@@ -289,8 +293,8 @@ pub fn only(schema: &Schema, state: &Value) -> Value {
 #[must_use]
 pub fn with(schema: &Schema, mut state: Value, values: &Value) -> Value {
     for (one, _) in all(schema) {
-        if state.get(one.name).is_null() {
-            state.set(one.name, values.get(one.name).clone());
+        if state.entry(one.name).is_null() {
+            state.set_entry(one.name, values.entry(one.name).clone());
         }
     }
     state

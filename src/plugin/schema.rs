@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::diagnostics::{Diagnostic, Diagnostics};
+use super::path::Path;
 use super::value::Value;
 
 /// A type constraint.
@@ -28,7 +30,7 @@ pub enum Type {
 }
 
 /// What an attribute holds.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub enum Kind {
     /// A value of a type.
     Plain(Type),
@@ -58,14 +60,19 @@ pub enum Presence {
 /// The computed attributes next to one that is remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remembered {
+    /// The attribute in the value whose text begins the revision.
+    pub title: &'static str,
     /// The text that represents the value in plans.
     pub revision: &'static str,
     /// What an older version of the provider had in the state, until it is in private state.
     pub carried: &'static str,
 }
 
+/// Checks a value that is neither null nor unknown. The diagnostic gets the attribute's path.
+pub type Check = fn(&Value) -> Option<Diagnostic>;
+
 /// One attribute of a block or nested object.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Attribute {
     /// Its name.
     pub name: &'static str,
@@ -89,10 +96,13 @@ pub struct Attribute {
     pub requires_replace: bool,
     /// A computed value stays as it is when others change.
     pub use_state: bool,
+    /// Checks its value in a configuration.
+    pub check: Option<Check>,
 }
 
 impl Attribute {
-    fn new(name: &'static str, kind: Kind) -> Self {
+    /// An optional attribute.
+    pub fn new(name: &'static str, kind: Kind) -> Self {
         Self {
             name,
             kind,
@@ -105,6 +115,7 @@ impl Attribute {
             default: None,
             requires_replace: false,
             use_state: false,
+            check: None,
         }
     }
 
@@ -229,10 +240,40 @@ impl Attribute {
         self.use_state = true;
         self
     }
+
+    /// The same, with a check of its value.
+    #[must_use]
+    pub fn check(mut self, check: Check) -> Self {
+        self.check = Some(check);
+        self
+    }
+
+    /// The same, as an object with exactly these attributes.
+    #[must_use]
+    pub fn nested(mut self, attributes: Vec<Attribute>) -> Self {
+        self.kind = Kind::Single(attributes);
+        self
+    }
+
+    /// The same, with another type than its Rust type gives.
+    #[must_use]
+    pub fn of_type(mut self, r#type: Type) -> Self {
+        self.kind = Kind::Plain(r#type);
+        self
+    }
+
+    /// Another attribute under this one's name.
+    #[must_use]
+    pub fn like(self, other: Self) -> Self {
+        Self {
+            name: self.name,
+            ..other
+        }
+    }
 }
 
 /// The schema of a block.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Schema {
     /// Raised when older state needs an upgrade.
     pub version: i64,
@@ -240,4 +281,38 @@ pub struct Schema {
     pub description: &'static str,
     /// Its attributes.
     pub attributes: Vec<Attribute>,
+}
+
+/// Runs the checks of these attributes, and of those in them, on a configuration.
+pub fn check(attributes: &[Attribute], config: &Value) -> Diagnostics {
+    let mut found = Diagnostics::new();
+    check_object(attributes, config, &Path::root(), &mut found);
+    found
+}
+
+fn check_object(attributes: &[Attribute], object: &Value, at: &Path, found: &mut Diagnostics) {
+    for attribute in attributes {
+        let value = object.entry(attribute.name);
+        if value.is_null() || value.is_unknown() {
+            continue;
+        }
+        let at = at.attribute(attribute.name);
+        match (&attribute.kind, value) {
+            (Kind::Single(nested), _) => check_object(nested, value, &at, found),
+            (Kind::List(nested) | Kind::Set(nested), Value::List(items)) => {
+                for (index, item) in (0..).zip(items) {
+                    check_object(nested, item, &at.index(index), found);
+                }
+            }
+            (Kind::Map(nested), Value::Map(entries)) => {
+                for (key, entry) in entries {
+                    check_object(nested, entry, &at.key(key), found);
+                }
+            }
+            _ => {}
+        }
+        if let Some(diagnostic) = attribute.check.and_then(|check| check(value)) {
+            found.push(diagnostic.at(at));
+        }
+    }
 }

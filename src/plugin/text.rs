@@ -143,7 +143,7 @@ pub fn clean_found(found: &mut Value, before: &Value) {
             *entries = std::mem::take(entries)
                 .into_iter()
                 .map(|(name, mut value)| {
-                    clean_found(&mut value, before.get(&name));
+                    clean_found(&mut value, before.entry(&name));
                     let is_known = before.as_map().is_some_and(|before| before.contains_key(&name));
                     (if is_known { name } else { clean(&name) }, value)
                 })

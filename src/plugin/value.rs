@@ -40,8 +40,8 @@ pub enum Value {
 static NULL: Value = Value::Null;
 
 impl Value {
-    /// The attribute or element of this name; null where there is none.
-    pub fn get(&self, name: &str) -> &Value {
+    /// The element of a map; null if there is none. Blocks read attributes with [`Self::get`].
+    pub fn entry(&self, name: &str) -> &Value {
         match self {
             Value::Map(entries) => entries.get(name).unwrap_or(&NULL),
             _ => &NULL,
@@ -50,11 +50,11 @@ impl Value {
 
     /// The value at the end of these names; null where the way ends before.
     pub fn at(&self, names: &[&str]) -> &Value {
-        names.iter().fold(self, |value, name| value.get(name))
+        names.iter().fold(self, |value, name| value.entry(name))
     }
 
-    /// Sets an attribute of an object; does nothing to what is no object.
-    pub fn set(&mut self, name: &str, value: impl Into<Value>) {
+    /// Sets an element of a map; does nothing to other values. Blocks write attributes with [`Self::set`].
+    pub fn set_entry(&mut self, name: &str, value: impl Into<Value>) {
         if let Value::Map(entries) = self {
             entries.insert(name.to_owned(), value.into());
         }

@@ -12,11 +12,10 @@ use std::time::Duration;
 use crate::host::{FileSpec, Host, MOUNTS, PRIVILEGE, RunError, Script, said};
 use crate::membership::preflight::{Findings, Outcome};
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::server::ServerModel;
+use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, StepError, on_each};
 use crate::topology::links::{Links, Traffic, links, relays};
@@ -54,14 +53,7 @@ pub(crate) struct Down {
     pub why: String,
 }
 
-/// The attribute that says which server carries which.
-pub(crate) fn attribute(name: &'static str) -> Attribute {
-    Attribute::map(name, Type::List(Box::new(Type::String))).computed().describe(
-        "For each server that is `outbound_only`: the servers that take its links. Null if there is no such server.",
-    )
-}
-
-/// Its value.
+/// The value of `links`: which server carries which.
 pub(crate) fn value(topology: &Topology) -> Value {
     let list = |relays: Vec<ServerName>| Value::List(relays.iter().map(|relay| relay.as_str().into()).collect());
     let taken: BTreeMap<String, Value> = relays(topology)
@@ -113,7 +105,7 @@ pub(crate) fn drift(server: &str, stopped: &[String], keys_due: bool) -> Vec<Dia
     }
     warnings
         .into_iter()
-        .map(|warning| warning.at(Path::of("servers").key(server)))
+        .map(|warning| warning.at(CLUSTER.servers().entry(server)))
         .collect()
 }
 

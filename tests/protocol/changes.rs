@@ -82,11 +82,11 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
     assert_eq!(applied.diagnostics, []);
     let state = value(applied.new_state.as_ref());
     assert_eq!(
-        state.get("id"),
+        state.entry("id"),
         &"id-of-secret".into(),
         "apply sees the write-only value"
     );
-    assert_eq!(state.get("secret"), &Value::Null);
+    assert_eq!(state.entry("secret"), &Value::Null);
     assert!(state.is_wholly_known());
     assert_eq!(applied.private, "xpc");
     assert!(applied.new_identity.is_some());
@@ -114,11 +114,11 @@ async fn an_update_keeps_what_it_may_and_marks_the_rest_unknown() {
     let config = thing([("name", "one".into()), ("size", 5.into())]);
     let answer = plan(&mut client, &state, &config).await;
     let planned = value(answer.planned_state.as_ref());
-    assert_eq!(planned.get("id"), state.get("id"));
-    assert!(planned.get("revision").is_unknown());
+    assert_eq!(planned.entry("id"), state.entry("id"));
+    assert!(planned.entry("revision").is_unknown());
     assert_eq!(answer.requires_replace, []);
     let applied = apply(&mut client, &state, &planned, &config).await;
-    assert_eq!(value(applied.new_state.as_ref()).get("size"), &5.into());
+    assert_eq!(value(applied.new_state.as_ref()).entry("size"), &5.into());
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn what_makes_a_new_resource_is_told_at_any_depth() {
     let paths: Vec<String> = answer.requires_replace.iter().map(path_text).collect();
     assert_eq!(paths, [".name", ".servers[\"a1\"].address", ".note"]);
     assert_eq!(
-        value(answer.planned_state.as_ref()).get("revision"),
+        value(answer.planned_state.as_ref()).entry("revision"),
         &1.into(),
         "the block's own plan stands"
     );
@@ -152,8 +152,8 @@ async fn partial_state_survives_a_failure() {
         Some(".name")
     );
     let state = value(answer.new_state.as_ref());
-    assert_eq!(state.get("id"), &"half-made".into());
-    assert!(state.get("revision").is_null(), "no unknowns in state");
+    assert_eq!(state.entry("id"), &"half-made".into());
+    assert!(state.entry("revision").is_null(), "no unknowns in state");
     assert_eq!(answer.private, "half");
 }
 
@@ -167,7 +167,7 @@ async fn a_panic_is_an_error_that_names_the_block() {
     );
     assert!(answer.diagnostics[0].detail.contains("cannot be made"));
     assert_eq!(
-        value(answer.new_state.as_ref()).get("name"),
+        value(answer.new_state.as_ref()).entry("name"),
         &"panic".into(),
         "it may be there, so it is kept"
     );
@@ -241,5 +241,5 @@ async fn stop_reaches_a_running_create() {
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(value(answer.new_state.as_ref()).get("id"), &"id-1".into());
+    assert_eq!(value(answer.new_state.as_ref()).entry("id"), &"id-1".into());
 }

@@ -66,7 +66,7 @@ pub(crate) async fn plan(client: &mut Client, prior: &Value, config: &Value) -> 
     if let (Value::Map(entries), false) = (&mut proposed, prior.is_null()) {
         for name in ["id", "revision", "size"] {
             if entries[name].is_null() {
-                entries.insert(name.into(), prior.get(name).clone());
+                entries.insert(name.into(), prior.entry(name).clone());
             }
         }
     }

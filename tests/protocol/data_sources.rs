@@ -83,7 +83,7 @@ async fn it_is_read_with_defaults_and_warnings() {
     let answer = read(&mut client, "few").await;
     assert_eq!(summaries(&answer.diagnostics), ["Few"]);
     let state = decode(&answer.state.unwrap(), &count_type()).unwrap();
-    assert_eq!((state.get("count"), state.get("at_least")), (&7.into(), &1.into()));
+    assert_eq!((state.entry("count"), state.entry("at_least")), (&7.into(), &1.into()));
 }
 
 #[tokio::test]

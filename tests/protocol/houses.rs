@@ -14,6 +14,7 @@ pub(crate) const TENANT: &str = "houses_tenant";
 
 pub(crate) fn schema() -> Schema {
     let next = Remembered {
+        title: "name",
         revision: "place_revision",
         carried: "place_carried",
     };
@@ -71,7 +72,7 @@ fn name(block: &Value) -> String {
 }
 
 fn done(mut state: Value, private: &[u8], what: u8) -> ApplyResponse {
-    state.set("seen", name(&state));
+    state.set_entry("seen", name(&state));
     let own = [private, &[what]].concat();
     ApplyResponse {
         state,
@@ -107,9 +108,9 @@ impl Resource for Tenant {
             name(&request.prior);
         }
         if request.prior != request.planned {
-            request.planned.set("seen", Value::Unknown);
+            request.planned.set_entry("seen", Value::Unknown);
         }
-        let moved = request.config.get("note").as_str() == Some("move");
+        let moved = request.config.entry("note").as_str() == Some("move");
         PlanResponse {
             planned: request.planned,
             requires_replace: moved.then(|| Path::of("place")).into_iter().collect(),

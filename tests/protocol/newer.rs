@@ -266,7 +266,7 @@ async fn a_resource_can_be_put_off() {
     };
     let answer = client.plan_resource_change(request.clone()).await.unwrap().into_inner();
     assert_eq!(answer.deferred.unwrap().reason(), pb::deferred::Reason::AbsentPrereq);
-    assert!(value(answer.planned_state.as_ref()).get("id").is_unknown());
+    assert!(value(answer.planned_state.as_ref()).entry("id").is_unknown());
     // A Terraform that can't wait gets a plan as ever.
     request.client_capabilities = None;
     let answer = client.plan_resource_change(request).await.unwrap().into_inner();

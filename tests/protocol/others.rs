@@ -107,7 +107,7 @@ async fn imports_by_identifier_and_by_identity() {
         .unwrap()
         .into_inner();
     assert_eq!(
-        value(answer.imported_resources[0].state.as_ref()).get("name"),
+        value(answer.imported_resources[0].state.as_ref()).entry("name"),
         &"one".into()
     );
     request.id = "nobody".into();
@@ -125,7 +125,7 @@ async fn imports_by_identifier_and_by_identity() {
     });
     let answer = client.import_resource_state(request).await.unwrap().into_inner();
     assert_eq!(
-        value(answer.imported_resources[0].state.as_ref()).get("name"),
+        value(answer.imported_resources[0].state.as_ref()).entry("name"),
         &"two".into()
     );
 }
@@ -225,7 +225,7 @@ async fn messages_may_be_larger_than_usual() {
     let answer = create(&mut client, &large).await;
     assert_eq!(answer.diagnostics, []);
     assert_eq!(
-        value(answer.new_state.as_ref()).get("note").as_str().map(str::len),
+        value(answer.new_state.as_ref()).entry("note").as_str().map(str::len),
         Some(8 << 20)
     );
 }

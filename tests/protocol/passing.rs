@@ -38,7 +38,7 @@ impl Action for Shake {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        match config.get("thing").as_str() {
+        match config.entry("thing").as_str() {
             Some("") => Diagnostic::error("Shake what?", "Say it.").at(Path::of("thing")).into(),
             _ => Diagnostics::new(),
         }
@@ -46,13 +46,13 @@ impl Action for Shake {
 
     fn defers(&self, config: &Value) -> Option<Deferral> {
         config
-            .get("thing")
+            .entry("thing")
             .is_unknown()
             .then_some(Deferral::ConfigurationUnknown)
     }
 
     async fn plan(&self, _: &Context, config: Value) -> Diagnostics {
-        match config.get("thing").as_str() {
+        match config.entry("thing").as_str() {
             Some("glass") => Diagnostic::error("Glass breaks", "Leave it.")
                 .at(Path::of("thing"))
                 .into(),
@@ -61,11 +61,11 @@ impl Action for Shake {
     }
 
     async fn invoke(&self, context: &Context, config: Value, progress: &Progress) -> Diagnostics {
-        let thing = config.get("thing").as_str().unwrap_or_default().to_owned();
-        for time in 1..=config.get("times").as_i64().unwrap_or_default() {
+        let thing = config.entry("thing").as_str().unwrap_or_default().to_owned();
+        for time in 1..=config.entry("times").as_i64().unwrap_or_default() {
             progress.say(format!("{thing} is shaken, {time}"));
         }
-        if config.get("password").as_str().is_some() {
+        if config.entry("password").as_str().is_some() {
             progress.say("with a password");
         }
         match thing.as_str() {
@@ -106,7 +106,7 @@ impl Ephemeral for Pass {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        match config.get("holder").as_str() {
+        match config.entry("holder").as_str() {
             Some("") => Diagnostic::error("A pass for whom?", "Say it.")
                 .at(Path::of("holder"))
                 .into(),
@@ -115,15 +115,15 @@ impl Ephemeral for Pass {
     }
 
     fn defers(&self, config: &Value) -> Option<Deferral> {
-        let later = config.get("holder").as_str() == Some("later");
+        let later = config.entry("holder").as_str() == Some("later");
         later.then_some(Deferral::PrerequisiteAbsent)
     }
 
     async fn open(&self, _: &Context, mut config: Value) -> Opened {
-        if config.get("holder").as_str() == Some("stranger") {
+        if config.entry("holder").as_str() == Some("stranger") {
             return Diagnostics::from(Diagnostic::error("Strangers get none", "Introduce yourself.")).into();
         }
-        config.set("code", "open-sesame");
+        config.set_entry("code", "open-sesame");
         Opened {
             result: config,
             private: b"pass-1".to_vec(),
@@ -169,7 +169,7 @@ impl List for Shelf {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        match config.get("shelf").as_str() {
+        match config.entry("shelf").as_str() {
             Some("") => Diagnostic::error("Which shelf?", "Say it.")
                 .at(Path::of("shelf"))
                 .into(),
@@ -178,8 +178,8 @@ impl List for Shelf {
     }
 
     async fn list(&self, _: &Context, request: ListRequest, findings: &Findings) -> Diagnostics {
-        let shelf = request.config.get("shelf").as_str().unwrap_or_default();
-        let there = request.config.get("things").as_i64().unwrap_or_default();
+        let shelf = request.config.entry("shelf").as_str().unwrap_or_default();
+        let there = request.config.entry("things").as_i64().unwrap_or_default();
         for number in (1..=there).take(request.limit.unwrap_or(usize::MAX)) {
             let name = format!("{shelf}-{number}");
             let resource = Value::object([

@@ -68,7 +68,7 @@ impl Terraform {
 
     fn check(&self, value: &Value) {
         if self.knows {
-            assert!(value.get("place").is_null(), "what is write-only is null");
+            assert!(value.entry("place").is_null(), "what is write-only is null");
         }
     }
 
@@ -77,11 +77,11 @@ impl Terraform {
         let mut proposed = config.clone();
         for name in ["seen", "place_revision", "place_carried"] {
             if !config.is_null() {
-                proposed.set(name, self.state.get(name).clone());
+                proposed.set_entry(name, self.state.entry(name).clone());
             }
         }
         if self.knows && !config.is_null() {
-            proposed.set("place", Value::Null);
+            proposed.set_entry("place", Value::Null);
         }
         let request = plan_resource_change::Request {
             type_name: TENANT.into(),
@@ -113,7 +113,7 @@ impl Terraform {
         self.state = value(answer.new_state.as_ref());
         self.private = answer.private;
         if !planned.is_null() {
-            let (revision, now) = (planned.get("place_revision"), self.state.get("place_revision"));
+            let (revision, now) = (planned.entry("place_revision"), self.state.entry("place_revision"));
             assert!(revision.is_unknown() || revision == now, "as planned");
             self.check(&self.state);
         }
@@ -197,8 +197,8 @@ async fn a_life_with_either_terraform() {
         let mut terraform = Terraform::new(knows).await;
         let first = config("main", &["a"], "n");
         terraform.changes(&first).await;
-        assert_eq!(terraform.state.get("seen"), &"main with 1".into());
-        let revision = terraform.state.get("place_revision").clone();
+        assert_eq!(terraform.state.entry("seen"), &"main with 1".into());
+        let revision = terraform.state.entry("place_revision").clone();
         assert!(revision.as_str().is_some_and(|text| text.starts_with("main, 1 room, ")));
         assert_eq!(terraform.state.at(&["place", "key"]), &Value::Null);
 
@@ -214,19 +214,19 @@ async fn a_life_with_either_terraform() {
         let planned = value(plan.planned_state.as_ref());
         assert!(
             planned
-                .get("place_revision")
+                .entry("place_revision")
                 .as_str()
                 .is_some_and(|text| text.starts_with("main, 2 rooms, "))
         );
         assert_eq!(plan.requires_replace, []);
         let plan = terraform.plan(&config("main", &["a"], "other")).await;
-        assert_eq!(value(plan.planned_state.as_ref()).get("place_revision"), &revision);
+        assert_eq!(value(plan.planned_state.as_ref()).entry("place_revision"), &revision);
 
         // Saved, and applied by another process.
         let plan = terraform.plan(&second).await;
         let mut terraform = terraform.again().await;
         terraform.apply(&second, plan).await;
-        assert_eq!(terraform.state.get("seen"), &"main with 2".into());
+        assert_eq!(terraform.state.entry("seen"), &"main with 2".into());
         terraform.nothing_to_do(&second).await;
 
         let own = terraform
@@ -249,15 +249,15 @@ async fn a_life_with_either_terraform() {
 async fn changes_of_the_value_can_be_ignored() {
     let mut terraform = Terraform::new(true).await;
     terraform.changes(&config("main", &["a"], "n")).await;
-    let revision = terraform.state.get("place_revision").clone();
+    let revision = terraform.state.entry("place_revision").clone();
     // For `ignore_changes` Terraform puts what the state has into the configuration.
     let mut ignoring = config("main", &["a", "b"], "n");
-    ignoring.set("place", Value::Null);
+    ignoring.set_entry("place", Value::Null);
     terraform.nothing_to_do(&ignoring).await;
-    ignoring.set("note", "other");
+    ignoring.set_entry("note", "other");
     terraform.changes(&ignoring).await;
-    assert_eq!(terraform.state.get("seen"), &"main with 1".into());
-    assert_eq!(terraform.state.get("place_revision"), &revision);
+    assert_eq!(terraform.state.entry("seen"), &"main with 1".into());
+    assert_eq!(terraform.state.entry("place_revision"), &revision);
 }
 
 #[tokio::test]
@@ -285,7 +285,7 @@ async fn a_state_of_the_version_before_goes_on() {
                 terraform.refresh().await;
             }
             if knows {
-                assert_eq!(terraform.state.get("place_carried").is_null(), refresh);
+                assert_eq!(terraform.state.entry("place_carried").is_null(), refresh);
                 terraform.nothing_to_do(&first).await;
             }
             // A destroy without a refresh, by another process.
@@ -297,8 +297,8 @@ async fn a_state_of_the_version_before_goes_on() {
             gone.destroys().await;
             // A change.
             terraform.changes(&config("main", &["a", "b"], "n")).await;
-            assert_eq!(terraform.state.get("seen"), &"main with 2".into());
-            assert!(terraform.state.get("place_carried").is_null());
+            assert_eq!(terraform.state.entry("seen"), &"main with 2".into());
+            assert!(terraform.state.entry("place_carried").is_null());
             terraform.nothing_to_do(&config("main", &["a", "b"], "n")).await;
         }
     }
@@ -321,7 +321,7 @@ async fn another_terraform_takes_over_the_state() {
         other.read_state(state).await;
         assert_eq!(other.refresh().await, []);
         other.nothing_to_do(&first).await;
-        assert_eq!(other.state.get("place").is_null(), !knows);
+        assert_eq!(other.state.entry("place").is_null(), !knows);
     }
 }
 
@@ -345,7 +345,7 @@ async fn a_replacement_deletes_the_old_one_by_what_it_was() {
     };
     terraform.apply(&Value::Null, delete).await;
     terraform.apply(&wanted, create).await;
-    assert_eq!(terraform.state.get("seen"), &"new with 2".into());
+    assert_eq!(terraform.state.entry("seen"), &"new with 2".into());
     terraform.nothing_to_do(&wanted).await;
 }
 
@@ -382,7 +382,7 @@ async fn an_import_is_remembered_and_has_a_configuration() {
         .into_inner();
     let generated = value(answer.config.as_ref());
     assert_eq!(generated.at(&["place", "name"]), &"main".into());
-    assert!(generated.get("place_revision").is_null());
+    assert!(generated.entry("place_revision").is_null());
 }
 
 #[tokio::test]

@@ -47,7 +47,7 @@ impl Provider for Things {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        match config.get("endpoint").as_str() {
+        match config.entry("endpoint").as_str() {
             Some("") => Diagnostic::error("Empty endpoint", "Give one.")
                 .at(Path::of("endpoint"))
                 .into(),
@@ -56,7 +56,7 @@ impl Provider for Things {
     }
 
     async fn configure(&self, _: &Context, config: &Value) -> Diagnostics {
-        match config.get("endpoint").as_str() {
+        match config.entry("endpoint").as_str() {
             Some("panic") => panic!("no such endpoint"),
             _ => Diagnostics::new(),
         }
@@ -168,7 +168,7 @@ impl Resource for Thing {
     }
 
     async fn read(&self, _: &Context, request: ReadRequest) -> ReadResponse {
-        let gone = request.state.get("note").as_str() == Some("gone");
+        let gone = request.state.entry("note").as_str() == Some("gone");
         ReadResponse {
             state: if gone { Value::Null } else { request.state },
             private: request.private,
@@ -177,14 +177,14 @@ impl Resource for Thing {
     }
 
     fn defers(&self, request: &PlanRequest) -> Option<Deferral> {
-        let later = request.config.get("note").as_str() == Some("later");
+        let later = request.config.entry("note").as_str() == Some("later");
         later.then_some(Deferral::PrerequisiteAbsent)
     }
 
     async fn plan(&self, _: &Context, mut request: PlanRequest) -> PlanResponse {
-        let replace = request.planned.get("note").as_str() == Some("replace me");
+        let replace = request.planned.entry("note").as_str() == Some("replace me");
         if replace {
-            request.planned.set("revision", 1);
+            request.planned.set_entry("revision", 1);
         }
         let mut private = request.private;
         private.push(b'p');
@@ -201,7 +201,7 @@ impl Resource for Thing {
     }
 
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let name = request.planned.get("name").as_str().unwrap_or_default().to_owned();
+        let name = request.planned.entry("name").as_str().unwrap_or_default().to_owned();
         match name.as_str() {
             "panic" => panic!("cannot be made"),
             "forgetful" => {
@@ -213,7 +213,7 @@ impl Resource for Thing {
             }
             "half" => {
                 let mut state = request.planned;
-                state.set("id", "half-made");
+                state.set_entry("id", "half-made");
                 let diagnostics = Diagnostic::error("Only half made", "Apply again.")
                     .at(Path::of("name"))
                     .into();
@@ -225,7 +225,7 @@ impl Resource for Thing {
             }
             "liar" => {
                 let mut state = finish(request.planned, false);
-                state.set("id", LIE);
+                state.set_entry("id", LIE);
                 return ApplyResponse {
                     state,
                     private: Vec::new(),
@@ -238,7 +238,7 @@ impl Resource for Thing {
         let mut private = request.private;
         private.push(b'c');
         ApplyResponse {
-            state: finish(request.planned, request.config.get("secret").as_str().is_some()),
+            state: finish(request.planned, request.config.entry("secret").as_str().is_some()),
             private,
             diagnostics: Diagnostics::new(),
         }
@@ -255,7 +255,7 @@ impl Resource for Thing {
     }
 
     async fn delete(&self, _: &Context, request: ApplyRequest) -> ApplyResponse {
-        if request.prior.get("name").as_str() == Some("stubborn") {
+        if request.prior.entry("name").as_str() == Some("stubborn") {
             let diagnostics = Diagnostic::error("It stays", "It is stubborn.").into();
             return ApplyResponse {
                 state: request.prior,
@@ -273,12 +273,12 @@ impl Resource for Thing {
     async fn import(&self, _: &Context, request: ImportRequest) -> ImportResponse {
         let name = request
             .id
-            .or_else(|| request.identity.get("name").as_str().map(str::to_owned));
+            .or_else(|| request.identity.entry("name").as_str().map(str::to_owned));
         let known = name.filter(|name| name != "nobody");
         ImportResponse {
             state: known.map_or(Value::Null, |name| {
                 let mut state = Value::object([("name", name.into()), ("id", "imported".into())]);
-                state.set("size", 3);
+                state.set_entry("size", 3);
                 state
             }),
             private: Vec::new(),
@@ -319,7 +319,7 @@ fn finish(mut state: Value, secret_seen: bool) -> Value {
     }
     known(&mut state);
     if secret_seen {
-        state.set("id", "id-of-secret");
+        state.set_entry("id", "id-of-secret");
     }
     state
 }
@@ -349,7 +349,7 @@ impl DataSource for Count {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        match config.get("of").as_str() {
+        match config.entry("of").as_str() {
             Some("") => Diagnostic::error("Count of what?", "Say it.").at(Path::of("of")).into(),
             _ => Diagnostics::new(),
         }
@@ -357,14 +357,14 @@ impl DataSource for Count {
 
     async fn read(&self, context: &Context, mut config: Value) -> DataResponse {
         let mut diagnostics = Diagnostics::new();
-        match config.get("of").as_str() {
+        match config.entry("of").as_str() {
             Some("panic") => panic!("too many to count"),
             Some("slow") => context.stop.cancelled().await,
             Some("few") => diagnostics.push(Diagnostic::warning("Few", "There are few.")),
             _ => {}
         }
-        let unknown = config.get("of").as_str() == Some("stars");
-        config.set("count", if unknown { Value::Unknown } else { 7.into() });
+        let unknown = config.entry("of").as_str() == Some("stars");
+        config.set_entry("count", if unknown { Value::Unknown } else { 7.into() });
         DataResponse {
             state: config,
             diagnostics,

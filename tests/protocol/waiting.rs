@@ -118,8 +118,8 @@ async fn what_needs_a_server_waits_for_the_providers_configuration() {
     assert_eq!(answer.diagnostics, []);
     let state = read(&answer);
     assert_eq!(answer.deferred.unwrap().reason(), Reason::ProviderConfigUnknown);
-    assert!(state.get("healthy").is_unknown() && state.get("members").is_unknown());
-    assert_eq!(state.get("cluster").get("name").as_str(), Some("main"));
+    assert!(state.entry("healthy").is_unknown() && state.entry("members").is_unknown());
+    assert_eq!(state.entry("cluster").entry("name").as_str(), Some("main"));
     let answer = tunnel(&mut client, WAITS).await;
     assert_eq!(answer.deferred.unwrap().reason(), Reason::ProviderConfigUnknown);
     assert_eq!((answer.diagnostics, answer.result), (Vec::new(), None));
@@ -136,9 +136,9 @@ async fn a_terraform_that_can_not_wait_is_answered_at_once() {
     let mut client = configured(Value::Unknown).await;
     let answer = status(&mut client, None).await;
     assert_eq!(answer.deferred, None);
-    assert!(read(&answer).get("healthy").is_null(), "nothing was asked");
+    assert!(read(&answer).entry("healthy").is_null(), "nothing was asked");
     let state = read(&answer);
-    let problems = state.get("problems").as_list().unwrap_or_default();
+    let problems = state.entry("problems").as_list().unwrap_or_default();
     let problems: Vec<&str> = problems.iter().filter_map(Value::as_str).collect();
     assert!(
         problems
@@ -169,8 +169,8 @@ async fn a_refresh_keeps_the_state_until_the_configuration_is_known() {
     let cluster_block = { resources.resources().iter() }.find(|one| one.name() == "etcd_cluster");
     let schema = cluster_block.unwrap().schema();
     let mut server = cluster().at(&["servers", "a1"]).clone();
-    server.set("peer_port", 2380);
-    server.set("client_port", 2379);
+    server.set_entry("peer_port", 2380);
+    server.set_entry("client_port", 2379);
     let state = encoded(
         &schema,
         [
@@ -188,7 +188,7 @@ async fn a_refresh_keeps_the_state_until_the_configuration_is_known() {
     let answer = client.read_resource(request).await.unwrap().into_inner();
     assert_eq!(summaries(&answer.diagnostics), ["No server was looked at"]);
     let state = decode(&answer.new_state.unwrap(), &attributes_type(&schema.attributes)).unwrap();
-    assert_eq!(state.get("name").as_str(), Some("main"));
+    assert_eq!(state.entry("name").as_str(), Some("main"));
 }
 
 #[tokio::test]

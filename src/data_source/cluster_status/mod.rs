@@ -13,16 +13,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use schema::STATUS;
 
 use crate::plugin::block::{Context, DataResponse, DataSource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster::{self as model, ClusterModel};
-use crate::shared::model::durations::WAIT;
 use crate::shared::model::flows::{LINK, PEER, between};
 use crate::shared::model::mocked::without_mocked_ports;
+use crate::shared::model::timeouts;
 use crate::shared::servers::connections::Connections;
 
 /// How long one server may take to answer.
@@ -52,23 +52,22 @@ impl DataSource for ClusterStatus {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        let cluster = without_mocked_ports(config.get("cluster"));
-        model::topology(&cluster, &Path::of("cluster"), &mut diagnostics);
-        if let Err(error) = timeout(config) {
-            diagnostics.push(error);
-        }
+        let cluster = without_mocked_ports(config.get(STATUS.cluster()));
+        model::topology(&cluster, &STATUS.cluster().to_path(), &mut diagnostics);
+
         diagnostics
     }
 
     async fn read(&self, _context: &Context, config: Value) -> DataResponse {
         let mut diagnostics = Diagnostics::new();
-        let topology = model::topology(config.get("cluster"), &Path::of("cluster"), &mut diagnostics);
-        let cluster = from_value::<ClusterModel>(config.get("cluster"));
-        let (topology, cluster, within) = match (topology, cluster, timeout(&config)) {
+        let topology = model::topology_in(&config, STATUS.cluster(), &mut diagnostics);
+        let cluster = from_value::<ClusterModel>(config.get(STATUS.cluster()));
+        let within = timeouts::read(&config, STATUS.timeout(), TIMEOUT);
+        let (topology, cluster, within) = match (topology, cluster, within) {
             (Some(topology), Ok(cluster), Ok(within)) => (topology, cluster, within),
             (_, Err(error), _) => {
                 diagnostics
-                    .push(Diagnostic::error("The cluster can't be read", error.to_string()).at(Path::of("cluster")));
+                    .push(Diagnostic::error("The cluster can't be read", error.to_string()).at(STATUS.cluster()));
                 return failed(config, diagnostics);
             }
             (_, _, Err(error)) => {
@@ -88,10 +87,10 @@ impl DataSource for ClusterStatus {
         });
         let looks = join_all(looked).await.into_iter().collect();
         let measured = self.connections.session(cluster.token()).links();
-        let servers = config.at(&["cluster", "servers"]).as_map();
+        let servers = config.known(STATUS.cluster().servers());
         let flows = servers.and_then(|servers| between(servers, &[PEER, LINK]).ok());
         let mut state = report::report(config, &topology, &looks, &measured);
-        state.set("peer_flows", flows);
+        state.set(STATUS.peer_flows(), flows);
         DataResponse { state, diagnostics }
     }
 }
@@ -101,11 +100,4 @@ fn failed(config: Value, diagnostics: Diagnostics) -> DataResponse {
         state: config,
         diagnostics,
     }
-}
-
-fn timeout(config: &Value) -> Result<Duration, Diagnostic> {
-    let Some(text) = config.get("timeout").as_str() else {
-        return Ok(TIMEOUT);
-    };
-    WAIT.read(text, "Invalid time-out", Path::of("timeout"))
 }

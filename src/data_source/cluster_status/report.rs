@@ -7,6 +7,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::look::{Look, Rejected};
+use super::schema::{LINK_STATUS, MEMBER_STATUS, REJECTED, STATUS};
 use super::snapshots::ScheduledLook;
 use super::steady;
 use crate::etcd::api::{Alarm, Member, Status};
@@ -15,17 +16,20 @@ use crate::membership::damage::copied;
 use crate::membership::health::{self, Elsewhere, Pair, Standing, judge};
 use crate::membership::sockets;
 use crate::membership::upkeep::NOBODY_KNOWS_WHOSE;
+use crate::plugin::declare::object;
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::linking;
 use crate::shared::members::etcd_client::names_of;
+use crate::shared::schema::member::CERTIFICATES;
 use crate::topology::diagram::{Condition, Diagram, SeenPair};
 use crate::topology::{Dialled, Server, ServerName, Topology, address};
 
 /// The names of a certificate's file, its attribute, and what it is for in a sentence.
-const CERTIFICATES: [(&str, &str, &str); 3] = [
-    ("peer", "peer", "peers that dial it"),
-    ("peer-client", "peer_client", "peers that it dials"),
-    ("server", "client", "clients"),
+const FILES: [(&str, Field<String>, &str); 3] = [
+    ("peer", CERTIFICATES.peer(), "peers that dial it"),
+    ("peer-client", CERTIFICATES.peer_client(), "peers that it dials"),
+    ("server", CERTIFICATES.client(), "clients"),
 ];
 
 /// All looks with what they are looked at with.
@@ -51,7 +55,7 @@ pub(super) fn report(
     measured: &BTreeMap<(String, String), f64>,
 ) -> Value {
     let mut seen = Seen::new(topology, looks, measured, OffsetDateTime::now_utc());
-    seen.counters = state.get("counters").as_bool() == Some(true);
+    seen.counters = state.known(STATUS.counters()) == Some(true);
     let pairs = seen.pairs();
     let judged: BTreeMap<String, health::Look> = looks
         .iter()
@@ -69,24 +73,27 @@ pub(super) fn report(
         .find_map(|look| look.status.as_ref())
         .map(|status| status.cluster_id);
     let problems: Vec<Value> = health.problems.iter().map(|one| one.to_string().into()).collect();
-    state.set("id", topology.cluster().as_str());
+    state.set(STATUS.id(), topology.cluster().as_str());
     // If no server was reached, nothing is known.
     let asked = looks.values().any(|look| look.unreached.is_none());
     let known = |value: Value| if asked { value } else { Value::Null };
     let healthy = { health.has_quorum() }.map(|has_quorum| has_quorum && problems.is_empty());
-    state.set("healthy", known(healthy.into()));
-    state.set("has_quorum", health.has_quorum());
-    state.set("problems", problems);
-    state.set("leader", leader.cloned());
-    state.set("cluster_id", cluster_id.map(|id| format!("{id:x}")));
-    state.set("voters", whole(health.voters));
-    state.set("quorum", whole(health.quorum));
-    state.set("healthy_voters", known(whole(health.healthy_voters).into()));
-    state.set("failures_tolerated", known(whole(health.failures_tolerated).into()));
-    let networks = health.expendable_networks.iter().map(|network| network.as_str().into());
-    state.set("expendable_networks", known(Value::List(networks.collect())));
+    state.set(STATUS.healthy(), known(healthy.into()));
+    state.set(STATUS.has_quorum(), health.has_quorum());
+    state.set(STATUS.problems(), problems);
+    state.set(STATUS.leader(), leader.cloned());
+    state.set(STATUS.cluster_id(), cluster_id.map(|id| format!("{id:x}")));
+    state.set(STATUS.voters(), whole(health.voters));
+    state.set(STATUS.quorum(), whole(health.quorum));
+    state.set(STATUS.healthy_voters(), known(whole(health.healthy_voters).into()));
     state.set(
-        "clock_difference_ms",
+        STATUS.failures_tolerated(),
+        known(whole(health.failures_tolerated).into()),
+    );
+    let networks = health.expendable_networks.iter().map(|network| network.as_str().into());
+    state.set(STATUS.expendable_networks(), known(Value::List(networks.collect())));
+    state.set(
+        STATUS.clock_difference_ms(),
         known(steady::clock(health.clock_difference_ms).into()),
     );
     let members = looks.iter().map(|(name, look)| {
@@ -97,13 +104,13 @@ pub(super) fn report(
         let member = seen.member(look, &judged[name.as_str()], lonely);
         (name.to_string(), member)
     });
-    state.set("members", Value::Map(members.collect()));
+    state.set(STATUS.members(), Value::Map(members.collect()));
     let links: Vec<Value> = pairs.iter().map(|pair| seen.link(pair)).collect();
-    state.set("links", links);
-    state.set("relays", linking::value(topology));
+    state.set(STATUS.links(), links);
+    state.set(STATUS.relays(), linking::value(topology));
     let diagram = seen.diagram(&judged, &pairs);
-    state.set("diagram_mermaid", diagram.mermaid());
-    state.set("diagram_svg", diagram.svg());
+    state.set(STATUS.diagram_mermaid(), diagram.mermaid());
+    state.set(STATUS.diagram_svg(), diagram.svg());
     state
 }
 
@@ -182,7 +189,7 @@ impl<'a> Seen<'a> {
         let unhealthy = copied.map(|damage| damage.to_string());
         let unhealthy = unhealthy.or_else(|| look.silent.clone()).or_else(no_quorum);
         let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it knows no leader".to_owned()));
-        let certificates = CERTIFICATES.iter().filter_map(|(file, _, purpose)| {
+        let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
             let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;
             Some((
                 (*purpose).to_owned(),
@@ -316,56 +323,36 @@ impl<'a> Seen<'a> {
         let clock = look.server.clock;
         let rejected = look.server.rejected.iter().filter(|_| self.counters || lonely);
         let rejected = rejected.map(|rejected| {
-            Value::object([
-                ("address", rejected.address.as_str().into()),
-                ("count", large(rejected.count)),
-                ("error", rejected.error.as_str().into()),
-            ])
+            object!(REJECTED {
+                address: rejected.address.as_str(),
+                count: large(rejected.count),
+                error: rejected.error.as_str()
+            })
         });
-        Value::object([
-            ("reachable", look.unreached.is_none().into()),
-            (
-                "service",
-                Some(look.server.service.as_str())
-                    .filter(|_| look.unreached.is_none())
-                    .into(),
-            ),
-            ("healthy", healthy.into()),
-            ("error", problem.into()),
-            (
-                "member_id",
-                status.map(|status| format!("{:x}", status.member_id)).into(),
-            ),
-            ("version", status.map(|status| status.version.as_str()).into()),
-            ("is_leader", status.map(Status::is_leader).into()),
-            ("is_learner", status.map(|status| status.is_learner).into()),
-            ("raft_term", number(&|status| Some(status.raft_term))),
-            ("raft_index", counter(&|status| Some(status.raft_index))),
-            ("raft_applied_index", counter(&|status| Some(status.raft_applied_index))),
-            (
-                "leader_changes",
-                metrics.and_then(|metrics| metrics.leader_changes).map(large).into(),
-            ),
-            ("db_size", counter(&|status| status.db_size)),
-            ("db_size_in_use", counter(&|status| status.db_size_in_use)),
-            ("quota", metrics.and_then(|metrics| metrics.quota).map(large).into()),
-            (
-                "wal_fsync_ms",
-                steady::disk(judged.fsyncs, metrics.and_then(|metrics| metrics.fsyncs(None))).into(),
-            ),
-            ("alarms", alarms.into()),
-            ("certificate_expiry", expiry(look)),
-            ("clock_offset_ms", clock.map(|clock| steady::clock(clock.ms)).into()),
-            (
-                "clock_uncertainty_ms",
-                clock.map(|clock| steady::uncertainty(clock.uncertainty_ms)).into(),
-            ),
-            ("rejected", rejected.collect::<Vec<_>>().into()),
-            (
-                "snapshots",
-                look.server.snapshots.as_ref().map_or(Value::Null, ScheduledLook::value),
-            ),
-        ])
+        object!(MEMBER_STATUS {
+            reachable: look.unreached.is_none(),
+            service: Some(look.server.service.as_str()).filter(|_| look.unreached.is_none()),
+            healthy,
+            error: problem,
+            member_id: status.map(|status| format!("{:x}", status.member_id)),
+            version: status.map(|status| status.version.as_str()),
+            is_leader: status.map(Status::is_leader),
+            is_learner: status.map(|status| status.is_learner),
+            raft_term: number(&|status| Some(status.raft_term)),
+            raft_index: counter(&|status| Some(status.raft_index)),
+            raft_applied_index: counter(&|status| Some(status.raft_applied_index)),
+            leader_changes: metrics.and_then(|metrics| metrics.leader_changes).map(large),
+            db_size: counter(&|status| status.db_size),
+            db_size_in_use: counter(&|status| status.db_size_in_use),
+            quota: metrics.and_then(|metrics| metrics.quota).map(large),
+            wal_fsync_ms: steady::disk(judged.fsyncs, metrics.and_then(|metrics| metrics.fsyncs(None))),
+            alarms,
+            certificate_expiry: expiry(look),
+            clock_offset_ms: clock.map(|clock| steady::clock(clock.ms)),
+            clock_uncertainty_ms: clock.map(|clock| steady::uncertainty(clock.uncertainty_ms)),
+            rejected: rejected.collect::<Vec<_>>(),
+            snapshots: look.server.snapshots.as_ref().map_or(Value::Null, ScheduledLook::value)
+        })
     }
 
     fn link(&self, pair: &Pair) -> Value {
@@ -384,26 +371,20 @@ impl<'a> Seen<'a> {
         let reached = to
             .and_then(|to| self.looks.get(to))
             .is_some_and(|look| look.unreached.is_none());
-        Value::object([
-            ("from", pair.from.as_str().into()),
-            ("to", pair.to.as_str().into()),
-            ("connected", pair.connected.into()),
-            (
-                "reachable",
-                dialled.map(|dialled| matches!(dialled, Dialled::Open(_))).into(),
-            ),
-            ("error", pair.unreachable.as_deref().into()),
-            ("address", pair.address.as_deref().into()),
-            ("port", i64::from(pair.port).into()),
-            ("source_address", source.map(|address| address.to_string()).into()),
-            ("rtt_ms", self.steady_round_trip(pair).into()),
-            (
-                "loss_percent",
-                pair.packets.map(|_| pair.loss_percent().unwrap_or(0.0).floor()).into(),
-            ),
-            ("lost_streams", lost.map(large).into()),
-            ("rejected", Some(large(rejected)).filter(|_| reached).into()),
-        ])
+        object!(LINK_STATUS {
+            from: pair.from.as_str(),
+            to: pair.to.as_str(),
+            connected: pair.connected,
+            reachable: dialled.map(|dialled| matches!(dialled, Dialled::Open(_))),
+            error: pair.unreachable.as_deref(),
+            address: pair.address.as_deref(),
+            port: i64::from(pair.port),
+            source_address: source.map(|address| address.to_string()),
+            rtt_ms: self.steady_round_trip(pair),
+            loss_percent: pair.packets.map(|_| pair.loss_percent().unwrap_or(0.0).floor()),
+            lost_streams: lost.map(large),
+            rejected: Some(large(rejected)).filter(|_| reached)
+        })
     }
 
     fn steady_round_trip(&self, pair: &Pair) -> Option<f64> {
@@ -472,12 +453,12 @@ fn expiry(look: &Look) -> Value {
     if look.server.certificates.is_empty() {
         return Value::Null;
     }
-    let ends = CERTIFICATES.map(|(file, attribute, _)| {
+    let ends = FILES.map(|(file, attribute, _)| {
         let certificate = look.server.certificates.get(file).and_then(|pem| parse(pem).ok());
         let end = certificate.and_then(|certificate| certificate.not_after.format(&Rfc3339).ok());
         (attribute, end.into())
     });
-    Value::object(ends)
+    Value::of_fields(ends)
 }
 
 fn whole(count: usize) -> i64 {

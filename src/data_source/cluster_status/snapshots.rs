@@ -1,8 +1,9 @@
 //! Snapshots that a server takes of its member by itself, as the status shows them.
 
+use super::schema::SNAPSHOTS_STATUS;
 use crate::etcd::snapshot::name::Name;
 use crate::host::Output;
-use crate::plugin::schema::Attribute;
+use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 use crate::topology::ClusterName;
 
@@ -75,44 +76,17 @@ impl ScheduledLook {
     /// The attribute.
     pub(super) fn value(&self) -> Value {
         let newest = self.newest.as_ref();
-        Value::object([
-            ("directory", self.directory.as_str().into()),
-            ("count", i64::try_from(self.count).unwrap_or(i64::MAX).into()),
-            ("newest", newest.map(|file| file.path.as_str()).into()),
-            ("taken_at", newest.map(|file| file.taken_at.as_str()).into()),
-            ("revision", newest.map(|file| file.revision).into()),
-            ("size", newest.map(|file| file.size).into()),
-            ("copied_taken_at", self.copied.as_deref().into()),
-            ("error", self.error.as_deref().into()),
-        ])
+        object!(SNAPSHOTS_STATUS {
+            directory: self.directory.as_str(),
+            count: i64::try_from(self.count).unwrap_or(i64::MAX),
+            newest: newest.map(|file| file.path.as_str()),
+            taken_at: newest.map(|file| file.taken_at.as_str()),
+            revision: newest.map(|file| file.revision),
+            size: newest.map(|file| file.size),
+            copied_taken_at: self.copied.as_deref(),
+            error: self.error.as_deref()
+        })
     }
-}
-
-/// The attribute's schema.
-pub(super) fn attribute() -> Attribute {
-    let text = |name, description| Attribute::string(name).computed().describe(description);
-    let number = |name, description| Attribute::number(name).computed().describe(description);
-    Attribute::object(
-        "snapshots",
-        vec![
-            text("directory", "The folder on the server."),
-            number("count", "How many are in it."),
-            text("newest", "The file of the newest; null if there is none."),
-            text("taken_at", "When that was taken, in RFC 3339."),
-            number("revision", "The revision of the newest change in it."),
-            number("size", "Its size in bytes."),
-            text(
-                "copied_taken_at",
-                "When the newest one in the bucket (`s3`) was taken, in RFC 3339; null if there is none.",
-            ),
-            text(
-                "error",
-                "Why the last run took none or copied none, or that the timer does not run. Null if all is well.",
-            ),
-        ],
-    )
-    .computed()
-    .describe("Snapshots that the server takes by itself (`snapshots` of `etcd_member`). Null if it takes none.")
 }
 
 #[cfg(test)]

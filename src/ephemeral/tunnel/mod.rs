@@ -13,19 +13,41 @@ use async_trait::async_trait;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::plugin::block::{Context, Deferral, Ephemeral, Opened};
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster::{self as model, ClusterModel};
-use crate::shared::model::durations::WAIT;
 use crate::shared::model::mocked::without_mocked_ports;
+use crate::shared::model::timeouts;
+use crate::shared::schema::cluster::inputs_of_clients;
 use crate::shared::servers::connections::Connections;
 use forward::Forward;
 use listener::Listener;
 
 /// How long a healthy member is waited for.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+attributes! {
+    /// The ephemeral resource.
+    struct TunnelObject as TUNNEL {
+        /// The cluster: `etcd_cluster.<name>`.
+        cluster: ClusterModel [required, nested(inputs_of_clients())],
+        /// How long to wait for a healthy member, at first and with every connection, from `1s` to `7d`. Default: `30s`.
+        timeout: String [check(timeouts::check)],
+        /// Whether to listen at a socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use the socket. Every user of the
+        /// machine can connect to the port. Default: false.
+        unix_socket: bool,
+        /// Where to connect to, such as `127.0.0.1:40123`, or the path of the socket.
+        address: String [computed],
+        /// The same as an endpoint of etcd, such as `https://127.0.0.1:40123` or `unix:///tmp/etcd-tunnel-x1y2z3/localhost`.
+        endpoint: String [computed],
+        /// A name for which every member's certificate is valid, if a client needs one. Null without TLS.
+        server_name: String [computed],
+        /// The certificate authority that the client has to trust, in PEM. Null without TLS.
+        ca_pem: String [computed],
+    }
+}
 
 /// The block.
 pub struct Tunnel {
@@ -47,15 +69,15 @@ impl Tunnel {
 
     async fn start(&self, context: &Context, mut config: Value) -> Result<Opened, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
-        let at = Path::of("cluster");
-        let trouble = |summary: &str, detail: String| Diagnostic::error(summary, detail).at(Path::of("cluster"));
-        let topology = model::topology(config.get("cluster"), &at, &mut diagnostics);
-        let cluster = from_value::<ClusterModel>(config.get("cluster"))
+        let at = TUNNEL.cluster().to_path();
+        let trouble = |summary: &str, detail: String| Diagnostic::error(summary, detail).at(TUNNEL.cluster());
+        let topology = model::topology(config.get(TUNNEL.cluster()), &at, &mut diagnostics);
+        let cluster = from_value::<ClusterModel>(config.get(TUNNEL.cluster()))
             .map_err(|error| trouble("The cluster can't be read", error.to_string()))?;
         let Some(topology) = topology else {
             return Err(diagnostics);
         };
-        let within = timeout(&config)?;
+        let within = timeouts::read(&config, TUNNEL.timeout(), TIMEOUT)?;
         let tls = cluster
             .certificate_authorities
             .as_ref()
@@ -74,13 +96,11 @@ impl Tunnel {
                  apply, let the tunnel wait for them: depends_on = [etcd_member.<name>]."
             );
             let summary = "No member answers the tunnel now";
-            diagnostics.push(Diagnostic::warning(summary, detail).at(Path::of("cluster")));
+            diagnostics.push(Diagnostic::warning(summary, detail).at(TUNNEL.cluster()));
         }
-        let private = config.get("unix_socket").as_bool() == Some(true);
+        let private = config.known(TUNNEL.unix_socket()) == Some(true);
         if tls.is_none() && !private {
-            diagnostics.push(open_to_all(
-                config.at(&["cluster", "name"]).as_str().unwrap_or_default(),
-            ));
+            diagnostics.push(open_to_all(config.known(TUNNEL.cluster().name()).unwrap_or_default()));
         }
         let no_place = |error: std::io::Error| trouble("No place to listen at", error.to_string());
         let listener = if private {
@@ -99,10 +119,10 @@ impl Tunnel {
             (false, true) => "https",
             (false, false) => "http",
         };
-        config.set("endpoint", format!("{scheme}://{address}"));
-        config.set("address", address);
-        config.set("server_name", tls.is_some().then_some("localhost"));
-        config.set("ca_pem", tls);
+        config.set(TUNNEL.endpoint(), format!("{scheme}://{address}"));
+        config.set(TUNNEL.address(), address);
+        config.set(TUNNEL.server_name(), tls.is_some().then_some("localhost"));
+        config.set(TUNNEL.ca_pem(), tls);
         Ok(Opened {
             result: config,
             private: number.into_bytes(),
@@ -122,14 +142,7 @@ fn open_to_all(cluster: &str) -> Diagnostic {
         "Cluster {cluster} has no TLS. Every user of the machine that runs Terraform can read and write its keys through the tunnel's port. Set \
          unix_socket = true, or turn TLS on."
     );
-    Diagnostic::warning("The tunnel is open to every local user", detail).at(Path::of("unix_socket"))
-}
-
-fn timeout(config: &Value) -> Result<Duration, Diagnostic> {
-    let Some(text) = config.get("timeout").as_str() else {
-        return Ok(TIMEOUT);
-    };
-    WAIT.read(text, "Invalid time-out", Path::of("timeout"))
+    Diagnostic::warning("The tunnel is open to every local user", detail).at(TUNNEL.unix_socket())
 }
 
 #[async_trait]
@@ -139,44 +152,18 @@ impl Ephemeral for Tunnel {
     }
 
     fn schema(&self) -> Schema {
-        let mut cluster = model::shared_attributes();
-        cluster.extend(model::attributes_without_keys());
-        cluster.push(Attribute::string("adopted_from").describe("The service that ran its members before."));
         Schema {
             version: 0,
             description: "A local port or socket that leads through SSH to a healthy member's client port during the run.",
-            attributes: vec![
-                Attribute::object("cluster", cluster)
-                    .required()
-                    .describe("The cluster: `etcd_cluster.<name>`."),
-                Attribute::string("timeout").describe(
-                    "How long to wait for a healthy member, at first and with every connection, from `1s` to `7d`. Default: `30s`.",
-                ),
-                Attribute::bool("unix_socket").describe(
-                    "Whether to listen at a socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use the socket. Every user \
-                     of the machine can connect to the port. Default: false.",
-                ),
-                Attribute::string("address")
-                    .computed()
-                    .describe("Where to connect to, such as `127.0.0.1:40123`, or the path of the socket."),
-                Attribute::string("endpoint").computed().describe(
-                    "The same as an endpoint of etcd, such as `https://127.0.0.1:40123` or `unix:///tmp/etcd-tunnel-x1y2z3/localhost`.",
-                ),
-                Attribute::string("server_name").computed().describe(
-                    "A name for which every member's certificate is valid, if a client needs one. Null without TLS.",
-                ),
-                Attribute::string("ca_pem")
-                    .computed()
-                    .describe("The certificate authority that the client has to trust, in PEM. Null without TLS."),
-            ],
+            attributes: TUNNEL.attributes(),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        let cluster = without_mocked_ports(config.get("cluster"));
-        model::topology(&cluster, &Path::of("cluster"), &mut diagnostics);
-        diagnostics.append(timeout(config).err().into_iter().collect());
+        let cluster = without_mocked_ports(config.get(TUNNEL.cluster()));
+        model::topology(&cluster, &TUNNEL.cluster().to_path(), &mut diagnostics);
+
         diagnostics
     }
 

@@ -3,7 +3,8 @@
 use super::table::Row;
 use super::{Check, Judge, Outcome, Pair, Severity, Verdict};
 
-pub(super) const CHECK: Check = Check {
+/// Other code asks whether the user has switched it off.
+pub const CHECK: Check = Check {
     name: "peer_ports",
     description: "Whether every server tries to reach every other one's peer port, as its member will. Without it `mtu` and \
                   `round_trips` are not looked at either. Default: true.",

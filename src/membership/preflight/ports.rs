@@ -3,7 +3,8 @@
 use super::{Check, Judge, Server, Severity, Verdict};
 use crate::membership::founding::port_taken;
 
-pub(super) const CHECK: Check = Check {
+/// Other code asks whether the user has switched it off.
+pub const CHECK: Check = Check {
     name: "ports",
     description: "Whether the peer port and the client port have to be free. Default: true.",
     probe: None,

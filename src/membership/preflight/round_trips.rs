@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{Check, Findings, Judge, Outcome, Severity, Verdict};
 
-pub(super) const CHECK: Check = Check {
+/// Other code asks whether the user has switched it off.
+pub const CHECK: Check = Check {
     name: "round_trips",
     description: "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). Also whether `heartbeat_interval` and \
                   `election_timeout` follow from the measurement. Default: true.",

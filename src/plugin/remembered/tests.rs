@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 const NEXT: Remembered = Remembered {
+    title: "name",
     revision: "place_revision",
     carried: "place_carried",
 };

@@ -12,6 +12,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::plan;
 use crate::plugin::proto::tfplugin6::invoke_action::event::{self, Completed};
 use crate::plugin::proto::tfplugin6::{invoke_action, plan_action, validate_action_config};
+use crate::plugin::schema::check;
 use crate::plugin::{text, wire};
 
 impl Service {
@@ -22,7 +23,12 @@ impl Service {
         let entry = self.catalog.action(&request.action_type)?;
         let config = entry.config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
-            async move { entry.block(&*provider).validate(&config).await }.boxed()
+            async move {
+                let mut found = check(&entry.schema.attributes, &config);
+                found.append(entry.block(&*provider).validate(&config).await);
+                found
+            }
+            .boxed()
         };
         Ok(self.run("ValidateActionConfig", &request.action_type, task).await?)
     }

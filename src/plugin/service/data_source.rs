@@ -10,6 +10,7 @@ use crate::plugin::codec::encode;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::plan;
 use crate::plugin::proto::tfplugin6::{read_data_source, validate_data_resource_config};
+use crate::plugin::schema::check;
 use crate::plugin::value::Value;
 use crate::plugin::{text, wire};
 
@@ -21,7 +22,12 @@ impl Service {
         let entry = self.catalog.data_source(&request.type_name)?;
         let config = entry.config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
-            async move { entry.block(&*provider).validate(&config).await }.boxed()
+            async move {
+                let mut found = check(&entry.schema.attributes, &config);
+                found.append(entry.block(&*provider).validate(&config).await);
+                found
+            }
+            .boxed()
         };
         Ok(self.run("ValidateDataResourceConfig", &request.type_name, task).await?)
     }

@@ -14,6 +14,7 @@ use crate::plugin::proto::tfplugin6 as pb;
 use crate::plugin::proto::tfplugin6::{
     close_ephemeral_resource, open_ephemeral_resource, renew_ephemeral_resource, validate_ephemeral_resource_config,
 };
+use crate::plugin::schema::check;
 use crate::plugin::{text, wire};
 
 fn instant(time: SystemTime) -> pb::Instant {
@@ -32,7 +33,12 @@ impl Service {
         let entry = self.catalog.ephemeral(&request.type_name)?;
         let config = entry.config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
-            async move { entry.block(&*provider).validate(&config).await }.boxed()
+            async move {
+                let mut found = check(&entry.schema.attributes, &config);
+                found.append(entry.block(&*provider).validate(&config).await);
+                found
+            }
+            .boxed()
         };
         Ok(self
             .run("ValidateEphemeralResourceConfig", &request.type_name, task)

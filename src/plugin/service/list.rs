@@ -12,6 +12,7 @@ use crate::plugin::block::{Findings, Found, ListRequest, Provider};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::plan;
 use crate::plugin::proto::tfplugin6::{list_resource, validate_list_resource_config};
+use crate::plugin::schema::check;
 use crate::plugin::value::Value;
 use crate::plugin::{text, wire};
 
@@ -23,7 +24,12 @@ impl Service {
         let entry = self.catalog.list(&request.type_name)?;
         let config = entry.config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
-            async move { entry.block(&*provider).validate(&config).await }.boxed()
+            async move {
+                let mut found = check(&entry.schema.attributes, &config);
+                found.append(entry.block(&*provider).validate(&config).await);
+                found
+            }
+            .boxed()
         };
         Ok(self.run("ValidateListResourceConfig", &request.type_name, task).await?)
     }

@@ -12,6 +12,7 @@ use crate::plugin::proto::tfplugin6::{
     call_function, configure_provider, get_functions, get_metadata, get_provider_schema, get_resource_identity_schemas,
     validate_provider_config,
 };
+use crate::plugin::schema::check;
 use crate::plugin::value::Value;
 use crate::plugin::wire;
 
@@ -102,7 +103,12 @@ impl Service {
     ) -> Result<Diagnostics, Diagnostics> {
         let config = self.provider_config(request.config.as_ref())?;
         let task = move |provider: std::sync::Arc<dyn super::Provider>, _| {
-            async move { provider.validate(&config).await }.boxed()
+            async move {
+                let mut found = check(&provider.schema().attributes, &config);
+                found.append(provider.validate(&config).await);
+                found
+            }
+            .boxed()
         };
         Ok(self.run("ValidateProviderConfig", PROVIDER, task).await?)
     }

@@ -17,6 +17,7 @@ use crate::plugin::proto::tfplugin6::{
     upgrade_resource_identity, upgrade_resource_state, validate_resource_config,
 };
 use crate::plugin::schema::Presence;
+use crate::plugin::schema::check;
 use crate::plugin::value::Value;
 use crate::plugin::{remembered, text, wire};
 
@@ -80,7 +81,7 @@ impl ResourceEntry {
         }
         let identity = self.block(provider).identity_of(state);
         let complete = self.identity.iter().all(|one| {
-            let part = identity.get(one.name);
+            let part = identity.entry(one.name);
             part.is_wholly_known() && (one.presence != Presence::Required || !part.is_null())
         });
         if !complete {
@@ -124,7 +125,12 @@ impl Service {
             diagnostics.append(plan::refuse_write_only(&entry.schema, &config));
         }
         let task = move |provider: Arc<dyn Provider>, _| {
-            async move { entry.block(&*provider).validate(&config).await }.boxed()
+            async move {
+                let mut found = check(&entry.schema.attributes, &config);
+                found.append(entry.block(&*provider).validate(&config).await);
+                found
+            }
+            .boxed()
         };
         diagnostics.append(self.run("ValidateResourceConfig", &request.type_name, task).await?);
         Ok(diagnostics)

@@ -12,15 +12,15 @@ use crate::plugin::block::{
     ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 use crate::shared::access::objects::{Claim, Thing};
 use crate::shared::access::{
-    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, cluster_attribute, deleted, import, is_enabled,
-    known, looked, perform, plan, plan_destroy,
+    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
+    perform, plan, plan_destroy,
 };
 use crate::shared::model::reference::remember_cluster;
+use crate::shared::schema::access::AUTH;
 use crate::shared::servers::connections::Connections;
 
 const KIND: &str = "auth";
@@ -103,19 +103,19 @@ impl AuthResource {
             "Access control",
             state,
             private,
-            outcome.map_err(|error| (Path::of("cluster"), error)),
+            outcome.map_err(|error| (AUTH.cluster().to_path(), error)),
         )
     }
 }
 
 fn needs_tls(block: &Value) -> Diagnostics {
-    if block.at(&["cluster", "tls", "enabled"]).as_bool() != Some(false) {
+    if block.known(AUTH.cluster().tls().enabled()) != Some(false) {
         return Diagnostics::new();
     }
     let detail = "Without TLS, clients have no certificates. Every client would need a password, sent unencrypted, and so would this provider. \
                   Access control is for clusters with TLS.";
     Diagnostic::error("Access control needs TLS", detail)
-        .at(Path::of("cluster"))
+        .at(AUTH.cluster())
         .into()
 }
 
@@ -130,13 +130,7 @@ impl Resource for AuthResource {
             version: 0,
             description: "Switches access control of a cluster on while this resource exists. A client may then do only what the roles of its user \
                           allow.",
-            attributes: remember_cluster(vec![
-                cluster_attribute(),
-                Attribute::string("id")
-                    .computed()
-                    .use_state()
-                    .describe("The cluster's name."),
-            ]),
+            attributes: remember_cluster(AUTH.attributes()),
         }
     }
 

@@ -12,14 +12,22 @@ use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::field::Field;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::shared::client_certificate::issue;
 use crate::shared::client_certificate::model;
+use crate::shared::model::reference::remember_cluster;
+use crate::shared::schema::certificate::{CERTIFICATE, resource_attributes};
 use crate::shared::servers::connections::Connections;
 
 /// What is computed when one is issued.
-const ISSUED: [&str; 4] = ["certificate_pem", "private_key_pem", "ca_pem", "expires_at"];
+const ISSUED: [Field<String>; 4] = [
+    CERTIFICATE.certificate_pem(),
+    CERTIFICATE.private_key_pem(),
+    CERTIFICATE.ca_pem(),
+    CERTIFICATE.expires_at(),
+];
 
 /// The block.
 pub struct ClientCertificateResource {
@@ -33,7 +41,7 @@ impl ClientCertificateResource {
     }
 
     fn issue(&self, request: ApplyRequest) -> ApplyResponse {
-        if !request.planned.get("certificate_pem").is_unknown() {
+        if !request.planned.get(CERTIFICATE.certificate_pem()).is_unknown() {
             // Only how long before its end it is renewed is another.
             return ApplyResponse {
                 state: request.planned,
@@ -60,18 +68,17 @@ impl ClientCertificateResource {
 fn is_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool {
     let authority = |value: &Value| {
         value
-            .at(&["cluster", "certificate_authorities", "client", "certificate"])
+            .get(CERTIFICATE.cluster().certificate_authorities().client().certificate())
             .clone()
     };
-    let another = ["common_name", "lifetime"]
+    let another = [CERTIFICATE.common_name(), CERTIFICATE.lifetime()]
         .iter()
         .any(|name| prior.get(name) != planned.get(name));
     if prior.is_null() || another || authority(prior) != authority(planned) {
         return true;
     }
     let end = prior
-        .get("expires_at")
-        .as_str()
+        .known(CERTIFICATE.expires_at())
         .and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
     let (Some(end), Ok(before)) = (end, model::renew_before(planned)) else {
         return true;
@@ -93,7 +100,7 @@ impl Resource for ClientCertificateResource {
             version: 0,
             description: "A certificate for a client of etcd, with its key. Both are in the state: the ephemeral resource of the same name keeps \
                           them out of it.",
-            attributes: model::resource_attributes(),
+            attributes: remember_cluster(resource_attributes()),
         }
     }
 
@@ -124,10 +131,10 @@ impl Resource for ClientCertificateResource {
         if !due {
             // What clients are to trust changes with the cluster, while a rotation is under way.
             let trusted = planned
-                .at(&["cluster", "certificate_authorities", "client", "trusted"])
+                .get(CERTIFICATE.cluster().certificate_authorities().client().trusted())
                 .clone();
             if trusted.is_unknown() || trusted.as_str().is_some() {
-                planned.set("ca_pem", trusted);
+                planned.set(CERTIFICATE.ca_pem(), trusted);
             }
         }
         PlanResponse {

@@ -5,10 +5,13 @@
 use time::OffsetDateTime;
 
 use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value, to_value};
-use crate::shared::model::authority_checks;
+use crate::shared::model::authority_checks::{self, KINDS};
 use crate::shared::model::cluster::Authority;
+use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::topology::ClusterName;
 
 /// Members are being restarted to trust both.
@@ -20,53 +23,59 @@ pub(super) const ISSUING: &str = "issuing";
 /// All of them are.
 pub(super) const ISSUED: &str = "issued";
 
-const KINDS: [(&str, &str); 2] = [("peer", "peer_ca_certificate"), ("client", "client_ca_certificate")];
-
 /// Plans the authorities: none without TLS, the user's own, or those that the apply makes; and the next step of a rotation.
 pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagnostics) {
-    let tls = planned.get("tls").clone();
-    if tls.get("enabled").as_bool() == Some(false) {
-        planned.set("certificate_authorities", Value::Null);
-        planned.set("rotation", Value::Null);
+    let tls = planned.get(CLUSTER.tls()).clone();
+    if tls.known(TLS.enabled()) == Some(false) {
+        planned.set(CLUSTER.certificate_authorities(), Value::Null);
+        planned.set(CLUSTER.rotation(), Value::Null);
         return;
     }
     let now = OffsetDateTime::now_utc();
     diagnostics.append(authority_checks::check(prior, planned, now));
-    let before = prior.get("certificate_authorities");
+    let before = prior.get(CLUSTER.certificate_authorities());
     if before.is_null() {
         let first = |given: &Value| match given {
             Value::String(certificate) => steady(certificate.as_str().into(), Value::Null),
             _ => Value::Unknown,
         };
         let authorities = KINDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
-        planned.set("certificate_authorities", Value::object(authorities));
-        planned.set("rotation", Value::Null);
+        planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
+        planned.set(CLUSTER.rotation(), Value::Null);
         return;
     }
     let ended = |kind| has_ended(before.get(kind), now);
-    let rotation = match prior.get("rotation").as_str() {
+    let rotation = match prior.known(CLUSTER.rotation()) {
         // Members reject its certificates already, so there is nothing to wait for.
-        Some(TRUSTING) if { KINDS.iter() }.any(|(kind, _)| ended(kind) && !is_steady(before.get(kind))) => {
+        Some(TRUSTING) if { KINDS.iter() }.any(|(kind, _)| ended(*kind) && !is_steady(before.get(kind))) => {
             Some(TRUSTED)
         }
         rotation => rotation,
     };
-    let asked = tls.get("ca_rotation") != prior.at(&["tls", "ca_rotation"]);
+    let asked = tls.get(TLS.ca_rotation()) != prior.get(CLUSTER.tls().ca_rotation());
     let authorities = KINDS.map(|(kind, attribute)| {
         let before = before.get(kind);
         let after = match rotation {
             None => {
-                let after = begin(before, prior.at(&["tls", attribute]), tls.get(attribute), asked);
+                let after = begin(
+                    before,
+                    prior.get(CLUSTER.tls()).get(attribute),
+                    tls.get(attribute),
+                    asked,
+                );
                 if ended(kind) { at_once(after) } else { after }
             }
             Some(TRUSTED) => issue(before),
-            Some(ISSUED) => steady(before.get("certificate").clone(), before.get("private_key").clone()),
+            Some(ISSUED) => steady(
+                before.get(AUTHORITY.certificate()).clone(),
+                before.get(AUTHORITY.private_key()).clone(),
+            ),
             Some(_) => before.clone(),
         };
         (kind, after)
     });
     let begins = || { authorities.iter() }.any(|(_, after)| !is_steady(after));
-    let restarts_all = { authorities.iter() }.any(|(kind, after)| ended(kind) && after != before.get(kind));
+    let restarts_all = { authorities.iter() }.any(|(kind, after)| ended(*kind) && after != before.get(kind));
     let given = KINDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
     let rotation = match rotation {
         None if given => Value::Unknown,
@@ -88,8 +97,8 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
             explain(step),
         ));
     }
-    planned.set("certificate_authorities", Value::object(authorities));
-    planned.set("rotation", rotation);
+    planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
+    planned.set(CLUSTER.rotation(), rotation);
 }
 
 fn explain(step: &str) -> &'static str {
@@ -104,34 +113,34 @@ fn explain(step: &str) -> &'static str {
 }
 
 fn steady(certificate: Value, private_key: Value) -> Value {
-    Value::object([
-        ("trusted", certificate.clone()),
-        ("certificate", certificate),
-        ("private_key", private_key),
-        ("next_certificate", Value::Null),
-        ("next_private_key", Value::Null),
-    ])
+    object!(AUTHORITY {
+        trusted: certificate.clone(),
+        certificate,
+        private_key,
+        next_certificate: Value::Null,
+        next_private_key: Value::Null
+    })
 }
 
 /// The first step, if another authority is wanted than there is.
 fn begin(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Value {
     let mut after = before.clone();
     match given {
-        Value::String(certificate) if is_same(before.get("certificate").as_str(), certificate) => {}
+        Value::String(certificate) if is_same(before.known(AUTHORITY.certificate()), certificate) => {}
         Value::String(certificate) => {
-            after.set("next_certificate", certificate.as_str());
+            after.set(AUTHORITY.next_certificate(), certificate.as_str());
             after.set(
-                "trusted",
-                both(before.get("certificate").as_str().unwrap_or_default(), certificate),
+                AUTHORITY.trusted(),
+                both(before.known(AUTHORITY.certificate()).unwrap_or_default(), certificate),
             );
         }
         // Made by the cluster and kept; also where an import found the certificate alone.
         Value::Null if given_before.is_null() && !asked => {}
         // Made by the apply.
         _ => {
-            after.set("next_certificate", Value::Unknown);
-            after.set("next_private_key", Value::Unknown);
-            after.set("trusted", Value::Unknown);
+            after.set(AUTHORITY.next_certificate(), Value::Unknown);
+            after.set(AUTHORITY.next_private_key(), Value::Unknown);
+            after.set(AUTHORITY.trusted(), Value::Unknown);
         }
     }
     after
@@ -139,19 +148,19 @@ fn begin(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Va
 
 /// Whether no other authority takes its place.
 fn is_steady(authority: &Value) -> bool {
-    authority.get("next_certificate").is_null()
+    authority.get(AUTHORITY.next_certificate()).is_null()
 }
 
 fn has_ended(authority: &Value, now: OffsetDateTime) -> bool {
-    { authority.get("certificate").as_str() }.is_some_and(|certificate| have_ended(certificate, now))
+    { authority.known(AUTHORITY.certificate()) }.is_some_and(|certificate| have_ended(certificate, now))
 }
 
 /// All steps in one, for an authority that has ended.
 fn at_once(after: Value) -> Value {
-    match after.get("next_certificate") {
+    match after.get(AUTHORITY.next_certificate()) {
         Value::Null => after,
         Value::Unknown => Value::Unknown,
-        next => steady(next.clone(), after.get("next_private_key").clone()),
+        next => steady(next.clone(), after.get(AUTHORITY.next_private_key()).clone()),
     }
 }
 
@@ -167,11 +176,17 @@ fn is_same(before: Option<&str>, given: &str) -> bool {
 /// The second step.
 fn issue(before: &Value) -> Value {
     let mut after = before.clone();
-    if !before.get("next_certificate").is_null() {
-        after.set("certificate", before.get("next_certificate").clone());
-        after.set("private_key", before.get("next_private_key").clone());
-        after.set("next_certificate", Value::Null);
-        after.set("next_private_key", Value::Null);
+    if !before.get(AUTHORITY.next_certificate()).is_null() {
+        after.set(
+            AUTHORITY.certificate(),
+            before.get(AUTHORITY.next_certificate()).clone(),
+        );
+        after.set(
+            AUTHORITY.private_key(),
+            before.get(AUTHORITY.next_private_key()).clone(),
+        );
+        after.set(AUTHORITY.next_certificate(), Value::Null);
+        after.set(AUTHORITY.next_private_key(), Value::Null);
     }
     after
 }
@@ -186,29 +201,32 @@ fn both(before: &str, after: &str) -> String {
 /// # Errors
 /// If there is no randomness, or a certificate can't be read.
 pub(super) fn complete(planned: &mut Value, name: &ClusterName) -> Result<(), String> {
-    if planned.get("certificate_authorities").is_null() {
+    if planned.get(CLUSTER.certificate_authorities()).is_null() {
         return Ok(());
     }
     let peer = completed(planned, KINDS[0], CaPurpose::Peers, name)?;
     let client = completed(planned, KINDS[1], CaPurpose::Clients, name)?;
     let rotates = peer.next_certificate.is_some() || client.next_certificate.is_some();
     let value = |authority: &Authority| to_value(authority).map_err(|error| error.to_string());
-    let authorities = Value::object([("peer", value(&peer)?), ("client", value(&client)?)]);
-    planned.set("certificate_authorities", authorities);
-    if planned.get("rotation").is_unknown() {
-        planned.set("rotation", rotates.then_some(TRUSTING));
+    let authorities = object!(AUTHORITIES {
+        peer: value(&peer)?,
+        client: value(&client)?
+    });
+    planned.set(CLUSTER.certificate_authorities(), authorities);
+    if planned.get(CLUSTER.rotation()).is_unknown() {
+        planned.set(CLUSTER.rotation(), rotates.then_some(TRUSTING));
     }
     Ok(())
 }
 
 fn completed(
     planned: &Value,
-    (kind, attribute): (&str, &str),
+    (kind, attribute): (Field<Authority>, Field<String>),
     purpose: CaPurpose,
     name: &ClusterName,
 ) -> Result<Authority, String> {
-    let value = planned.at(&["certificate_authorities", kind]);
-    let made = || match planned.at(&["tls", attribute]).as_str() {
+    let value = planned.get(CLUSTER.certificate_authorities()).get(kind);
+    let made = || match planned.get(CLUSTER.tls()).known(attribute) {
         Some(given) => Ok((given.to_owned(), None)),
         None => Ca::generate(name, purpose, OffsetDateTime::now_utc())
             .map(|ca| (ca.cert_pem().to_owned(), Some(ca.key_pem().expose().to_owned())))
@@ -224,7 +242,7 @@ fn completed(
         });
     }
     let known: Authority = from_value(&value.unknown_as_null()).map_err(|error| error.to_string())?;
-    if !value.get("next_certificate").is_unknown() {
+    if !value.get(AUTHORITY.next_certificate()).is_unknown() {
         return Ok(known);
     }
     let (next, next_private_key) = made()?;

@@ -20,6 +20,8 @@ use crate::shared::members::complaints::Kind;
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::former::{how_to_keep, set_aside};
 use crate::shared::ownership::refounding::TAINTED;
+use crate::shared::schema::cluster::CLUSTER;
+use crate::shared::schema::server::SERVER;
 use crate::shared::servers::{mounted, whereabouts};
 use crate::topology::{ClusterName, Topology};
 
@@ -63,7 +65,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
 }
 
 fn at(server: &str) -> Path {
-    Path::of("servers").key(server)
+    CLUSTER.servers().entry(server)
 }
 
 fn unwritten(name: &str, Failure { cause, why }: &Failure) -> Diagnostic {
@@ -106,7 +108,7 @@ fn former(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
         command.unwrap_or_default()
     );
     let summary = format!("Servers belong to another cluster that is called {cluster}");
-    Diagnostic::error(summary, detail).at(Path::of("servers"))
+    Diagnostic::error(summary, detail).at(CLUSTER.servers())
 }
 
 /// One error for the whole decision, with all servers that stand in its way.
@@ -132,9 +134,9 @@ fn refusals(
         if std::mem::take(&mut is_there) {
             detail.push_str(&how_to_keep(Kind::Etcd, cluster.as_str(), servers));
         }
-        let at = Path::of("servers").key(server);
+        let at = CLUSTER.servers().entry(server);
         let at = match reasons.first() {
-            Some(founding::FoundingRefusal::PortTaken(..)) => at.attribute("peer_port"),
+            Some(founding::FoundingRefusal::PortTaken(..)) => at.join(SERVER.peer_port()),
             _ => at,
         };
         diagnostics.push(Diagnostic::error(format!("Cluster {cluster} can't be founded"), detail).at(at));
@@ -196,7 +198,7 @@ fn vacating(
         1 => format!("The member of server {first} has not left the cluster"),
         _ => "Members must leave the cluster before their servers are removed".to_owned(),
     };
-    Some(Diagnostic::error(summary, detail).at(Path::of("servers")))
+    Some(Diagnostic::error(summary, detail).at(CLUSTER.servers()))
 }
 
 /// What became of servers that the cluster was to be taken off. `cluster` is its name.
@@ -264,7 +266,7 @@ fn untouched(name: &str, why: &Untouched) -> Diagnostic {
     let detail = format!(
         "The remains of a member there were not touched: {why}. Server {name} stays in the state. Apply again."
     );
-    Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(Path::of("servers"))
+    Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(CLUSTER.servers())
 }
 
 fn not_cleared(cluster: &str, name: &str, why: &str) -> Diagnostic {

@@ -7,17 +7,19 @@ use super::servers::{observe, seen};
 use super::{ClusterResource, READ, to_model};
 use crate::membership::founding::known;
 use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::ownership::founded;
+use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::each::{Each, on_each};
 use crate::topology::Topology;
 
 impl ClusterResource {
     /// Whether the cluster of a state was founded, as far as this run has seen its servers.
     pub(super) fn seen_founded(&self, prior: &Value) -> Option<bool> {
-        founded::seen_founded(&self.connections, prior, "token")
+        founded::seen_founded(&self.connections, prior, CLUSTER.token())
     }
 
     /// The same for a plan. The servers are asked if it may hang on that. `None` if they don't say.
@@ -61,8 +63,15 @@ impl ClusterResource {
 
 /// Whether a plan changes anything that hangs on whether the cluster is founded.
 pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
-    let changed = |name: &&str| prior.get(name) != planned.get(name);
-    ["name", "token", "domain", "tls", "servers", "restore"]
-        .iter()
-        .any(changed)
+    let changed = |name: &Field| prior.get(name) != planned.get(name);
+    [
+        CLUSTER.name().any(),
+        CLUSTER.token().any(),
+        CLUSTER.domain().any(),
+        CLUSTER.tls().any(),
+        CLUSTER.servers().any(),
+        CLUSTER.restore().any(),
+    ]
+    .iter()
+    .any(changed)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{ClusterResource, plan};
 use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::Attribute;
@@ -11,23 +12,25 @@ use crate::plugin::value::Value;
 use crate::shared::import::{FoundMember, find, given, refused};
 use crate::shared::model::cluster as model;
 use crate::shared::model::founding::FOUNDED;
+use crate::shared::schema::cluster::CLUSTER;
+use crate::shared::schema::identity::IDENTITY;
 
 /// What identifies a cluster.
 pub(super) fn identity() -> Vec<Attribute> {
     vec![
-        Attribute::string("name").required().describe("Its name."),
-        given::servers_attribute(),
-        given::adopted_from_attribute(),
+        IDENTITY.name().attribute(),
+        IDENTITY.servers().attribute(),
+        IDENTITY.adopted_from().attribute(),
     ]
 }
 
 /// The identity of a state. The servers are for the import only: they come and go.
 pub(super) fn identity_of(state: &Value) -> Value {
-    Value::object([
-        ("name", state.get("name").clone()),
-        ("servers", Value::Null),
-        ("adopted_from", Value::Null),
-    ])
+    object!(IDENTITY {
+        name: state.get(CLUSTER.name()).clone(),
+        servers: Value::Null,
+        adopted_from: Value::Null
+    })
 }
 
 impl ClusterResource {
@@ -45,13 +48,13 @@ impl ClusterResource {
             diagnostics.append(refused("etcd_cluster", "These servers make no cluster."));
             return Err(diagnostics);
         };
-        state.set("id", given.cluster.as_str());
-        state.set("members", plan::members(&topology));
+        state.set(CLUSTER.id(), given.cluster.as_str());
+        state.set(CLUSTER.members(), plan::members(&topology));
         let foreign = given.adopted_from.is_some();
         // What runs was founded, wherever its data is. For the rest, the read that follows looks at the servers.
-        state.set("founding", if foreign { FOUNDED.into() } else { Value::Null });
+        state.set(CLUSTER.founding(), if foreign { FOUNDED.into() } else { Value::Null });
         let keys = self.connections.authority_keys(&given.cluster);
-        let secured = !state.get("certificate_authorities").is_null();
+        let secured = !state.get(CLUSTER.certificate_authorities()).is_null();
         if secured && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
             let lost = "They are on no server; they were in the state that was lost. Nothing changes for the members. But without the keys no \
                           certificate can be issued, and no member can join. The provider also can't change anything for which it has to query the \
@@ -60,7 +63,7 @@ impl ClusterResource {
                           (certificate_authorities). Until then nothing is changed on any server.";
             let detail = if foreign { needed } else { lost };
             let summary = format!("The private keys of the authorities of {} are not known", given.cluster);
-            diagnostics.push(Diagnostic::warning(summary, detail).at(Path::of("certificate_authorities")));
+            diagnostics.push(Diagnostic::warning(summary, detail).at(CLUSTER.certificate_authorities()));
         }
         Ok((state, diagnostics))
     }

@@ -4,55 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::membership::preflight::{Findings, Outcome, percent};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Type};
+use crate::plugin::field::Field;
 use crate::plugin::value::{Number, Value};
 use crate::shared::model::preflight::{PreflightModel, fresh};
+use crate::shared::schema::cluster::{CLUSTER, MEASURED, MEASURED_LINK};
+use crate::shared::schema::server::SERVER;
 use crate::shared::servers::connections::Connections;
 use crate::topology::{Timing, Topology, timing};
 
-/// The attributes `measured` and `source_addresses`.
-pub(super) fn attributes() -> Vec<Attribute> {
-    vec![
-        Attribute::object(
-            "measured",
-            vec![
-                Attribute::number("longest_round_trip_ms")
-                    .computed()
-                    .describe("The longest round trip between two servers, in ms."),
-                Attribute::list_of(
-                    "links",
-                    vec![
-                        Attribute::string("from").computed().describe("The server that connected."),
-                        Attribute::string("to").computed().describe("The server that it connected to."),
-                        Attribute::string("address").computed().describe("Where: address and port."),
-                        Attribute::string("source_address").computed().describe(
-                            "The address that it came from, as the other one saw it. Null where that runs etcd already.",
-                        ),
-                        Attribute::number("round_trip_ms").computed().describe("A round trip, in ms."),
-                        Attribute::number("loss_percent")
-                            .computed()
-                            .describe("How many of a hundred packets were lost, of a few dozen."),
-                    ],
-                )
-                .computed()
-                .describe("Every directed pair that was tried."),
-            ],
-        )
-        .computed()
-        .use_state()
-        .describe("The measurements of the preflight when servers were added. Null if there are none."),
-        Attribute::map("source_addresses", Type::List(Box::new(Type::String)))
-            .computed()
-            .use_state()
-            .describe(
-                "By server: the addresses of its connections, if a NAT changes them. Only etcd 3.4 needs them, as `egress_addresses`.",
-            ),
-    ]
-}
+const TIMING: [Field<i64>; 2] = [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()];
 
-/// Plans both, and the timing: unknown as far as a preflight will tell.
+/// Plans `measured`, `source_addresses` and the timing: unknown as far as a preflight will tell.
 pub(super) fn refine(
     prior: &Value,
     planned: &mut Value,
@@ -62,12 +26,14 @@ pub(super) fn refine(
 ) {
     let checks = PreflightModel::of(planned);
     let fresh = fresh(prior, planned);
-    let alone = planned.get("servers").as_map().is_some_and(|servers| servers.len() < 2);
+    let alone = planned
+        .known(CLUSTER.servers())
+        .is_some_and(|servers| servers.len() < 2);
     let dials = checks.dials() && !alone && fresh.as_ref().is_none_or(|fresh| !fresh.is_empty());
     match topology {
         Some(topology) if !dials => {
             let links = links(prior, topology);
-            let before = prior.at(&["measured", "links"]).as_list().unwrap_or_default();
+            let before = prior.known(CLUSTER.measured().links()).unwrap_or_default();
             if links == before {
                 // As it is, to the last digit; but an address may have been given meanwhile.
                 let sources = if links.is_empty() {
@@ -75,22 +41,22 @@ pub(super) fn refine(
                 } else {
                     source_addresses(&links, topology)
                 };
-                planned.set("source_addresses", sources);
-                planned.set("measured", prior.get("measured").clone());
+                planned.set(CLUSTER.source_addresses(), sources);
+                planned.set(CLUSTER.measured(), prior.get(CLUSTER.measured()).clone());
             } else {
                 put(planned, links, topology);
             }
         }
         _ => {
-            planned.set("measured", Value::Unknown);
-            planned.set("source_addresses", Value::Unknown);
+            planned.set(CLUSTER.measured(), Value::Unknown);
+            planned.set(CLUSTER.source_addresses(), Value::Unknown);
         }
     }
     let new_networks = new_networks(prior, planned);
     let before = before(prior);
     let measures =
         dials && checks.times() && (before.is_none() || new_networks.as_ref().is_none_or(|new| !new.is_empty()));
-    let open = ["heartbeat_interval", "election_timeout"].map(|name| config.get(name).is_null());
+    let open = TIMING.map(|name| config.get(name).is_null());
     if measures && before.is_some() && open.contains(&true) {
         let names = new_networks.map_or_else(
             || "Another network".to_owned(),
@@ -105,7 +71,7 @@ pub(super) fn refine(
             ),
         ));
     }
-    for (name, open) in ["heartbeat_interval", "election_timeout"].into_iter().zip(open) {
+    for (name, open) in TIMING.into_iter().zip(open) {
         if open && measures {
             planned.set(name, Value::Unknown);
         }
@@ -117,18 +83,18 @@ pub(super) fn refine(
 
 /// The timing of the state.
 fn before(prior: &Value) -> Option<Timing> {
-    let number = |name: &str| u32::try_from(prior.get(name).as_i64()?).ok();
+    let number = |name: Field<i64>| u32::try_from(prior.known(name)?).ok();
     Some(Timing {
-        heartbeat_ms: number("heartbeat_interval")?,
-        election_ms: number("election_timeout")?,
+        heartbeat_ms: number(CLUSTER.heartbeat_interval())?,
+        election_ms: number(CLUSTER.election_timeout())?,
     })
 }
 
 /// Sets what the configuration leaves open.
 fn set_timing(planned: &mut Value, computed: Timing, config: &Value) {
-    let values = ["heartbeat_interval", "election_timeout"].map(|name| config.get(name));
+    let values = TIMING.map(|name| config.get(name));
     if values.iter().any(|value| value.is_unknown()) {
-        for (name, value) in ["heartbeat_interval", "election_timeout"].into_iter().zip(values) {
+        for (name, value) in TIMING.into_iter().zip(values) {
             if value.is_null() {
                 planned.set(name, Value::Unknown);
             }
@@ -137,16 +103,16 @@ fn set_timing(planned: &mut Value, computed: Timing, config: &Value) {
     }
     let [heartbeat, election] = values.map(|value| value.as_i64().and_then(|ms| u32::try_from(ms).ok()));
     let timing = computed.with(heartbeat, election);
-    planned.set("heartbeat_interval", i64::from(timing.heartbeat_ms));
-    planned.set("election_timeout", i64::from(timing.election_ms));
+    planned.set(CLUSTER.heartbeat_interval(), i64::from(timing.heartbeat_ms));
+    planned.set(CLUSTER.election_timeout(), i64::from(timing.election_ms));
 }
 
 /// The networks that the state doesn't have; `None` while they are not known.
 fn new_networks(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
     let networks = |block: &Value| -> Option<BTreeSet<String>> {
-        let servers = block.get("servers").as_map()?.values();
+        let servers = block.known(CLUSTER.servers())?.values();
         servers
-            .map(|server| server.get("network").as_str().map(str::to_owned))
+            .map(|server| server.known(SERVER.network()).map(str::to_owned))
             .collect()
     };
     let before = networks(prior).unwrap_or_default();
@@ -155,30 +121,35 @@ fn new_networks(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
 
 /// The measured pairs of the state that are as they were.
 fn links(prior: &Value, topology: &Topology) -> Vec<Value> {
-    let links = prior.at(&["measured", "links"]).as_list().unwrap_or_default();
+    let links = prior.known(CLUSTER.measured().links()).unwrap_or_default();
     let stands = |link: &&Value| {
-        let (from, to) = (link.get("from").as_str(), link.get("to").as_str());
+        let (from, to) = (link.known(MEASURED_LINK.from()), link.known(MEASURED_LINK.to()));
         let dials = from.zip(to).and_then(|(from, to)| topology.dials(from, to).ok());
-        dials.is_some_and(|address| link.get("address").as_str() == Some(address.to_string().as_str()))
+        dials.is_some_and(|address| link.known(MEASURED_LINK.address()) == Some(address.to_string().as_str()))
     };
     links.iter().filter(stands).cloned().collect()
 }
 
 fn put(block: &mut Value, links: Vec<Value>, topology: &Topology) {
     if links.is_empty() {
-        block.set("measured", Value::Null);
-        block.set("source_addresses", Value::Null);
+        block.set(CLUSTER.measured(), Value::Null);
+        block.set(CLUSTER.source_addresses(), Value::Null);
         return;
     }
-    block.set("source_addresses", source_addresses(&links, topology));
-    let longest = longest(&links);
-    let measured = [("longest_round_trip_ms", longest.into()), ("links", Value::List(links))];
-    block.set("measured", Value::object(measured));
+    block.set(CLUSTER.source_addresses(), source_addresses(&links, topology));
+    let longest_round_trip_ms = longest(&links);
+    block.set(
+        CLUSTER.measured(),
+        object!(MEASURED {
+            longest_round_trip_ms,
+            links
+        }),
+    );
 }
 
 /// The longest round trip between two servers, as the state has it.
 pub(super) fn longest_round_trip(state: &Value) -> Option<Duration> {
-    let ms = longest(state.at(&["measured", "links"]).as_list()?)?;
+    let ms = longest(state.known(CLUSTER.measured().links())?)?;
     Duration::try_from_secs_f64(ms / 1000.0).ok()
 }
 
@@ -187,7 +158,7 @@ fn longest(links: &[Value]) -> Option<f64> {
 }
 
 fn round_trip(link: &Value) -> Option<f64> {
-    match link.get("round_trip_ms") {
+    match link.get(MEASURED_LINK.round_trip_ms()) {
         Value::Number(Number::Float(ms)) => Some(*ms),
         Value::Number(Number::Decimal(digits)) => digits.parse().ok(),
         whole => whole.as_i64().and_then(|ms| i32::try_from(ms).ok()).map(f64::from),
@@ -196,14 +167,17 @@ fn round_trip(link: &Value) -> Option<f64> {
 
 /// Has other blocks know what a state, or a plan, says of the round trips. A plan that does not know them yet changes nothing.
 pub(super) fn remember(connections: &Connections, state: &Value) {
-    let Some(links) = state.at(&["measured", "links"]).as_list() else {
+    let Some(links) = state.known(CLUSTER.measured().links()) else {
         return;
     };
     let each = links.iter().filter_map(|link| {
-        let end = |name: &str| link.get(name).as_str().map(str::to_owned);
-        Some(((end("from")?, end("to")?), round_trip(link)?))
+        let end = |name: Field<String>| link.known(name).map(str::to_owned);
+        Some((
+            (end(MEASURED_LINK.from())?, end(MEASURED_LINK.to())?),
+            round_trip(link)?,
+        ))
     });
-    if let Some(token) = state.get("token").as_str() {
+    if let Some(token) = state.known(CLUSTER.token()) {
         connections.session(token).measured_links(each.collect());
     }
 }
@@ -211,7 +185,10 @@ pub(super) fn remember(connections: &Connections, state: &Value) {
 fn source_addresses(links: &[Value], topology: &Topology) -> Value {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for link in links {
-        let (Some(from), Some(source)) = (link.get("from").as_str(), link.get("source_address").as_str()) else {
+        let (Some(from), Some(source)) = (
+            link.known(MEASURED_LINK.from()),
+            link.known(MEASURED_LINK.source_address()),
+        ) else {
             continue;
         };
         let known = topology.find(from).is_ok_and(|(_, server)| {
@@ -242,15 +219,19 @@ pub(super) fn complete(
     let mut diagnostics = Diagnostics::new();
     let mut all = links(prior, topology);
     let found: Vec<Value> = findings.pairs.iter().filter_map(link).collect();
-    let same = |one: &Value, other: &Value| ["from", "to"].iter().all(|end| one.get(end) == other.get(end));
+    let same = |one: &Value, other: &Value| {
+        [MEASURED_LINK.from(), MEASURED_LINK.to()]
+            .iter()
+            .all(|end| one.get(end) == other.get(end))
+    };
     all.retain(|one| !found.iter().any(|other| same(one, other)));
     all.extend(found);
     all.sort_by_key(|link| {
-        let text = |name: &str| link.get(name).as_str().unwrap_or_default().to_owned();
-        (text("from"), text("to"))
+        let text = |name: Field<String>| link.known(name).unwrap_or_default().to_owned();
+        (text(MEASURED_LINK.from()), text(MEASURED_LINK.to()))
     });
     let longest = longest(&all);
-    if ["measured", "source_addresses"]
+    if [CLUSTER.measured().any(), CLUSTER.source_addresses().any()]
         .iter()
         .any(|name| !state.get(name).is_wholly_known())
     {
@@ -258,13 +239,10 @@ pub(super) fn complete(
     }
     let rule = Timing::for_round_trip(longest.unwrap_or(0.0));
     let before = before(prior);
-    if ["heartbeat_interval", "election_timeout"]
-        .iter()
-        .any(|name| state.get(name).is_unknown())
-    {
+    if TIMING.iter().any(|name| state.get(name).is_unknown()) {
         set_timing(state, before.map_or(rule, |before| before.or_longer(rule)), config);
     }
-    let chosen = config.get("election_timeout").as_i64();
+    let chosen = config.known(CLUSTER.election_timeout());
     if let (Some(chosen), Some(longest)) = (chosen, longest)
         && chosen < i64::from(rule.election_ms)
         && longest * 10.0 > 1000.0
@@ -279,7 +257,7 @@ pub(super) fn complete(
                     rule.election_ms
                 ),
             )
-            .at(Path::of("election_timeout")),
+            .at(CLUSTER.election_timeout()),
         );
     }
     diagnostics
@@ -291,14 +269,14 @@ fn link(pair: &crate::membership::preflight::Pair) -> Option<Value> {
     };
     let number = |number: f64| Value::from((number * 10.0).round() / 10.0);
     let loss = trip.packets.and_then(|(sent, lost)| percent(lost, sent));
-    Some(Value::object([
-        ("from", pair.from.as_str().into()),
-        ("to", pair.to.as_str().into()),
-        ("address", pair.address.to_string().into()),
-        ("source_address", trip.source.map(|source| source.to_string()).into()),
-        ("round_trip_ms", trip.round_trip_ms.map(number).into()),
-        ("loss_percent", loss.map(number).into()),
-    ]))
+    Some(object!(MEASURED_LINK {
+        from: pair.from.as_str(),
+        to: pair.to.as_str(),
+        address: pair.address.to_string(),
+        source_address: trip.source.map(|source| source.to_string()),
+        round_trip_ms: trip.round_trip_ms.map(number),
+        loss_percent: loss.map(number)
+    }))
 }
 
 #[cfg(test)]

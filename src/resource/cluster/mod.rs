@@ -51,6 +51,7 @@ use crate::shared::model::{timeouts, unfinished};
 use crate::shared::ownership::founded::as_known;
 use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
+use crate::shared::schema::cluster::{AUTHORITIES, CLUSTER, VIEW};
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
 use crate::topology::{ClusterName, Topology};
@@ -125,9 +126,9 @@ impl ClusterResource {
         if diagnostics.has_errors() {
             return refused(diagnostics);
         }
-        state.set("members", plan::members(&topology));
-        state.set("failure_domains", failure_domains::value(&topology));
-        state.set("links", linking::value(&topology));
+        state.set(CLUSTER.members(), plan::members(&topology));
+        state.set(CLUSTER.failure_domains(), failure_domains::value(&topology));
+        state.set(CLUSTER.links(), linking::value(&topology));
         let fresh = preflight::fresh(&prior, &state).unwrap_or_default();
         let before = match Before::of(&prior) {
             Ok(before) => before,
@@ -187,26 +188,32 @@ impl ClusterResource {
         if let Some(longest) = measured::longest_round_trip(&state) {
             session.measured(longest);
         }
-        if state.get("restored").is_unknown() {
+        if state.get(CLUSTER.restored()).is_unknown() {
             let restored = established.restored.as_ref();
             let restored = restored.map_or(Value::Null, |snapshot| restoring::value(snapshot.facts()));
-            state.set("restored", restored);
+            state.set(CLUSTER.restored(), restored);
         }
-        if state.get("founders").is_unknown() {
+        if state.get(CLUSTER.founders()).is_unknown() {
             let founders = match &established.founders {
                 Some(founders) => Value::List(founders.iter().map(|name| name.as_str().into()).collect()),
-                None => prior.get("founders").clone(),
+                None => prior.get(CLUSTER.founders()).clone(),
             };
-            state.set("founders", founders);
+            state.set(CLUSTER.founders(), founders);
         }
-        if state.get("founding").is_unknown() {
+        if state.get(CLUSTER.founding()).is_unknown() {
             let founded = established.founded;
-            state.set("founding", if founded { FOUNDED } else { PREPARED });
+            state.set(CLUSTER.founding(), if founded { FOUNDED } else { PREPARED });
         }
         diagnostics.append(diagnostics::left(&cluster.name, &established.left));
         if !prior.is_null() {
             let failed = established.failed.keys().cloned().collect();
-            unfinished::put_back(&mut state, &prior, &["members"], &failed, &kept(&established.left));
+            unfinished::put_back(
+                &mut state,
+                &prior,
+                &[CLUSTER.members()],
+                &failed,
+                &kept(&established.left),
+            );
         }
         ApplyResponse {
             state,
@@ -226,7 +233,7 @@ impl ClusterResource {
         let observed = self.observed(cluster, topology).await;
         let mut diagnostics = Diagnostics::new();
         let mut unreached = BTreeMap::new();
-        let mut members = state.get("members").as_map().cloned().unwrap_or_default();
+        let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();
         for (name, outcome) in &observed {
             match outcome {
                 Ok(observation) => {
@@ -236,14 +243,14 @@ impl ClusterResource {
                         peers.clear();
                     }
                     if let Some(member) = members.get_mut(name) {
-                        member.set("peers", peers);
+                        member.set(VIEW.peers(), peers);
                     }
                 }
                 Err(error) => {
                     let taken = if unwritten.contains(name) {
                         // Nothing else would make the next plan show that this server is still to be written to.
                         if let Some(member) = members.get_mut(name) {
-                            member.set("peers", "");
+                            member.set(VIEW.peers(), "");
                         }
                         "It has not got its view yet."
                     } else {
@@ -262,16 +269,16 @@ impl ClusterResource {
         if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
             return (state, error.into());
         }
-        state.set("members", members);
-        state.set("failure_domains", failure_domains::value(topology));
-        state.set("links", linking::value(topology));
+        state.set(CLUSTER.members(), members);
+        state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
+        state.set(CLUSTER.links(), linking::value(topology));
         measured::remember(&self.connections, &state);
         let (founders, servers) = (cluster.founders(), seen(&observed));
         let founded = known(cluster.token(), &founders, &servers);
         if let Some(founded) = founded {
             self.connections.session(cluster.token()).saw_founded(founded);
         }
-        let before = state.get("founding").as_str();
+        let before = state.known(CLUSTER.founding());
         let founding = if before == Some(FOUNDED) {
             // Data that was there once: never founded again, whatever has become of it.
             FOUNDED
@@ -285,7 +292,7 @@ impl ClusterResource {
         } else {
             PREPARED
         };
-        state.set("founding", founding);
+        state.set(CLUSTER.founding(), founding);
         rotation::refresh(&self.connections, cluster, &mut state).await;
         (state, diagnostics)
     }
@@ -296,7 +303,7 @@ fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Dia
     if cluster.token.is_none() {
         cluster.token = Some(random_text()?);
     }
-    planned.set("token", cluster.token());
+    planned.set(CLUSTER.token(), cluster.token());
     let failed = |error: &dyn std::fmt::Display| {
         Diagnostic::error("The certificate authorities could not be made", error.to_string())
     };
@@ -308,7 +315,7 @@ fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Dia
 /// The cluster without its authorities: nothing on the servers depends on them here.
 fn to_model(block: &Value) -> Result<ClusterModel, FormError> {
     let mut block = block.unknown_as_null();
-    block.set("certificate_authorities", Value::Null);
+    block.set(CLUSTER.certificate_authorities(), Value::Null);
     from_value(&block)
 }
 
@@ -339,10 +346,10 @@ impl Resource for ClusterResource {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        let mut diagnostics = timeouts::validate(config);
+        let mut diagnostics = Diagnostics::new();
         model::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics);
         diagnostics.append(plan::timing(config).into_iter().collect());
-        diagnostics.append(restoring::validate(config).into_iter().collect());
+
         diagnostics.append(recovering::validate(config).into_iter().collect());
         diagnostics.append(revoked::validate(config));
         diagnostics
@@ -353,12 +360,12 @@ impl Resource for ClusterResource {
         let known = as_known(&request.prior, founded);
         let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned, &request.config, founded);
         diagnostics.append(restoring::refine(&self.connections.stores(), &known, &mut planned).await);
-        if let Some(name) = planned.get("name").as_str() {
+        if let Some(name) = planned.known(CLUSTER.name()) {
             let AuthorityKeys {
                 peer_private_key: peer,
                 client_private_key: client,
             } = self.connections.authority_keys(name);
-            for (kind, keys) in [("peer", peer), ("client", client)] {
+            for (kind, keys) in [(AUTHORITIES.peer(), peer), (AUTHORITIES.client(), client)] {
                 diagnostics.append(
                     authority_checks::key(&planned, kind, keys.as_deref(), None)
                         .into_iter()
@@ -388,7 +395,7 @@ impl Resource for ClusterResource {
                 .collect(),
         );
         // The plans of its members come after this one, and a member that is to leave is told of it.
-        if let (Some(before), Some(after)) = (request.prior.get("token").as_str(), planned.get("token").as_str())
+        if let (Some(before), Some(after)) = (request.prior.known(CLUSTER.token()), planned.known(CLUSTER.token()))
             && before == after
         {
             self.connections.session(after).keep_cluster();
@@ -408,7 +415,7 @@ impl Resource for ClusterResource {
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let known = as_known(prior, self.seen_founded(prior));
         let diagnostics = refounding::goes(&self.connections, refounding::ETCD, &known);
-        if let Some(token) = prior.get("token").as_str() {
+        if let Some(token) = prior.known(CLUSTER.token()) {
             self.connections.session(token).end_cluster();
         }
         (private, diagnostics)
@@ -441,18 +448,18 @@ impl Resource for ClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "create", CREATE);
+        let within = timeouts::get(&request.planned, CLUSTER.timeouts().create(), CREATE);
         refounding::done(refounding::ETCD, &request.planned);
         self.carry_out(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "update", CREATE);
+        let within = timeouts::get(&request.planned, CLUSTER.timeouts().update(), CREATE);
         self.carry_out(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.prior, "delete", READ);
+        let within = timeouts::get(&request.prior, CLUSTER.timeouts().delete(), READ);
         refounding::done(refounding::ETCD, &request.prior);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);

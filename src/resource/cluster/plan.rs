@@ -6,13 +6,16 @@ use std::fmt;
 use serde_json::Value as Json;
 
 use super::{authorities, failure_domains, measured, recovering};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::linking;
 use crate::shared::model::cluster as model;
 use crate::shared::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::shared::model::renamed::renames;
+use crate::shared::schema::cluster::{CLUSTER, VIEW};
 use crate::topology::{ClusterName, Domain, ServerName, Topology, timing};
 
 /// The computed `members` for a topology: what each server will see.
@@ -27,12 +30,12 @@ pub fn members(topology: &Topology) -> Value {
 fn member(topology: &Topology, server: &ServerName) -> Value {
     let view = topology.view(server).ok();
     let addresses = view.iter().flat_map(|view| &view.addresses);
-    Value::object([
-        ("peer_url", topology.peer_url(server).ok().into()),
-        ("client_url", topology.client_url(server).ok().into()),
-        ("peers", peers(addresses).into()),
-        ("initial_cluster", view.map(|view| view.initial_cluster).into()),
-    ])
+    object!(VIEW {
+        peer_url: topology.peer_url(server).ok(),
+        client_url: topology.client_url(server).ok(),
+        peers: peers(addresses),
+        initial_cluster: view.map(|view| view.initial_cluster)
+    })
 }
 
 /// The addresses that a server uses for others, in one line: a plan has as many lines as the cluster has servers.
@@ -59,38 +62,39 @@ pub fn upgrade(mut state: Json) -> Json {
 /// Refines the plan of a cluster. `founded` is whether it is known to be founded.
 pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option<bool>) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
-    if planned.get("domain").is_unknown() {
+    if planned.get(CLUSTER.domain()).is_unknown() {
         let name = planned
-            .get("name")
-            .as_str()
+            .known(CLUSTER.name())
             .and_then(|name| ClusterName::parse(name).ok());
         if let Some(name) = name {
-            planned.set("domain", Domain::of_cluster(&name).as_str());
+            planned.set(CLUSTER.domain(), Domain::of_cluster(&name).as_str());
         }
     }
-    let name = planned.get("name").clone();
-    planned.set("id", name);
+    let name = planned.get(CLUSTER.name()).clone();
+    planned.set(CLUSTER.id(), name);
     let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
-    planned.set("members", topology.as_ref().map_or(Value::Unknown, members));
+    planned.set(CLUSTER.members(), topology.as_ref().map_or(Value::Unknown, members));
     let domains = topology.as_ref().map_or(Value::Unknown, failure_domains::value);
-    planned.set("failure_domains", domains);
-    planned.set("links", topology.as_ref().map_or(Value::Unknown, linking::value));
+    planned.set(CLUSTER.failure_domains(), domains);
+    planned.set(
+        CLUSTER.links(),
+        topology.as_ref().map_or(Value::Unknown, linking::value),
+    );
     if let Some(topology) = &topology {
         for warning in topology.failure_domains().warnings {
             diagnostics.push(
-                Diagnostic::warning("This cluster is weaker than it looks", warning.to_string())
-                    .at(Path::of("servers")),
+                Diagnostic::warning("This cluster is weaker than it looks", warning.to_string()).at(CLUSTER.servers()),
             );
         }
     }
-    if planned.at(&["tls", "enabled"]).as_bool() == Some(false) {
+    if planned.known(CLUSTER.tls().enabled()) == Some(false) {
         diagnostics.push(
             Diagnostic::warning(
                 "The cluster runs without TLS",
                 "Everyone who reaches the members' ports can read and change everything in it. Use this only if a network of your own protects every \
                  connection.",
             )
-            .at(Path::of("tls").attribute("enabled")),
+            .at(CLUSTER.tls().enabled()),
         );
     }
     authorities::refine(prior, &mut planned, &mut diagnostics);
@@ -103,7 +107,7 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
 }
 
 fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnostics: &mut Diagnostics) {
-    let servers = planned.get("servers").as_map();
+    let servers = planned.known(CLUSTER.servers());
     let names = servers.map(|servers| {
         servers
             .keys()
@@ -111,19 +115,17 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
             .collect::<Vec<_>>()
     });
     let names = names.map_or(Value::Unknown, Value::List);
-    planned.set("adopted_from", prior.get("adopted_from").clone());
+    planned.set(CLUSTER.adopted_from(), prior.get(CLUSTER.adopted_from()).clone());
     if prior.is_null() {
-        planned.set("founders", names);
-        planned.set("founding", PREPARED);
+        planned.set(CLUSTER.founders(), names);
+        planned.set(CLUSTER.founding(), PREPARED);
         return;
     }
     let before = prior
-        .get("servers")
-        .as_map()
+        .known(CLUSTER.servers())
         .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
     let after = planned
-        .get("servers")
-        .as_map()
+        .known(CLUSTER.servers())
         .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
     // What may have been founded is not risked.
     if founded != Some(false) {
@@ -136,13 +138,13 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
     }
     if founded != Some(true) && before != after {
         // Whether it was founded by now, and permits are issued for others, only its servers know.
-        planned.set("founders", Value::Unknown);
-        planned.set("founding", Value::Unknown);
+        planned.set(CLUSTER.founders(), Value::Unknown);
+        planned.set(CLUSTER.founding(), Value::Unknown);
     } else {
-        planned.set("founders", prior.get("founders").clone());
-        let state = prior.get("founding").as_str();
+        planned.set(CLUSTER.founders(), prior.get(CLUSTER.founders()).clone());
+        let state = prior.known(CLUSTER.founding());
         planned.set(
-            "founding",
+            CLUSTER.founding(),
             if state == Some(STRANDED) {
                 PREPARED
             } else {
@@ -155,12 +157,12 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
 /// A change of what makes the cluster may write down that it is founded. Terraform plans again when it applies, in a process that has not refreshed:
 /// what that one may not see is left open.
 pub fn note_founded(prior: &Value, planned: &mut Value, founded: Option<bool>) {
-    let before = prior.get("founding").as_str();
+    let before = prior.known(CLUSTER.founding());
     if founded == Some(true)
         && before.is_some_and(|before| before != FOUNDED)
         && super::founded::is_at_stake(prior, planned)
     {
-        planned.set("founding", Value::Unknown);
+        planned.set(CLUSTER.founding(), Value::Unknown);
     }
 }
 
@@ -177,30 +179,30 @@ fn nobody_stays(before: &[String], renames: bool) -> Diagnostic {
          was changed. {way}",
         before.join(", ")
     );
-    Diagnostic::error("A cluster can't change all its servers at once", detail).at(Path::of("servers"))
+    Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
 }
 
 /// What makes a cluster another one would found that one on servers that hold the first one's data.
 pub(super) fn refuse_refounding(prior: &Value, planned: &Value) -> Diagnostics {
-    let tls = |block: &Value| block.at(&["tls", "enabled"]).as_bool().unwrap_or(true);
-    let text = |block: &Value, name: &str| block.get(name).as_str().map(str::to_owned);
-    let changed = |name: &str| text(planned, name).is_some() && text(planned, name) != text(prior, name);
+    let tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
+    let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
+    let changed = |name: Field<String>| text(planned, name).is_some() && text(planned, name) != text(prior, name);
     // A recovery takes another token.
     let recovers = recovering::of(prior, planned).is_some();
-    let mut attributes: Vec<Path> = ["name", "token", "domain"]
+    let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
         .into_iter()
-        .filter(|name| changed(name) && !(recovers && *name == "token"))
-        .map(Path::of)
+        .filter(|name| changed(*name) && !(recovers && *name == CLUSTER.token()))
+        .map(Field::any)
         .collect();
     if tls(prior) != tls(planned) {
-        attributes.push(Path::of("tls").attribute("enabled"));
+        attributes.push(CLUSTER.tls().enabled().any());
     }
-    let refuse = |path: Path| {
+    let refuse = |path: Field| {
         let detail = format!(
             "Its members run and hold data. With another {path} it would be another cluster, and empty. Nothing was changed. Write {path} as it \
              was{before}. For another cluster next to it, add another etcd_cluster, with its own name, servers and ports.",
             before = prior
-                .get(&path.to_string())
+                .get(path)
                 .as_str()
                 .map_or_else(String::new, |before| format!(" ({before:?})")),
         );
@@ -214,14 +216,17 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
     let longest = i64::from(timing::LONGEST_ELECTION_MS);
     let beats = i64::from(timing::HEARTBEATS_IN_ELECTION);
     // Where one is left open it follows the other, as far as etcd starts with it.
-    let (heartbeat, election) = match (config.get("heartbeat_interval"), config.get("election_timeout")) {
+    let (heartbeat, election) = match (
+        config.get(CLUSTER.heartbeat_interval()),
+        config.get(CLUSTER.election_timeout()),
+    ) {
         (Value::Null, Value::Null) => return None,
         // Terraform's numbers may be fractions, or larger than any that is counted here.
-        (Value::Number(_), _) if config.get("heartbeat_interval").as_i64().is_none() => {
-            return Some(not_whole("heartbeat_interval", longest / beats));
+        (Value::Number(_), _) if config.known(CLUSTER.heartbeat_interval()).is_none() => {
+            return Some(not_whole(CLUSTER.heartbeat_interval(), longest / beats));
         }
-        (_, Value::Number(_)) if config.get("election_timeout").as_i64().is_none() => {
-            return Some(not_whole("election_timeout", longest));
+        (_, Value::Number(_)) if config.known(CLUSTER.election_timeout()).is_none() => {
+            return Some(not_whole(CLUSTER.election_timeout(), longest));
         }
         (Value::Null, election) => ((election.as_i64()? / beats).max(1), election.as_i64()?),
         (heartbeat, Value::Null) => (heartbeat.as_i64()?, longest),
@@ -229,48 +234,48 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
     };
     let problem = if heartbeat < 1 {
         (
-            "heartbeat_interval",
+            CLUSTER.heartbeat_interval(),
             format!("{heartbeat} ms is too short: it has to be 1 at least."),
         )
     } else if heartbeat > longest / beats {
         let text = format!("{heartbeat} ms is too long: it has to be {} at most.", longest / beats);
-        ("heartbeat_interval", text)
+        (CLUSTER.heartbeat_interval(), text)
     } else if election < beats * heartbeat {
         let least = beats * heartbeat;
         let text = format!(
             "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd wants {least} at least. A good value is ten times the \
              longest round trip between members."
         );
-        ("election_timeout", text)
+        (CLUSTER.election_timeout(), text)
     } else if election > longest {
         (
-            "election_timeout",
+            CLUSTER.election_timeout(),
             format!("{election} ms is too long: etcd accepts {longest} at most."),
         )
     } else {
         return None;
     };
-    Some(Diagnostic::error(format!("Invalid {}", problem.0), problem.1).at(Path::of(problem.0)))
+    Some(Diagnostic::error(format!("Invalid {}", problem.0), problem.1).at(problem.0))
 }
 
-fn not_whole(attribute: &str, longest: i64) -> Diagnostic {
+fn not_whole(attribute: Field<i64>, longest: i64) -> Diagnostic {
     let text = format!("It has to be a whole number of ms, {longest} at most.");
-    Diagnostic::error(format!("Invalid {attribute}"), text).at(Path::of(attribute))
+    Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute)
 }
 
 /// The changed attributes that need a new cluster. Peer URLs carry the scheme and are the members' identity, so TLS can't be switched on one that exists.
 /// Another token is a recovery's to give.
 pub(super) fn another_cluster(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
-    let enabled = |block: &Value| block.at(&["tls", "enabled"]).as_bool().unwrap_or(true);
+    let enabled = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let mut paths = Vec::new();
     if prior.is_null() {
         return paths;
     }
     if enabled(prior) != enabled(config) {
-        paths.push(Path::of("tls").attribute("enabled"));
+        paths.push(CLUSTER.tls().enabled().to_path());
     }
-    if prior.get("token") != planned.get("token") && !recovers {
-        paths.push(Path::of("token"));
+    if prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()) && !recovers {
+        paths.push(CLUSTER.token().to_path());
     }
     paths
 }

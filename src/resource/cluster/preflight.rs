@@ -8,17 +8,19 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub use crate::shared::model::preflight::{PreflightModel, at_another_port, attribute, fresh};
+pub use crate::shared::model::preflight::{PreflightModel, at_another_port, fresh};
 pub use reading::checked;
 use reading::{only_dialled, probed};
 
 use super::observation::Observation;
 use crate::host::{Output, PRIVILEGE, RunError, Script};
-use crate::membership::preflight::{CHECKS, Findings, Firewall, Outcome, Pair, Server, Severity, Verdict, table};
+use crate::membership::preflight::{
+    CHECKS, Findings, Firewall, Outcome, PORTS, Pair, Server, Severity, Verdict, table,
+};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::ownership::random::random_text;
+use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::dialling::{self, Target};
 use crate::shared::servers::each::{Each, StepError, on_each};
@@ -113,7 +115,7 @@ impl<'a> Preflight<'a> {
     /// Leaves out of what was observed what is not to be looked at.
     pub fn forget(&self, observed: &mut Each<Observation>) {
         for observation in observed.values_mut().flatten() {
-            if !self.checks.is_on("ports") {
+            if !self.checks.is_on(PORTS.name) {
                 observation.holding.ports_taken.clear();
             }
         }
@@ -339,7 +341,7 @@ impl<'a> Preflight<'a> {
 /// Puts what stands in the way into words, as one error, and what may be lived with as one warning.
 pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let at = Path::of("servers");
+    let at = CLUSTER.servers().to_path();
     if verdict.refuses() {
         let summary = format!("The servers of cluster {cluster} are not ready");
         diagnostics.push(Diagnostic::error(summary, explain(verdict)).at(at.clone()));

@@ -6,7 +6,6 @@ use std::fmt::Write as _;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use super::servers::observe;
@@ -16,57 +15,23 @@ use crate::etcd::put_away::{self, Further};
 use crate::host::{Host, PRIVILEGE, RunError, Script};
 use crate::membership::recovery::{Holding, RecoveryRefusal, Seen, Wanted, acknowledgement};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
 use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::{Value, from_value};
 use crate::reconcile::clear::Failure;
 use crate::reconcile::recover::{Backend, Obstacle, recover};
 use crate::shared::members::borrowing::borrow;
 use crate::shared::model::founding::FOUNDED;
+use crate::shared::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::shared::servers::each::{on_each, root_file, stamp};
 use crate::topology::ClusterName;
 
-/// The attribute `recovery`.
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct RecoveryModel {
-    /// The server whose data the cluster goes on from.
-    pub survivor: String,
-    /// The servers that are gone for good.
-    #[serde(default)]
-    pub lost: BTreeSet<String>,
-    /// That the user knows.
-    pub accept_data_loss: String,
-}
-
-/// The schema of `recovery`.
-pub(super) fn attribute() -> Attribute {
-    Attribute::object(
-        "recovery",
-        vec![
-            Attribute::string("survivor")
-                .required()
-                .describe("The server whose member's data the cluster continues with. It stays in `servers`."),
-            Attribute::list("lost", Type::String)
-                .required()
-                .describe("The servers that are gone for good, and are in `servers` no longer."),
-            Attribute::string("accept_data_loss").required().describe(
-                "Confirms the loss, with the text that the error shows if it is missing: `<cluster> goes on from <survivor>, and what only <lost> \
-                 had is lost`.",
-            ),
-        ],
-    )
-    .describe(
-        "Recovers a cluster whose quorum is lost for good, from one member that is left. The result is a new cluster under the old name. Refused \
-         while there may be a quorum. See the guide on disaster recovery.",
-    )
-}
-
 fn at() -> Path {
-    Path::of("recovery")
+    CLUSTER.recovery().to_path()
 }
 
 fn model_of(block: &Value) -> Option<RecoveryModel> {
-    let recovery = block.get("recovery");
+    let recovery = block.get(CLUSTER.recovery());
     if recovery.is_null() || !recovery.is_wholly_known() {
         return None;
     }
@@ -76,25 +41,25 @@ fn model_of(block: &Value) -> Option<RecoveryModel> {
 /// Checks what the configuration alone tells.
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let model = model_of(config)?;
-    let cluster = config.get("name").as_str()?;
-    let wrong = |attribute: &str, text: String| {
-        Some(Diagnostic::error("This can't be recovered", text).at(at().attribute(attribute)))
+    let cluster = config.known(CLUSTER.name())?;
+    let wrong = |attribute: Field, text: String| {
+        Some(Diagnostic::error("This can't be recovered", text).at(at().join(attribute)))
     };
-    let servers = config.get("servers").as_map();
+    let servers = config.known(CLUSTER.servers());
     if let Some(servers) = servers {
         if !servers.contains_key(&model.survivor) {
             let text = format!(
                 "{:?} has to be one of `servers`: the cluster continues with its data.",
                 model.survivor
             );
-            return wrong("survivor", text);
+            return wrong(RECOVERY.survivor().any(), text);
         }
         if let Some(name) = model.lost.iter().find(|name| servers.contains_key(*name)) {
             let text = format!(
                 "{name:?} is gone for good, by this, and it is in `servers` too. If the cluster is still to be recovered, take it out of `servers`, with its \
                  `etcd_server` and `etcd_member`. If the cluster has been recovered, take `recovery` out of the configuration."
             );
-            return wrong("lost", text);
+            return wrong(RECOVERY.lost().any(), text);
         }
     }
     let words = acknowledgement(cluster, &model.survivor, &model.lost);
@@ -104,7 +69,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
              that is what you want, write: accept_data_loss = {words:?}",
             model.survivor
         );
-        return wrong("accept_data_loss", text);
+        return wrong(RECOVERY.accept_data_loss().any(), text);
     }
     None
 }
@@ -140,12 +105,12 @@ pub(super) fn is_made(cluster: &str, recovery: &Planned) -> Diagnostic {
 
 /// The recovery that a plan or an apply is to make, if it is one: what stands in the state already has been made.
 pub(super) fn of(prior: &Value, planned: &Value) -> Option<Planned> {
-    if prior.is_null() || prior.get("recovery") == planned.get("recovery") {
+    if prior.is_null() || prior.get(CLUSTER.recovery()) == planned.get(CLUSTER.recovery()) {
         return None;
     }
     let model = model_of(planned)?;
-    let before = prior.get("token").as_str()?.to_owned();
-    let after = match planned.get("token").as_str() {
+    let before = prior.known(CLUSTER.token())?.to_owned();
+    let after = match planned.known(CLUSTER.token()) {
         // The user's own, or that of the plan.
         Some(token) if token != before => token.to_owned(),
         _ => next_token(&before, &model),
@@ -168,7 +133,7 @@ fn next_token(before: &str, model: &RecoveryModel) -> String {
 /// Refines the plan of a recovery: another token, and one founder.
 pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Option<Planned>, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
-    if prior.is_null() && !planned.get("recovery").is_null() {
+    if prior.is_null() && !planned.get(CLUSTER.recovery()).is_null() {
         let text = "The plan creates this cluster, so there is nothing to recover. Take `recovery` out. To found a cluster from a snapshot, use \
             `restore`.";
         diagnostics.push(Diagnostic::error("There is nothing to recover", text).at(at()));
@@ -176,49 +141,51 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
     let Some(recovery) = of(prior, planned) else {
         return (None, diagnostics);
     };
-    let mut refuse = |attribute: &str, text: String| {
-        diagnostics.push(Diagnostic::error("This can't be recovered", text).at(at().attribute(attribute)));
+    let mut refuse = |attribute: Field, text: String| {
+        diagnostics.push(Diagnostic::error("This can't be recovered", text).at(at().join(attribute)));
     };
     let names = |block: &Value| {
         block
-            .get("servers")
-            .as_map()
+            .known(CLUSTER.servers())
             .map(|servers| servers.keys().cloned().collect::<BTreeSet<String>>())
     };
-    if !prior.get("adopted_from").is_null() {
+    if !prior.get(CLUSTER.adopted_from()).is_null() {
         let text =
             "The cluster was made by other means, and its members have other identities than this provider gives.";
-        refuse("survivor", text.to_owned());
+        refuse(RECOVERY.survivor().any(), text.to_owned());
     }
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
         let wanted = &recovery.wanted;
         if !before.contains(&wanted.survivor) {
             refuse(
-                "survivor",
+                RECOVERY.survivor().any(),
                 format!("{:?} was not a server of the cluster.", wanted.survivor),
             );
         }
         if let Some(name) = wanted.lost.difference(&before).next() {
-            refuse("lost", format!("{name:?} was not a server of the cluster."));
+            refuse(
+                RECOVERY.lost().any(),
+                format!("{name:?} was not a server of the cluster."),
+            );
         }
         if let Some(name) = before.difference(&after).find(|name| !wanted.lost.contains(*name)) {
             let text = format!(
                 "{name:?} is to leave `servers` too, and is not named here. If it is gone for good, name it. If not, remove it in a later apply."
             );
-            refuse("lost", text);
+            refuse(RECOVERY.lost().any(), text);
         }
     }
-    let own = config.get("token").as_str();
+    let own = config.known(CLUSTER.token());
     if own.is_some_and(|token| token == recovery.wanted.before) {
         let text = "The recovered cluster is a new one, so that no member of the old one can come back into it. Set another token.";
-        diagnostics.push(Diagnostic::error("The token has to be another one", text).at(Path::of("token")));
+        diagnostics.push(Diagnostic::error("The token has to be another one", text).at(CLUSTER.token()));
     } else {
-        planned.set("token", recovery.wanted.after.as_str());
+        planned.set(CLUSTER.token(), recovery.wanted.after.as_str());
     }
     let founders = vec![Value::from(recovery.wanted.survivor.as_str())];
-    planned.set("founders", Value::List(founders));
+    planned.set(CLUSTER.founders(), Value::List(founders));
     // The state may be from before its members came. Whether the survivor has data to go on from its server says.
-    planned.set("founding", FOUNDED);
+    planned.set(CLUSTER.founding(), FOUNDED);
     (Some(recovery), diagnostics)
 }
 
@@ -339,7 +306,7 @@ fn not_ready(name: &str, why: &str) -> Diagnostic {
     let text = format!(
         "Its member could not be stopped: {why}. The survivor was not touched. The next apply continues from here."
     );
-    Diagnostic::error(format!("Server {name} is not ready"), text).at(Path::of("servers").key(name))
+    Diagnostic::error(format!("Server {name} is not ready"), text).at(CLUSTER.servers().entry(name))
 }
 
 fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> Diagnostics {
@@ -353,10 +320,10 @@ fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> 
             text.push_str(&way);
         }
         let attribute = match reasons.first() {
-            Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_)) => "lost",
-            _ => "survivor",
+            Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_)) => RECOVERY.lost().any(),
+            _ => RECOVERY.survivor().any(),
         };
-        Diagnostic::error(format!("Cluster {cluster} can't be recovered"), text).at(at().attribute(attribute))
+        Diagnostic::error(format!("Cluster {cluster} can't be recovered"), text).at(at().join(attribute))
     });
     refused.collect()
 }

@@ -14,6 +14,7 @@ use crate::plugin::value::Value;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::model::renamed::{models, shifted};
+use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::whereabouts;
 
@@ -26,7 +27,7 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
     if shifted.is_empty() {
         return None;
     }
-    if prior.get("founding").as_str() != Some(FOUNDED) {
+    if prior.known(CLUSTER.founding()) != Some(FOUNDED) {
         return None;
     }
     let before = Before::of(prior).ok()??;

@@ -8,97 +8,45 @@ use futures::future::join_all;
 use crate::etcd::restoring::{Order, snapshot_folder};
 use crate::etcd::snapshot::Facts;
 use crate::host::{Host, Script, Upload};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster::{ClusterModel, RestoreModel};
 use crate::shared::model::founding::FOUNDED;
+use crate::shared::schema::cluster::{CLUSTER, RESTORED};
 use crate::shared::servers::connections::Connections;
 use crate::shared::snapshot::stores::{Fetched, Stores};
 use crate::topology::{ClusterName, Topology};
 
-/// The attribute `restore`.
-pub(super) fn attribute() -> Attribute {
-    Attribute::object(
-        "restore",
-        vec![
-            Attribute::string("snapshot_file")
-                .required()
-                .describe("The snapshot: a file on this machine, or `s3://bucket/key`. If it is encrypted, the provider needs `age_identity`."),
-            Attribute::number("bump_revision").describe(
-                "The number by which the revision is raised. Everything before it is marked as compacted. So clients that watch the cluster notice \
-                 that it went back, and Kubernetes needs that. Give more than the revisions that were lost, such as `1000000000`, and \
-                 `1000000000000000` at most. Needs etcd 3.6, or a later release of 3.5. Default: not at all.",
-            ),
-        ],
-    )
-    .describe(
-        "Founds the cluster from a snapshot, as a new cluster with a token of its own. It has an effect only when the cluster is created.",
-    )
-}
-
-/// The attribute `restored`.
-pub(super) fn computed() -> Attribute {
-    let attributes = vec![
-        Attribute::string("sha256")
-            .computed()
-            .describe("The SHA-256 of the file, in hexadecimal."),
-        Attribute::number("revision")
-            .computed()
-            .describe("The revision of the newest change in it."),
-        Attribute::number("size").computed().describe("Its size in bytes."),
-    ];
-    Attribute::object("restored", attributes)
-        .computed()
-        .use_state()
-        .describe("The snapshot that it was founded from. Null for a cluster that was founded empty.")
-}
-
 /// A snapshot as `restored` has it.
 pub(super) fn value(facts: &Facts) -> Value {
-    Value::object([
-        ("sha256", facts.sha256.as_str().into()),
-        ("revision", facts.revision.into()),
-        ("size", i64::try_from(facts.size).unwrap_or(i64::MAX).into()),
-    ])
-}
-
-/// By how much a revision may be raised. With a larger number it could overflow in etcd.
-const BUMP: std::ops::RangeInclusive<i64> = 1..=1_000_000_000_000_000;
-
-/// Checks what the configuration alone tells.
-pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
-    let bump = config.at(&["restore", "bump_revision"]);
-    let wrong = !bump.is_null() && !bump.is_unknown() && bump.as_i64().is_none_or(|bump| !BUMP.contains(&bump));
-    let text = "It has to be a whole number from 1 to 1000000000000000: etcd counts no further than 2^63. Leave it out to keep the revision as it is in the snapshot.";
-    wrong.then(|| Diagnostic::error("Invalid bump_revision", text).at(at().attribute("bump_revision")))
-}
-
-fn at() -> Path {
-    Path::of("restore")
+    object!(RESTORED {
+        sha256: facts.sha256.as_str(),
+        revision: facts.revision,
+        size: i64::try_from(facts.size).unwrap_or(i64::MAX)
+    })
 }
 
 /// Refines the plan: what the file is, where a cluster is to be founded from it; and that it is of no use to one that is there.
 pub(super) async fn refine(stores: &Stores, prior: &Value, planned: &mut Value) -> Diagnostics {
     if !prior.is_null() {
-        planned.set("restored", prior.get("restored").clone());
+        planned.set(CLUSTER.restored(), prior.get(CLUSTER.restored()).clone());
         return changed(prior, planned).into_iter().collect();
     }
-    let restore = planned.get("restore");
+    let restore = planned.get(CLUSTER.restore());
     if restore.is_null() {
-        planned.set("restored", Value::Null);
+        planned.set(CLUSTER.restored(), Value::Null);
         return Diagnostics::new();
     }
     let model = from_value::<RestoreModel>(&restore.unknown_as_null());
     let model = model.ok().filter(|model| stores.can_fetch(&model.snapshot_file));
     let (true, Some(model)) = (restore.is_wholly_known(), model) else {
-        planned.set("restored", Value::Unknown);
+        planned.set(CLUSTER.restored(), Value::Unknown);
         return Diagnostics::new();
     };
     match stores.fetch(&model.snapshot_file).await {
         Ok(fetched) => {
-            planned.set("restored", value(&fetched.facts));
+            planned.set(CLUSTER.restored(), value(&fetched.facts));
             Diagnostics::new()
         }
         Err(why) => unusable(&why.to_string()).into(),
@@ -106,14 +54,14 @@ pub(super) async fn refine(stores: &Stores, prior: &Value, planned: &mut Value) 
 }
 
 fn changed(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let (before, after) = (prior.get("restore"), planned.get("restore"));
+    let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
     if before == after {
         return None;
     }
-    if prior.get("founding").as_str() == Some(FOUNDED) {
+    if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
         let text = "The cluster was founded before, and keeps the data that it has. `restore` has no effect any more, and nothing is restored. To go \
                     back to a snapshot, follow \"Go back to a snapshot\" in the guide on disaster recovery.";
-        return (!after.is_null()).then(|| Diagnostic::warning("Nothing is restored", text).at(at()));
+        return (!after.is_null()).then(|| Diagnostic::warning("Nothing is restored", text).at(CLUSTER.restore()));
     }
     let text = "Its servers know what to found it from, and may have begun. Put `restore` back as it was and apply. Nothing was changed.";
     Some(
@@ -121,14 +69,14 @@ fn changed(prior: &Value, planned: &Value) -> Option<Diagnostic> {
             "A cluster that is being founded can't be founded from something else",
             text,
         )
-        .at(at()),
+        .at(CLUSTER.restore()),
     )
 }
 
 /// Says why a snapshot can't be used.
 pub(super) fn unusable(why: &str) -> Diagnostic {
     let text = format!("{why}. Nothing was changed on any server.");
-    Diagnostic::error("This snapshot can't be restored", text).at(at().attribute("snapshot_file"))
+    Diagnostic::error("This snapshot can't be restored", text).at(CLUSTER.restore().snapshot_file())
 }
 
 /// A snapshot that a cluster is founded from.

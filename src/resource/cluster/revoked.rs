@@ -3,18 +3,18 @@
 use super::rotation;
 use crate::etcd::certificates::{Serial, parse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::schema::cluster::{CLUSTER, TLS};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
 
 /// Checks what the configuration alone tells.
 pub(super) fn validate(config: &Value) -> Diagnostics {
-    let tls = config.get("tls");
-    let at = Path::of("tls").attribute("revoked");
-    let listed = tls.get("revoked").as_list().unwrap_or_default();
-    if !listed.is_empty() && tls.get("enabled").as_bool() == Some(false) {
+    let tls = config.get(CLUSTER.tls());
+    let at = CLUSTER.tls().revoked().to_path();
+    let listed = tls.known(TLS.revoked()).unwrap_or_default();
+    if !listed.is_empty() && tls.known(TLS.enabled()) == Some(false) {
         let text = "Without TLS there are no certificates, and none can be refused.";
         return Diagnostic::error("Nothing to revoke", text).at(at).into();
     }
@@ -60,7 +60,7 @@ pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) ->
                 );
                 diagnostics.push(
                     Diagnostic::error("A certificate that is in use can't be revoked", detail)
-                        .at(Path::of("tls").attribute("revoked")),
+                        .at(CLUSTER.tls().revoked()),
                 );
             }
         }

@@ -6,15 +6,17 @@ use crate::host::{Host, Output, RunError, Script};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::k3s::TRUST;
 use crate::shared::model::cluster::{Authorities, ClusterModel};
+use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
 
 /// Moves `rotation` on, if every server has done the step that the state stands for.
 pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, state: &mut Value) {
-    let Some(step) = state.get("rotation").as_str().map(str::to_owned) else {
+    let Some(step) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
         return;
     };
-    let Ok(authorities) = from_value::<Authorities>(&state.get("certificate_authorities").unknown_as_null()) else {
+    let Ok(authorities) = from_value::<Authorities>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null())
+    else {
         return;
     };
     let seen = on_each(
@@ -31,7 +33,7 @@ pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, s
         ISSUING if all(&|output| is_issued(output, &authorities)) => ISSUED,
         _ => return,
     };
-    state.set("rotation", next);
+    state.set(CLUSTER.rotation(), next);
 }
 
 /// The certificates of a server.

@@ -11,10 +11,10 @@ use crate::etcd::{program, restoring};
 use crate::host::{Host, Output, PRIVILEGE, Script};
 use crate::membership::recovery::{Log, Wanted};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::shared::members::borrowing::borrow;
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{root_file, stamp};
 use crate::shared::servers::ports;
@@ -54,7 +54,7 @@ pub(super) fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) ->
     let text = format!("{why}. Its data was not deleted, and the next apply continues from here.");
     let summary = format!("The cluster {cluster} is not recovered from server {name} yet");
     Diagnostic::error(summary, text)
-        .at(Path::of("recovery").attribute("survivor"))
+        .at(CLUSTER.recovery().survivor())
         .into()
 }
 

@@ -7,6 +7,8 @@ use super::authorities::{ISSUING, TRUSTING, refine};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::model::authority_checks::{check, key};
+use crate::shared::schema::cluster::AUTHORITIES;
+use crate::shared::schema::member::MEMBER;
 
 /// An authority, what it is signed by, and when it ends.
 struct Made {
@@ -215,7 +217,8 @@ fn a_key_that_does_not_fit_is_refused() {
     };
     let steady = cluster(Value::Null);
     let (right, wrong) = (one.key.serialize_pem(), other.key.serialize_pem());
-    let refused = |planned: &Value, keys: &str| key(planned, "peer", Some(keys), None).map(|one| one.detail);
+    let refused =
+        |planned: &Value, keys: &str| key(planned, AUTHORITIES.peer(), Some(keys), None).map(|one| one.detail);
     assert_eq!(refused(&steady, &right), None);
     assert_eq!(refused(&steady, &format!("{wrong}{right}")), None);
     assert!(
@@ -225,13 +228,22 @@ fn a_key_that_does_not_fit_is_refused() {
     );
     assert!(refused(&steady, "secret").unwrap().contains("not in PEM form"));
     let given = "peer_ca_private_key_wo";
-    let of_member = key(&steady, "peer", Some(&wrong), Some(given)).unwrap();
+    let of_member = key(
+        &steady,
+        AUTHORITIES.peer(),
+        Some(&wrong),
+        Some(MEMBER.peer_ca_private_key_wo()),
+    )
+    .unwrap();
     assert!(of_member.detail.starts_with(given), "{}", of_member.detail);
     // While one takes the place of the other both are needed.
     let rotating = cluster(other.pem.as_str().into());
     assert_eq!(refused(&rotating, &format!("{wrong}{right}")), None);
     assert!(refused(&rotating, &right).is_some());
-    assert!(key(&steady, "peer", None, None).is_none() && key(&steady, "client", Some(&wrong), None).is_none());
+    assert!(
+        key(&steady, AUTHORITIES.peer(), None, None).is_none()
+            && key(&steady, AUTHORITIES.client(), Some(&wrong), None).is_none()
+    );
 }
 
 #[test]

@@ -13,7 +13,6 @@ use crate::membership::k3s::Data;
 use crate::membership::vacating::VacatingRefusal;
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::reconcile::clear::{Clear, Cleared, Failure, Left, Members};
 use crate::shared::k3s::model::K3sClusterModel;
@@ -24,6 +23,7 @@ use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::renamed;
 use crate::shared::ownership::refounding::TAINTED;
+use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, on_each, stamp};
 use crate::shared::servers::mounted;
@@ -46,8 +46,8 @@ impl Before {
             return None;
         }
         Some(Self {
-            whole: whole(prior, prior.get("addresses"), &mut Diagnostics::new())?,
-            founded: prior.get("founding").as_str() == Some(FOUNDED),
+            whole: whole(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
+            founded: prior.known(K3S_CLUSTER.founding()) == Some(FOUNDED),
         })
     }
 
@@ -83,7 +83,7 @@ pub(super) fn places(
     observed: &Each<Observation>,
 ) -> BTreeMap<String, Server> {
     let moved = |name: &str| {
-        let there = prior.at(&["servers", name]);
+        let there = prior.get(K3S_CLUSTER.servers()).entry(name);
         there.is_null()
     };
     whereabouts::servers(&whole.topology, moved, |name| {
@@ -155,7 +155,7 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
         [(name, _)] => format!("The cluster is still in use on server {name}"),
         _ => "The cluster is still in use on servers that are to go".to_owned(),
     };
-    Some(Diagnostic::error(summary, detail).at(Path::of("servers")))
+    Some(Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers()))
 }
 
 impl K3sClusterResource {
@@ -186,7 +186,8 @@ impl K3sClusterResource {
              and repeat the command.",
             running.join(", ")
         );
-        (!running.is_empty()).then(|| Diagnostic::error("The cluster is still in use", detail).at(Path::of("service")))
+        (!running.is_empty())
+            .then(|| Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service()))
     }
 }
 
@@ -297,13 +298,13 @@ fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
 }
 
 fn error(server: &str, summary: String, detail: String) -> Diagnostic {
-    Diagnostic::error(summary, detail).at(Path::of("servers").key(server))
+    Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(server))
 }
 
 fn remains_of(name: &str, why: &str) -> Diagnostic {
     let detail =
         format!("The rest of k3s there was not touched: {why}. Server {name} stays in the state. Apply again.");
-    Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(Path::of("servers"))
+    Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(K3S_CLUSTER.servers())
 }
 
 fn not_cleared(cluster: &K3sClusterModel, name: &str, why: &str) -> Diagnostic {

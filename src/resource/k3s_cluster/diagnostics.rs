@@ -6,11 +6,11 @@ use super::clearing;
 use crate::membership::founding::FoundingRefusal;
 use crate::membership::k3s::K3sRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::reconcile::establish::{Established, Obstacle};
 use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::members::complaints::Kind;
 use crate::shared::ownership::former;
+use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::whereabouts;
 
 /// The errors of a change that was refused before anything was written. `checks` has those of the last checks.
@@ -27,7 +27,7 @@ pub(super) fn refusal(cluster: &K3sClusterModel, obstacle: &Obstacle, checks: Op
 
 /// The errors and warnings about single servers, after a change.
 pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) -> Diagnostics {
-    let at = |name: &str| Path::of("servers").key(name);
+    let at = |name: &str| K3S_CLUSTER.servers().entry(name);
     let mut all: Diagnostics = former::set_aside(Kind::K3s, &cluster.name, &done.aside)
         .into_iter()
         .collect();
@@ -61,7 +61,7 @@ fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<Foundi
             detail.push_str(&former::how_to_keep(Kind::K3s, name, &cluster.servers));
         }
         Diagnostic::error(format!("k3s cluster {name} can't be on these servers"), detail)
-            .at(Path::of("servers").key(server))
+            .at(K3S_CLUSTER.servers().entry(server))
     });
     all.collect()
 }

@@ -2,15 +2,17 @@
 
 use super::{K3sClusterResource, READ, to_model};
 use crate::membership::k3s::known;
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::k3s::observe;
 use crate::shared::ownership::founded;
+use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::each::on_each;
 
 impl K3sClusterResource {
     /// Whether the cluster of a state was founded, as far as this run has seen its servers.
     pub(super) fn seen_founded(&self, prior: &Value) -> Option<bool> {
-        founded::seen_founded(&self.connections, prior, "id")
+        founded::seen_founded(&self.connections, prior, K3S_CLUSTER.id())
     }
 
     /// The same for a plan. The servers are asked if it may hang on that. `None` if they don't say.
@@ -43,6 +45,13 @@ impl K3sClusterResource {
 
 /// Whether a plan changes anything that hangs on whether the cluster is founded.
 pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
-    let changed = |name: &&str| prior.get(name) != planned.get(name);
-    ["name", "token", "datastore", "servers"].iter().any(changed)
+    let changed = |name: &Field| prior.get(name) != planned.get(name);
+    [
+        K3S_CLUSTER.name().any(),
+        K3S_CLUSTER.token().any(),
+        K3S_CLUSTER.datastore().any(),
+        K3S_CLUSTER.servers().any(),
+    ]
+    .iter()
+    .any(changed)
 }

@@ -2,23 +2,26 @@
 
 use super::{K3sClusterResource, fill, whole};
 use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 use crate::shared::import::given;
 use crate::shared::k3s::import::find;
+use crate::shared::schema::identity::IDENTITY;
+use crate::shared::schema::k3s::K3S_CLUSTER;
 
 /// What identifies a cluster.
 pub(super) fn identity() -> Vec<Attribute> {
-    vec![
-        Attribute::string("name").required().describe("Its name."),
-        given::servers_attribute(),
-    ]
+    vec![IDENTITY.name().attribute(), IDENTITY.servers().attribute()]
 }
 
 /// The identity of a state. The servers are for the import only: they come and go.
 pub(super) fn identity_of(state: &Value) -> Value {
-    Value::object([("name", state.get("name").clone()), ("servers", Value::Null)])
+    object!(IDENTITY {
+        name: state.get(K3S_CLUSTER.name()).clone(),
+        servers: Value::Null
+    })
 }
 
 impl K3sClusterResource {
@@ -30,7 +33,7 @@ impl K3sClusterResource {
         let given = given::cluster(request, "etcd_k3s_cluster")?;
         let mut state = find(&self.connections, &given).await?.cluster;
         let mut diagnostics = Diagnostics::new();
-        let addresses = state.get("addresses").clone();
+        let addresses = state.get(K3S_CLUSTER.addresses()).clone();
         let Some(whole) = whole(&state, &addresses, &mut diagnostics) else {
             return Err(diagnostics);
         };

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::WholeResource;
 use crate::host::{Host, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::shared::k3s::observe::{self, Observation};
 use crate::shared::linking::{self, Linking, linked};
+use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::connections::Connections;
 
 impl WholeResource {
@@ -53,7 +53,7 @@ impl WholeResource {
             .collect();
         let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
         Diagnostic::error("Links did not come up", detail)
-            .at(Path::of("servers").key(&first.keeper))
+            .at(K3S_CLUSTER.servers().entry(&first.keeper))
             .into()
     }
 

@@ -42,6 +42,7 @@ use crate::shared::model::{timeouts, unfinished};
 use crate::shared::ownership::founded::as_known;
 use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
+use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
 use crate::topology::{FailureDomainWarning, ServerName, Topology, Translation};
@@ -90,7 +91,7 @@ impl K3sClusterResource {
             private: private.clone(),
             diagnostics,
         };
-        for name in ["id", "token"] {
+        for name in [K3S_CLUSTER.id(), K3S_CLUSTER.token()] {
             if planned.get(name).is_unknown() {
                 match random_text() {
                     Ok(text) => planned.set(name, text),
@@ -99,7 +100,7 @@ impl K3sClusterResource {
             }
         }
         let mut diagnostics = Diagnostics::new();
-        let Some(whole) = whole(&planned, prior.get("addresses"), &mut diagnostics) else {
+        let Some(whole) = whole(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
             return refused(diagnostics);
         };
         fill(&mut planned, &whole);
@@ -117,7 +118,7 @@ impl K3sClusterResource {
             planned: &planned,
             refused: OnceLock::new(),
         };
-        let change = backend.change(prior.get("founding").as_str() == Some(STRANDED));
+        let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
         let session = self.connections.session(whole.cluster.id());
         let done = establish(&backend, &session, &change, within).await;
         if let Some(obstacle) = &done.obstacle {
@@ -131,8 +132,8 @@ impl K3sClusterResource {
         for name in done.unwritten.keys() {
             session.says_first(&not_written(name));
         }
-        if planned.get("founding").is_unknown() {
-            planned.set("founding", if done.founded { FOUNDED } else { PREPARED });
+        if planned.get(K3S_CLUSTER.founding()).is_unknown() {
+            planned.set(K3S_CLUSTER.founding(), if done.founded { FOUNDED } else { PREPARED });
         }
         if let Some(former) = former {
             let is_cleared = |name: &str| {
@@ -144,8 +145,14 @@ impl K3sClusterResource {
         }
         let (failed, kept) = (done.failed.into_keys().collect(), kept(&done.left));
         if !prior.is_null() {
-            unfinished::put_back(&mut planned, &prior, &["rules"], &failed, &kept);
-            unfinished::put_back(&mut planned, &prior, &["addresses", "urls"], &BTreeSet::new(), &kept);
+            unfinished::put_back(&mut planned, &prior, &[K3S_CLUSTER.rules()], &failed, &kept);
+            unfinished::put_back(
+                &mut planned,
+                &prior,
+                &[K3S_CLUSTER.addresses(), K3S_CLUSTER.urls()],
+                &BTreeSet::new(),
+                &kept,
+            );
         }
         ApplyResponse {
             state: planned,
@@ -189,11 +196,11 @@ fn fill(block: &mut Value, whole: &WholeResource) {
         Value::Map(all.collect())
     };
     block.set(
-        "addresses",
+        K3S_CLUSTER.addresses(),
         map(&|all, name| all.members().get(name).map_or_else(String::new, ToString::to_string)),
     );
-    block.set("rules", map(&|all, name| rules::digest(&all.nft(name))));
-    block.set("links", linking::value(&whole.topology));
+    block.set(K3S_CLUSTER.rules(), map(&|all, name| rules::digest(&all.nft(name))));
+    block.set(K3S_CLUSTER.links(), linking::value(&whole.topology));
     let urls = { whole.topology.servers().iter() }
         .filter(|(_, server)| !server.outbound_only)
         .map(|(name, server)| {
@@ -203,7 +210,7 @@ fn fill(block: &mut Value, whole: &WholeResource) {
                 Value::from(format!("https://{}", std::net::SocketAddr::new(address, API_PORT))),
             )
         });
-    block.set("urls", Value::Map(urls.collect()));
+    block.set(K3S_CLUSTER.urls(), Value::Map(urls.collect()));
 }
 
 #[async_trait]
@@ -233,15 +240,15 @@ impl Resource for K3sClusterResource {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        let mut diagnostics = timeouts::validate(config);
+        let mut diagnostics = Diagnostics::new();
         if let Some(topology) = model::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics)
             && model::has_etcd(config) == Some(true)
         {
             model::translation(config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
         }
-        if !config.get("token").is_null() && !config.get("token_wo").is_null() {
+        if !config.get(K3S_CLUSTER.token()).is_null() && !config.get(K3S_CLUSTER.token_wo()).is_null() {
             let detail = "Only one of token and token_wo can be given.";
-            diagnostics.push(Diagnostic::error("Two tokens", detail).at(Path::of("token_wo")));
+            diagnostics.push(Diagnostic::error("Two tokens", detail).at(K3S_CLUSTER.token_wo()));
         }
         diagnostics
     }
@@ -254,19 +261,24 @@ impl Resource for K3sClusterResource {
             private,
         } = request;
         let mut diagnostics = Diagnostics::new();
-        if !config.get("token_wo").is_null() {
-            planned.set("token", Value::Null);
+        if !config.get(K3S_CLUSTER.token_wo()).is_null() {
+            planned.set(K3S_CLUSTER.token(), Value::Null);
         }
-        for name in ["addresses", "links", "rules", "urls"] {
+        for name in [
+            K3S_CLUSTER.addresses(),
+            K3S_CLUSTER.links(),
+            K3S_CLUSTER.rules(),
+            K3S_CLUSTER.urls(),
+        ] {
             planned.set(name, Value::Unknown);
         }
-        if let Some(whole) = whole(&planned, prior.get("addresses"), &mut diagnostics) {
+        if let Some(whole) = whole(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
             fill(&mut planned, &whole);
             for warning in whole.topology.failure_domains().warnings {
                 if let FailureDomainWarning::FewRelays { .. } = warning {
                     diagnostics.push(
                         Diagnostic::warning("This cluster is weaker than it looks", warning.to_string())
-                            .at(Path::of("servers")),
+                            .at(K3S_CLUSTER.servers()),
                     );
                 }
             }
@@ -276,36 +288,39 @@ impl Resource for K3sClusterResource {
                     "{voters} servers bear no more failures than {} do, and one more of them can fail. Use an odd number.",
                     voters - 1
                 );
-                diagnostics.push(Diagnostic::warning("An even number of servers", detail).at(Path::of("servers")));
+                diagnostics.push(Diagnostic::warning("An even number of servers", detail).at(K3S_CLUSTER.servers()));
             }
         }
-        let founding = prior.get("founding").as_str();
+        let founding = prior.known(K3S_CLUSTER.founding());
         let now = self.founded_for(&prior, &planned).await;
         let known = as_known(&prior, now);
         // What may have been founded is not risked.
         let founded = now != Some(false);
         planned.set(
-            "founding",
+            K3S_CLUSTER.founding(),
             match founding {
                 None | Some(STRANDED) => Value::Unknown,
                 Some(known) => known.into(),
             },
         );
         let mut requires_replace = Vec::new();
-        for name in ["name", "datastore"] {
+        for name in [K3S_CLUSTER.name().any(), K3S_CLUSTER.datastore().any()] {
             let (before, after) = (prior.get(name), planned.get(name));
-            if prior.is_null() || before == after || (name == "datastore" && model::is_same_datastore(before, after)) {
+            if prior.is_null()
+                || before == after
+                || (name == K3S_CLUSTER.datastore() && model::is_same_datastore(before, after))
+            {
                 continue;
             }
-            requires_replace.push(Path::of(name));
+            requires_replace.push(name.to_path());
             if founded && after.is_wholly_known() {
                 let detail = "It would be another cluster, on servers that hold the data of this one. Nothing was changed. Write it as it was. For \
                               another cluster add another etcd_k3s_cluster, on other servers.";
                 let summary = format!("The {name} of a running k3s cluster can't be changed");
-                diagnostics.push(Diagnostic::error(summary, detail).at(Path::of(name)));
+                diagnostics.push(Diagnostic::error(summary, detail).at(name));
             }
         }
-        let (before, after) = (prior.get("token").as_str(), planned.get("token").as_str());
+        let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));
         if let (true, Some(token), Ok(cluster)) =
             (founded && before.is_some() && before != after, after, to_model(&prior))
             && !tokens::is_stored(token, &peers(&self.connections, &cluster).await)
@@ -315,7 +330,7 @@ impl Resource for K3sClusterResource {
                     "The token of a running cluster can't be changed",
                     tokens::Mismatch::NotRotated.to_string(),
                 )
-                .at(Path::of("token")),
+                .at(K3S_CLUSTER.token()),
             );
         }
         let (before, after) = (blind::servers_of(&prior), blind::servers_of(&planned));
@@ -332,12 +347,12 @@ impl Resource for K3sClusterResource {
                 .into_iter()
                 .collect(),
         );
-        if let Some(id) = prior.get("id").as_str() {
+        if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             self.connections.session(id).keep_cluster();
         }
         // Terraform plans again when it applies, in a process that has not refreshed: what that one may not see is left open.
         if now == Some(true) && founding != Some(FOUNDED) && is_at_stake(&prior, &planned) {
-            planned.set("founding", Value::Unknown);
+            planned.set(K3S_CLUSTER.founding(), Value::Unknown);
         }
         PlanResponse {
             planned,
@@ -350,7 +365,7 @@ impl Resource for K3sClusterResource {
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let known = as_known(prior, self.seen_founded(prior));
         let diagnostics = refounding::goes(&self.connections, refounding::K3S, &known);
-        if let Some(id) = prior.get("id").as_str() {
+        if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             self.connections.session(id).end_cluster();
         }
         (private, diagnostics)
@@ -367,18 +382,18 @@ impl Resource for K3sClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "create", CREATE);
+        let within = timeouts::get(&request.planned, K3S_CLUSTER.timeouts().create(), CREATE);
         refounding::done(refounding::K3S, &request.planned);
         self.carry_out(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "update", CREATE);
+        let within = timeouts::get(&request.planned, K3S_CLUSTER.timeouts().update(), CREATE);
         self.carry_out(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.prior, "delete", READ);
+        let within = timeouts::get(&request.prior, K3S_CLUSTER.timeouts().delete(), READ);
         refounding::done(refounding::K3S, &request.prior);
         let diagnostics = match to_model(&request.prior) {
             Ok(cluster) => match self.refuse_in_use(&cluster, within).await {

@@ -8,13 +8,14 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::k3s::observe;
 use crate::shared::linking;
+use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::each::on_each;
 
 impl K3sClusterResource {
     pub(super) async fn refresh(&self, mut state: Value, unwritten: &BTreeSet<String>) -> (Value, Diagnostics) {
         let mut diagnostics = Diagnostics::new();
-        let kept = state.get("addresses").clone();
+        let kept = state.get(K3S_CLUSTER.addresses()).clone();
         let Some(whole) = whole(&state, &kept, &mut diagnostics) else {
             return (state, diagnostics);
         };
@@ -27,7 +28,7 @@ impl K3sClusterResource {
             |name, host| async move { whole.observe(&host, name).await },
         )
         .await;
-        let mut rules = state.get("rules").as_map().cloned().unwrap_or_default();
+        let mut rules = state.known(K3S_CLUSTER.rules()).cloned().unwrap_or_default();
         let mut unreached = BTreeMap::new();
         for (name, outcome) in &observed {
             match outcome {
@@ -57,8 +58,8 @@ impl K3sClusterResource {
         if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
             return (state, error.into());
         }
-        state.set("rules", rules);
-        state.set("links", linking::value(&whole.topology));
+        state.set(K3S_CLUSTER.rules(), rules);
+        state.set(K3S_CLUSTER.links(), linking::value(&whole.topology));
         let servers = observe::seen(&observed);
         let founded = known(&servers);
         if let Some(founded) = founded {
@@ -66,11 +67,11 @@ impl K3sClusterResource {
         }
         if founded == Some(true) {
             // The first refresh after a create finds nothing changed.
-            if state.get("founding").as_str() != Some(PREPARED) {
-                state.set("founding", FOUNDED);
+            if state.known(K3S_CLUSTER.founding()) != Some(PREPARED) {
+                state.set(K3S_CLUSTER.founding(), FOUNDED);
             }
-        } else if state.get("founding").as_str() != Some(FOUNDED) && is_stranded(&servers) {
-            state.set("founding", STRANDED);
+        } else if state.known(K3S_CLUSTER.founding()) != Some(FOUNDED) && is_stranded(&servers) {
+            state.set(K3S_CLUSTER.founding(), STRANDED);
         }
         (state, diagnostics)
     }

@@ -10,7 +10,6 @@ use crate::host::Host;
 use crate::membership::damage::{Damage, copied};
 use crate::membership::k3s::versions::no_way_back;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::k3s::etcd_client::{self, certificate};
 use crate::shared::members::complaints::{ClusterComplaints, Kind};
@@ -19,6 +18,7 @@ use crate::shared::members::log;
 use crate::shared::members::survey::survey_as;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::service_state::ServiceState;
+use crate::shared::schema::k3s::K3S_SERVER;
 use crate::shared::servers::connections::Connections;
 
 impl K3sServerResource {
@@ -88,7 +88,7 @@ impl K3sServerResource {
             }
             let advice = of_cluster.replacing(server, &damage).await;
             let summary = format!("The etcd of k3s on server {server} is not itself");
-            diagnostics.push(Diagnostic::warning(summary, advice).at(Path::of("server")));
+            diagnostics.push(Diagnostic::warning(summary, advice).at(K3S_SERVER.server()));
         }
         diagnostics
     }
@@ -145,7 +145,7 @@ fn of_program(whole: &WholeResource, seen: &Installed) -> Option<Diagnostic> {
          root's alone (`chown root:root`, `chmod go-w`), the folders above it too."
     );
     let summary = format!("Another user than root can change k3s on server {server}");
-    Some(Diagnostic::warning(summary, detail).at(Path::of("install")))
+    Some(Diagnostic::warning(summary, detail).at(K3S_SERVER.install()))
 }
 
 /// A warning that the program was replaced by other means.
@@ -156,17 +156,17 @@ pub(super) fn of_other_program(server: &K3sServerModel) -> Diagnostic {
         None => "The next apply installs the right one again, and restarts k3s.",
     };
     let detail = format!("{binary} is another program than the last apply left there. {next}");
-    Diagnostic::warning(format!("k3s was replaced on server {name}"), detail).at(Path::of("install"))
+    Diagnostic::warning(format!("k3s was replaced on server {name}"), detail).at(K3S_SERVER.install())
 }
 
 /// A warning before k3s goes to another minor version.
 pub(super) fn of_no_way_back(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
     let (before, after) = no_way_back(from, to)?;
-    let cluster = planned.at(&["cluster", "name"]).as_str().unwrap_or_default();
+    let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();
     let detail = format!(
         "k3s {before} may not start on data that {after} has written, and this provider refuses to go back. Take a snapshot of the cluster before \
          you apply. The servers change one at a time."
     );
     let summary = format!("Cluster {cluster}: there is no way back from k3s {after} to {before}");
-    Some(Diagnostic::warning(summary, detail).at(Path::of("version")))
+    Some(Diagnostic::warning(summary, detail).at(K3S_SERVER.version()))
 }

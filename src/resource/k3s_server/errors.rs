@@ -10,6 +10,7 @@ use crate::plugin::path::Path;
 use crate::shared::members::down::{Down, not_well};
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::members::turn::TurnError;
+use crate::shared::schema::k3s::K3S_SERVER;
 use crate::shared::servers::connections::ConnectionError;
 
 /// Why a server is not up.
@@ -147,15 +148,15 @@ impl BringUpError {
         let detail = format!(
             "Its server could not be reached. Its options do not have the cluster's present servers yet. A later apply brings them up to date. {self}"
         );
-        Diagnostic::warning(format!("k3s on server {server} was not changed"), detail).at(Path::of("server"))
+        Diagnostic::warning(format!("k3s on server {server} was not changed"), detail).at(K3S_SERVER.server())
     }
 
     /// For the user.
     pub(super) fn diagnostic(&self, server: &str) -> Diagnostic {
         let path = match self {
-            Self::Binary { .. } | Self::Version { .. } | Self::Skew { .. } => Path::of("install"),
+            Self::Binary { .. } | Self::Version { .. } | Self::Skew { .. } => K3S_SERVER.install().to_path(),
             Self::Differs { at, .. } => at.clone(),
-            _ => Path::of("server"),
+            _ => K3S_SERVER.server().to_path(),
         };
         Diagnostic::error(format!("k3s on server {server} is not up"), self.to_string()).at(path)
     }

@@ -3,10 +3,12 @@
 use super::{K3sServerResource, model, refine, whole};
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::import::{given, refused, response};
 use crate::shared::k3s::import::find;
+use crate::shared::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
 
 impl K3sServerResource {
     pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
@@ -25,13 +27,13 @@ impl K3sServerResource {
             ));
         };
         let mut cluster = found.cluster;
-        cluster.set("token", Value::Null);
-        let mut state = Value::object([
-            ("cluster", cluster),
-            ("server", given.server.as_str().into()),
-            ("install", Value::object([("host_path", binary.into())])),
-            ("on_destroy", "keep_data".into()),
-        ]);
+        cluster.set(K3S_CLUSTER.token(), Value::Null);
+        let mut state = object!(K3S_SERVER {
+            cluster,
+            server: given.server.as_str(),
+            install: object!(INSTALL { host_path: binary }),
+            on_destroy: "keep_data"
+        });
         let mut diagnostics = Diagnostics::new();
         let Some(plain) = whole(&state, &mut diagnostics) else {
             return Err(diagnostics);
@@ -39,7 +41,7 @@ impl K3sServerResource {
         let further = model::further_options(&options, &plain.configuration);
         if !further.is_empty() {
             let further = further.into_iter().map(|(option, value)| (option, value.into()));
-            state.set("config", Value::Map(further.collect()));
+            state.set(K3S_SERVER.config(), Value::Map(further.collect()));
         }
         // What follows from it, as a plan would say; the read that comes next says what is there.
         let (state, diagnostics) = refine(&Value::Null, state);
@@ -47,8 +49,11 @@ impl K3sServerResource {
             return Err(diagnostics);
         }
         let mut state = state.unknown_as_null();
-        state.set("id", format!("{}/{}", given.cluster, given.server));
-        state.set("join_token", server.join_token.map(|token| token.expose().to_owned()));
+        state.set(K3S_SERVER.id(), format!("{}/{}", given.cluster, given.server));
+        state.set(
+            K3S_SERVER.join_token(),
+            server.join_token.map(|token| token.expose().to_owned()),
+        );
         Ok((state, server.object))
     }
 }

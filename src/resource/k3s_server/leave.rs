@@ -19,7 +19,6 @@ use crate::membership::k3s::Data;
 use crate::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::membership::member_list::MemberList;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle, WithoutMember};
 use crate::reconcile::limits::Limits;
 use crate::shared::k3s::peers::delete_object;
@@ -33,6 +32,7 @@ use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::members::turn::take_lock;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::ownership::claim::InCluster;
+use crate::shared::schema::k3s::K3S_SERVER;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::shared::servers::each::stamp;
 use crate::shared::servers::mounted;
@@ -245,7 +245,7 @@ impl<'a> Leave<'a> {
 
     fn failed(&self, detail: String) -> Diagnostics {
         let summary = format!("k3s server {} can't leave", self.server.server);
-        Diagnostic::error(summary, detail).at(Path::of("server")).into()
+        Diagnostic::error(summary, detail).at(K3S_SERVER.server()).into()
     }
 
     fn left_behind(&self, error: &ConnectionError) -> Diagnostic {
@@ -254,7 +254,7 @@ impl<'a> Leave<'a> {
              {DATA}. The server could not be reached: {error}",
             unit::put_away(&self.server.cluster.name)
         );
-        Diagnostic::warning(format!("Server {} was left as it is", self.server.server), detail).at(Path::of("server"))
+        Diagnostic::warning(format!("Server {} was left as it is", self.server.server), detail).at(K3S_SERVER.server())
     }
 
     async fn take_off(&self, host: &Host, how: &Leaving) -> Result<Diagnostics, RunError> {

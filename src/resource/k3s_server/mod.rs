@@ -31,7 +31,7 @@ use crate::plugin::block::{
     ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
+use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::import::given;
@@ -47,6 +47,7 @@ use crate::shared::model::timeouts;
 use crate::shared::ownership::claim::{Claim, Owner};
 use crate::shared::ownership::objects::Creating;
 use crate::shared::ownership::other_aliases::skips_refresh;
+use crate::shared::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::Connections;
 use crate::topology::{Topology, Translation};
@@ -104,14 +105,17 @@ impl K3sServerResource {
             ));
             return keep(diagnostics);
         };
-        download_password::add(&mut whole.server.install.url, config.get("install"));
-        let given = [config.get("token_wo"), config.at(&["cluster", "token"])];
+        download_password::add(&mut whole.server.install.url, config.get(K3S_SERVER.install()));
+        let given = [
+            config.get(K3S_SERVER.token_wo()),
+            config.get(K3S_SERVER.cluster().token()),
+        ];
         let token = given.iter().find_map(|token| token.as_str()).map(Secret::from);
         if token.is_none() && prior.is_null() {
             let detail = "The cluster keeps no token, so this server needs it: give it in token_wo.";
-            return keep(Diagnostic::error("No token", detail).at(Path::of("token_wo")).into());
+            return keep(Diagnostic::error("No token", detail).at(K3S_SERVER.token_wo()).into());
         }
-        let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.get("binary_sha256").as_str());
+        let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.known(K3S_SERVER.binary_sha256()));
         let bring_up = BringUp {
             connections: &self.connections,
             server: &whole.server,
@@ -122,8 +126,8 @@ impl K3sServerResource {
             token: token.as_ref(),
             deadline: Instant::now() + within,
             claim: &claim,
-            former: prior.get("running_version").as_str(),
-            left: { planned.get("binary").as_str() }.zip(sum),
+            former: prior.known(K3S_SERVER.running_version()),
+            left: { planned.known(K3S_SERVER.binary()) }.zip(sum),
         };
         let thing = thing(whole.server.cluster.id(), &whole.server.server);
         let creating = prior
@@ -195,12 +199,12 @@ impl K3sServerResource {
             diagnostics.push(complaints::of_other_program(&whole.server));
         } else if let Some(sum) = &seen.sum {
             // The next start takes the program that is there.
-            state.set("binary_sha256", sum.as_str());
+            state.set(K3S_SERVER.binary_sha256(), sum.as_str());
         }
-        state.set("binary", seen.binary.clone());
-        state.set("configuration", seen.configuration.clone());
+        state.set(K3S_SERVER.binary(), seen.binary.clone());
+        state.set(K3S_SERVER.configuration(), seen.configuration.clone());
         if let Some(version) = &seen.version {
-            state.set("running_version", version.as_str());
+            state.set(K3S_SERVER.running_version(), version.as_str());
         }
         let rotated = tokens::differs(name, &peers(&self.connections, &whole.server.cluster).await);
         if rotated
@@ -228,12 +232,12 @@ impl K3sServerResource {
 
 /// Reads a plan or state. `None` while something is unknown, or where there are errors.
 fn whole(block: &Value, diagnostics: &mut Diagnostics) -> Option<WholeResource> {
-    let cluster = block.get("cluster");
-    let at = Path::of("cluster");
+    let cluster = block.get(K3S_SERVER.cluster());
+    let at = K3S_SERVER.cluster().to_path();
     let topology = cluster_model::topology(cluster, &at, diagnostics)?;
     let translation = match cluster_model::has_etcd(cluster)? {
         true => {
-            let addresses = cluster.get("addresses");
+            let addresses = cluster.get(K3S_CLUSTER.addresses());
             if !addresses.is_wholly_known() {
                 return None;
             }
@@ -257,7 +261,7 @@ fn whole(block: &Value, diagnostics: &mut Diagnostics) -> Option<WholeResource> 
     let (_, place) = match topology.find(&server.server) {
         Ok(found) => found,
         Err(error) => {
-            diagnostics.push(Diagnostic::error("No such server", error.to_string()).at(Path::of("server")));
+            diagnostics.push(Diagnostic::error("No such server", error.to_string()).at(K3S_SERVER.server()));
             return None;
         }
     };
@@ -303,31 +307,39 @@ impl Resource for K3sServerResource {
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let (mut planned, mut diagnostics) = refine(&request.prior, request.planned);
         // Servers that are to be there have their cluster stay.
-        if let Some(id) = planned.at(&["cluster", "id"]).as_str() {
+        if let Some(id) = planned.known(K3S_SERVER.cluster().id()) {
             self.connections.session(id).keep_cluster();
         }
-        let (config, cluster) = (&request.config, request.config.get("cluster"));
-        let kept_nowhere = cluster.as_map().is_some() && cluster.get("token").is_null();
-        if kept_nowhere || !config.get("token_wo").is_null() {
-            planned.set("join_token", Value::Null);
-        } else if cluster.get("token").as_str().map(Fingerprint::of)
-            != planned.get("join_token").as_str().map(Fingerprint::of)
+        let (config, cluster) = (&request.config, request.config.get(K3S_SERVER.cluster()));
+        let kept_nowhere = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
+        if kept_nowhere || !config.get(K3S_SERVER.token_wo()).is_null() {
+            planned.set(K3S_SERVER.join_token(), Value::Null);
+        } else if cluster.known(K3S_CLUSTER.token()).map(Fingerprint::of)
+            != planned.known(K3S_SERVER.join_token()).map(Fingerprint::of)
         {
-            planned.set("join_token", Value::Unknown);
+            planned.set(K3S_SERVER.join_token(), Value::Unknown);
         }
         let known = |block: &Value| {
-            let known = { ["server", "install", "config"].iter() }.all(|name| block.get(name).is_wholly_known());
+            let needed = [
+                K3S_SERVER.server().any(),
+                K3S_SERVER.install().any(),
+                K3S_SERVER.config().any(),
+            ];
+            let known = needed.iter().all(|name| block.get(name).is_wholly_known());
             known.then(|| whole(block, &mut Diagnostics::new())).flatten()
         };
         diagnostics.append(another_server::refuse(self.name(), &request.prior, &planned));
-        let version = |block: &Value, name: &str| block.get(name).as_str().map(install::version_text);
-        if let (Some(from), Some(to)) = (version(&request.prior, "running_version"), version(&planned, "version")) {
-            if let Err(misstep) = upgrades(&from, &to, cluster.get("datastore").is_null()) {
+        let version = |block: &Value, name: Field<String>| block.known(name).map(install::version_text);
+        if let (Some(from), Some(to)) = (
+            version(&request.prior, K3S_SERVER.running_version()),
+            version(&planned, K3S_SERVER.version()),
+        ) {
+            if let Err(misstep) = upgrades(&from, &to, cluster.get(K3S_CLUSTER.datastore()).is_null()) {
                 let summary = format!("k3s {from} can't be followed by {to}");
-                diagnostics.push(Diagnostic::error(summary, misstep.to_string()).at(Path::of("version")));
+                diagnostics.push(Diagnostic::error(summary, misstep.to_string()).at(K3S_SERVER.version()));
             }
             if let (Some(id), Some(warning)) = (
-                request.prior.at(&["cluster", "id"]).as_str(),
+                request.prior.known(K3S_SERVER.cluster().id()),
                 complaints::of_no_way_back(&planned, &from, &to),
             ) && self.connections.session(id).says_first("no way back")
             {
@@ -338,7 +350,10 @@ impl Resource for K3sServerResource {
             let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
             diagnostics.append(shared_options::check(&self.connections, before.as_ref(), &now));
         }
-        let (id, server) = (request.prior.at(&["cluster", "id"]), request.prior.get("server"));
+        let (id, server) = (
+            request.prior.get(K3S_SERVER.cluster().id()),
+            request.prior.get(K3S_SERVER.server()),
+        );
         let private = if request.prior.is_null() {
             PrivateState::of_create(&request.private).write()
         } else {
@@ -359,7 +374,7 @@ impl Resource for K3sServerResource {
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let twice = self.refuse_twice(prior, &private, true);
-        let id = prior.at(&["cluster", "id"]).as_str();
+        let id = prior.known(K3S_SERVER.cluster().id());
         let plan = match id {
             Some(id) => self.connections.session(id).cluster_plan(skips_refresh()).await,
             None => ClusterPlan::Goes,
@@ -368,7 +383,7 @@ impl Resource for K3sServerResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        if let Some(id) = request.state.at(&["cluster", "id"]).as_str() {
+        if let Some(id) = request.state.known(K3S_SERVER.cluster().id()) {
             self.connections.session(id).refreshes();
         }
         let (state, diagnostics) = self.refresh(request.state, &request.private).await;
@@ -380,17 +395,17 @@ impl Resource for K3sServerResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "create", CREATE);
+        let within = timeouts::get(&request.planned, K3S_SERVER.timeouts().create(), CREATE);
         self.carry_out(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "update", CREATE);
+        let within = timeouts::get(&request.planned, K3S_SERVER.timeouts().update(), CREATE);
         self.carry_out(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.prior, "delete", DELETE);
+        let within = timeouts::get(&request.prior, K3S_SERVER.timeouts().delete(), DELETE);
         let (plan, private) = PrivateState::read(&request.private).take_cluster();
         let mut diagnostics = Diagnostics::new();
         if let Some(whole) = whole(&request.prior, &mut diagnostics) {

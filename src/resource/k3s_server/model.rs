@@ -4,60 +4,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-use serde::Deserialize;
-
 use crate::etcd::yaml;
 use crate::membership::k3s::shared::Shared;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema, Type};
+use crate::plugin::field::Field;
+use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::shared::k3s::model::{self, K3sClusterModel};
-use crate::shared::model::cluster::text_map;
 use crate::shared::model::download_password;
 use crate::shared::model::reference::remember_cluster;
-use crate::shared::model::timeouts;
+use crate::shared::schema::k3s::{INSTALL, K3S_SERVER};
+pub use crate::shared::schema::k3s::{Install, K3sServerModel};
 use crate::topology::{Server, ServerName, Topology, Translation};
-
-/// A server as plan and state have it; everything known that is needed.
-#[derive(Clone, Debug, Deserialize)]
-pub struct K3sServerModel {
-    /// Its cluster.
-    pub cluster: K3sClusterModel,
-    /// The name of its server.
-    pub server: String,
-    /// What `k3s --version` is to say.
-    #[serde(default)]
-    pub version: Option<String>,
-    /// Where the program comes from.
-    pub install: Install,
-    /// Further options.
-    #[serde(default)]
-    pub config: Option<BTreeMap<String, String>>,
-    /// What becomes of the data when it is destroyed.
-    #[serde(default)]
-    pub on_destroy: Option<String>,
-    /// The program on the server.
-    #[serde(default)]
-    pub binary: Option<String>,
-    /// Its SHA-256, as the last apply left it.
-    #[serde(default)]
-    pub binary_sha256: Option<String>,
-}
-
-/// The attribute `install`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub struct Install {
-    /// A file on the server.
-    pub host_path: Option<String>,
-    /// A local file.
-    pub upload: Option<String>,
-    /// What the server fetches.
-    pub url: Option<String>,
-    /// The checksum that it must have.
-    pub sha256: Option<String>,
-}
 
 impl K3sServerModel {
     /// Whether k3s runs etcd.
@@ -285,110 +242,34 @@ fn yaml(text: &str) -> String {
 
 /// The schema.
 pub fn schema() -> Schema {
-    let mut cluster = model::shared_attributes();
-    cluster.extend([
-        Attribute::string("pool").describe("Its pool of addresses."),
-        Attribute::string("id").describe("Its ID."),
-        Attribute::string("token")
-            .write_only()
-            .sensitive()
-            .describe("Its token. Write-only: it is in the cluster's state and in no other."),
-        text_map("addresses").describe("The addresses of its members."),
-        Attribute::string("service").describe("The service that is started after the translation."),
-    ]);
-    let computed = |name| Attribute::string(name).computed();
     Schema {
         version: 0,
         description: "A k3s server, with the etcd in it or with one outside of it.",
-        attributes: remember_cluster(vec![
-            Attribute::object("cluster", cluster).required().describe("Its cluster: `etcd_k3s_cluster.<name>`."),
-            Attribute::string("server")
-                .required()
-                .requires_replace()
-                .describe("The server that it runs on: a key of the cluster's `servers`."),
-            Attribute::object(
-                "install",
-                vec![
-                    Attribute::string("host_path").describe("The program `k3s` where it is on the server already. No other user than root may be able to change it."),
-                    Attribute::string("upload").describe("The program `k3s` beside Terraform, which is copied to the server."),
-                    Attribute::string("url").describe("The program `k3s` where the server fetches it itself."),
-                    download_password::attribute(),
-                    Attribute::string("sha256").describe("Its SHA-256 in hexadecimal. `url` needs it. A program with another one is refused."),
-                ],
-            )
-            .required()
-            .describe(
-                "Where k3s comes from: one of `host_path`, `upload`, or `url` with `sha256`. Another program restarts the servers one at a time, \
-                 the leader last.",
-            ),
-            Attribute::string("version").describe(
-                "The version that `k3s --version` shows, such as `v1.36.3+k3s1`. A program of another version is refused. If the program was \
-                 replaced on the server, the plan shows it.",
-            ),
-            Attribute::map("config", Type::String).describe(
-                "Options of `k3s server` by their names, without dashes in front, such as `{ \"disable\" = jsonencode([\"traefik\"]) }`. Lists \
-                 are written with `jsonencode`.",
-            ),
-            Attribute::string("on_destroy").default("keep_data").describe(
-                "If the server is destroyed, `keep_data` (the default) renames `/var/lib/rancher/k3s`. `delete_data` deletes \
-                 it.",
-            ),
-            Attribute::string("token_wo").write_only().sensitive().describe(
-                "The cluster's token, if the cluster does not keep it (`token_wo` there). Never stored.",
-            ),
-            computed("id").use_state().describe("Cluster and server: `<cluster>/<server>`. Not known before k3s is there."),
-            computed("binary").describe("The program on the server."),
-            computed("binary_sha256").describe(
-                "The SHA-256 of that program, as the last apply left it. If it is replaced by other means, a plan warns, and the next apply \
-                 restarts k3s. With `upload` and `url` the apply first installs the right program again.",
-            ),
-            computed("configuration").describe("Its options, as they are on the server; the token is in a file of its own."),
-            computed("member_address").use_state().describe("The address of its etcd member. Null with a `datastore`."),
-            computed("url").describe("The URL at which agents, `kubectl` and other servers reach it."),
-            computed("service").describe("The state of its service: `running`, `starting`, `stopped` or `failed`. `restart-pending`: k3s was started with \
-                another program, token, authority or other options. `learner`: its etcd does not vote \
-                yet. `removed`: its member was removed from the cluster by other means. `expired`: certificates of its etcd have ended. \
-                `copied`: it has the data of another server. `taken-over`: another Terraform object has it."),
-            computed("running_version").describe("The version that runs."),
-            computed("kubeconfig").use_state().sensitive().describe("The configuration with which `kubectl` reaches the cluster as its \
-                administrator, through this server."),
-            computed("join_token").use_state().sensitive().describe(
-                "The token for agents, which also tells them the cluster's certificate authority. Null with `token_wo`.",
-            ),
-            timeouts::attribute(&[
-                ("create", "How long it may take to start and become a voter. Default: `10m`."),
-                ("update", "How long a restart may take, waiting for its turn included. Default: `10m`."),
-                ("delete", "How long leaving may take. Default: `2m`."),
-            ]),
-        ]),
+        attributes: remember_cluster(K3S_SERVER.attributes()),
     }
 }
 
 /// What the configuration alone tells.
 pub fn validate(config: &Value) -> Diagnostics {
-    let mut diagnostics = timeouts::validate(config);
-    let at = Path::of("install");
-    let given = |name: &str| !config.at(&["install", name]).is_null();
-    let ways = { ["host_path", "upload", "url"].into_iter() }
-        .filter(|way| given(way))
+    let mut diagnostics = Diagnostics::new();
+    let at = K3S_SERVER.install().to_path();
+    let given = |name: Field<String>| !config.get(K3S_SERVER.install()).get(name).is_null();
+    let ways = { [INSTALL.host_path(), INSTALL.upload(), INSTALL.url()].into_iter() }
+        .filter(|way| given(*way))
         .count();
-    let install = config.get("install");
+    let install = config.get(K3S_SERVER.install());
     if install.as_map().is_some() && ways != 1 {
         let detail = "Give one of host_path, upload, or url with sha256.";
         diagnostics.push(Diagnostic::error("Where does k3s come from?", detail).at(at.clone()));
     }
     diagnostics.append(download_password::validate(install, &at));
-    if given("url") && !given("sha256") {
+    if given(INSTALL.url()) && !given(INSTALL.sha256()) {
         let detail = "The server compares the program with sha256 before it runs it.";
-        diagnostics.push(Diagnostic::error("url needs sha256", detail).at(at.attribute("sha256")));
+        diagnostics.push(Diagnostic::error("url needs sha256", detail).at(at.join(INSTALL.sha256())));
     }
-    if let Some(sum) = config.at(&["install", "sha256"]).as_str()
-        && let Err(error) = crate::etcd::release::Sha256Sum::parse(sum)
-    {
-        diagnostics.push(Diagnostic::error("Invalid sha256", error.to_string()).at(at.attribute("sha256")));
-    }
-    for (option, value) in config.get("config").as_map().into_iter().flatten() {
-        let at = Path::of("config").key(option);
+
+    for (option, value) in config.known(K3S_SERVER.config()).into_iter().flatten() {
+        let at = K3S_SERVER.config().entry(option);
         let plain = option.trim_end_matches('+');
         if let Some((_, why)) = OWNED.iter().find(|(owned, _)| *owned == plain) {
             diagnostics
@@ -407,12 +288,7 @@ pub fn validate(config: &Value) -> Diagnostics {
             diagnostics.push(Diagnostic::error("Invalid option", detail).at(at));
         }
     }
-    if let Some(mode) = config.get("on_destroy").as_str()
-        && !["keep_data", "delete_data"].contains(&mode)
-    {
-        let detail = format!("{mode:?} is neither keep_data nor delete_data.");
-        diagnostics.push(Diagnostic::error("Invalid on_destroy", detail).at(Path::of("on_destroy")));
-    }
+
     diagnostics
 }
 

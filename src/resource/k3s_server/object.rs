@@ -12,6 +12,7 @@ use crate::shared::model::cluster::not_written;
 use crate::shared::model::private_state::PrivateState;
 use crate::shared::ownership::claim::{Claim, OnServer, Owner};
 use crate::shared::ownership::objects::Members;
+use crate::shared::schema::k3s::K3S_CLUSTER;
 
 /// The name of a k3s server in this process. It is the same for each of its objects.
 pub(super) fn thing(id: &str, server: &str) -> String {
@@ -21,7 +22,7 @@ pub(super) fn thing(id: &str, server: &str) -> String {
 /// Its servers, for what concerns all kinds of members.
 const MEMBERS: Members = Members {
     block: "etcd_k3s_server",
-    cluster: "id",
+    cluster: K3S_CLUSTER.id(),
     thing,
 };
 

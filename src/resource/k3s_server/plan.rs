@@ -4,13 +4,15 @@ use super::{install, whole};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::model::service_state::ServiceState;
+use crate::shared::schema::k3s::K3S_SERVER;
 
 /// Refines a plan.
 pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     ServiceState::Running.set(&mut planned);
-    let known = planned.get("install").is_wholly_known() && planned.get("config").is_wholly_known();
-    let whole = if known && planned.get("server").as_str().is_some() {
+    let known =
+        planned.get(K3S_SERVER.install()).is_wholly_known() && planned.get(K3S_SERVER.config()).is_wholly_known();
+    let whole = if known && planned.known(K3S_SERVER.server()).is_some() {
         whole(&planned, &mut diagnostics)
     } else {
         None
@@ -18,28 +20,29 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     let (binary, sum) = { whole.as_ref() }
         .and_then(|whole| install::wanted(&whole.server.install))
         .unzip();
-    planned.set("binary", binary.map_or(Value::Unknown, Value::from));
+    planned.set(K3S_SERVER.binary(), binary.map_or(Value::Unknown, Value::from));
     let text = |value: &Value| value.as_str().map(install::version_text);
-    let version = planned.get("version").clone();
-    if text(&version).is_some() && text(&version) == text(prior.get("version")) {
-        planned.set("version", prior.get("version").clone());
+    let version = planned.get(K3S_SERVER.version()).clone();
+    if text(&version).is_some() && text(&version) == text(prior.get(K3S_SERVER.version())) {
+        planned.set(K3S_SERVER.version(), prior.get(K3S_SERVER.version()).clone());
     }
-    let same = planned.get("binary") == prior.get("binary") && !prior.get("binary").is_null();
+    let same =
+        planned.get(K3S_SERVER.binary()) == prior.get(K3S_SERVER.binary()) && !prior.get(K3S_SERVER.binary()).is_null();
     planned.set(
-        "binary_sha256",
+        K3S_SERVER.binary_sha256(),
         match sum.flatten() {
             // An earlier version of the provider made it, and the next refresh fills it in.
-            _ if same && prior.get("binary_sha256").is_null() => Value::Null,
+            _ if same && prior.get(K3S_SERVER.binary_sha256()).is_null() => Value::Null,
             Some(sum) => sum.into(),
             // The plan accepts a program that was replaced.
-            None if same && !ServiceState::RestartPending.is_in(prior) => prior.get("binary_sha256").clone(),
+            None if same && !ServiceState::RestartPending.is_in(prior) => prior.get(K3S_SERVER.binary_sha256()).clone(),
             None => Value::Unknown,
         },
     );
     planned.set(
-        "running_version",
+        K3S_SERVER.running_version(),
         match version {
-            Value::Null if same => prior.get("running_version").clone(),
+            Value::Null if same => prior.get(K3S_SERVER.running_version()).clone(),
             Value::Null => Value::Unknown,
             version => text(&version).map_or(Value::Unknown, Value::from),
         },
@@ -49,31 +52,31 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             let (server, cluster) = (&whole.server.server, &whole.server.cluster.name);
             // The ID is unknown until k3s runs, so its users wait for k3s.
             match prior.is_null() {
-                true => planned.set("id", Value::Unknown),
-                false => planned.set("id", format!("{cluster}/{server}")),
+                true => planned.set(K3S_SERVER.id(), Value::Unknown),
+                false => planned.set(K3S_SERVER.id(), format!("{cluster}/{server}")),
             }
             let address = { whole.translation.iter().flat_map(|all| all.members()) }
                 .find(|(name, _)| name.as_str() == server)
                 .map(|(_, address)| address.to_string());
-            planned.set("member_address", address);
-            planned.set("configuration", whole.configuration);
-            planned.set("url", whole.url.as_str());
+            planned.set(K3S_SERVER.member_address(), address);
+            planned.set(K3S_SERVER.configuration(), whole.configuration);
+            planned.set(K3S_SERVER.url(), whole.url.as_str());
             // The address in it.
-            if prior.get("url").as_str() != Some(&whole.url) {
-                planned.set("kubeconfig", Value::Unknown);
+            if prior.known(K3S_SERVER.url()) != Some(&whole.url) {
+                planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
             }
         }
         None => {
-            for name in ["configuration", "url"] {
+            for name in [K3S_SERVER.configuration(), K3S_SERVER.url()] {
                 planned.set(name, Value::Unknown);
             }
         }
     }
-    if planned.get("join_token").is_null() {
-        planned.set("join_token", Value::Unknown);
+    if planned.get(K3S_SERVER.join_token()).is_null() {
+        planned.set(K3S_SERVER.join_token(), Value::Unknown);
     }
-    if planned.get("kubeconfig").is_null() {
-        planned.set("kubeconfig", Value::Unknown);
+    if planned.get(K3S_SERVER.kubeconfig()).is_null() {
+        planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
     }
     (planned, diagnostics)
 }

@@ -8,11 +8,12 @@ use crate::membership::k3s::shared::{Difference, Shared};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::shared::k3s::model::K3sClusterModel;
+use crate::shared::schema::k3s::K3S_SERVER;
 use crate::shared::servers::connections::Connections;
 
 /// Where the configuration has an option, or would have it.
 pub(super) fn place(config: Option<&BTreeMap<String, String>>, option: &str) -> Path {
-    let at = Path::of("config");
+    let at = K3S_SERVER.config().to_path();
     match config.is_some_and(|config| config.contains_key(option)) {
         true => at.key(option),
         false => at,

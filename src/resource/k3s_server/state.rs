@@ -7,6 +7,7 @@ use crate::plugin::value::Value;
 use crate::shared::k3s::API_PORT;
 use crate::shared::model::reference;
 use crate::shared::model::service_state::ServiceState;
+use crate::shared::schema::k3s::K3S_SERVER;
 
 /// What the look says, on attributes.
 pub(super) fn observed(state: &mut Value, whole: &WholeResource, seen: &Installed) {
@@ -19,50 +20,57 @@ pub(super) fn observed(state: &mut Value, whole: &WholeResource, seen: &Installe
     service.set(state);
     if let Some(kubeconfig) = &seen.kubeconfig {
         let here = format!("https://127.0.0.1:{API_PORT}");
-        state.set("kubeconfig", kubeconfig.expose().replace(&here, &whole.url));
+        state.set(K3S_SERVER.kubeconfig(), kubeconfig.expose().replace(&here, &whole.url));
     }
     // Where the token is never stored this, which has it, isn't either.
     if let Some(token) = &seen.join_token
-        && !state.get("join_token").is_null()
+        && !state.get(K3S_SERVER.join_token()).is_null()
     {
-        state.set("join_token", token.expose());
+        state.set(K3S_SERVER.join_token(), token.expose());
     }
 }
 
 /// The state of a server that was brought up.
 pub(super) fn state_of(planned: Value, whole: &WholeResource, up: &Up) -> Value {
     let mut state = planned;
-    let token = state.get("join_token").clone();
-    let kubeconfig = state.get("kubeconfig").clone();
-    let sum = state.get("binary_sha256").clone();
-    state.set("binary_sha256", up.program.sum.clone());
+    let token = state.get(K3S_SERVER.join_token()).clone();
+    let kubeconfig = state.get(K3S_SERVER.kubeconfig()).clone();
+    let sum = state.get(K3S_SERVER.binary_sha256()).clone();
+    state.set(K3S_SERVER.binary_sha256(), up.program.sum.clone());
     observed(&mut state, whole, &up.installed);
     // What was planned as it was stays so.
     for (name, before) in [
-        ("join_token", token),
-        ("kubeconfig", kubeconfig),
-        ("binary_sha256", sum),
+        (K3S_SERVER.join_token(), token),
+        (K3S_SERVER.kubeconfig(), kubeconfig),
+        (K3S_SERVER.binary_sha256(), sum),
     ] {
         if !before.is_unknown() {
             state.set(name, before);
         }
     }
     let (server, cluster) = (&whole.server.server, &whole.server.cluster.name);
-    state.set("id", format!("{cluster}/{server}"));
+    state.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
     ServiceState::Running.set(&mut state);
-    state.set("binary", up.program.path.as_str());
-    state.set("running_version", up.program.version.as_str());
+    state.set(K3S_SERVER.binary(), up.program.path.as_str());
+    state.set(K3S_SERVER.running_version(), up.program.version.as_str());
     state.unknown_as_null()
 }
 
 /// The state after a change that did not reach the server. None if the change is to more than its knowledge of the others. The next refresh that reaches it
 /// finds its former options, and the plan shows them.
 pub(super) fn unreached(prior: &Value, planned: &Value) -> Option<Value> {
-    let name = planned.get("server").as_str()?;
-    let place = |block: &Value| block.at(&["cluster", "servers", name]).clone();
-    let unchanged = |attribute: &str, value: &Value| match attribute {
-        "cluster" | "configuration" | "timeouts" | reference::REVISION | reference::CARRIED_OVER => true,
-        _ => value.is_unknown() || prior.get(attribute) == value,
+    let name = planned.known(K3S_SERVER.server())?;
+    let place = |block: &Value| block.get(K3S_SERVER.cluster().servers()).entry(name).clone();
+    let may_differ = [
+        K3S_SERVER.cluster().as_str(),
+        K3S_SERVER.configuration().as_str(),
+        K3S_SERVER.timeouts().as_str(),
+    ];
+    let unchanged = |attribute: &str, value: &Value| {
+        may_differ.contains(&attribute)
+            || reference::accompanies(attribute)
+            || value.is_unknown()
+            || prior.entry(attribute) == value
     };
     let mut attributes = planned.as_map()?.iter();
     if prior.is_null() || place(prior) != place(planned) || !attributes.all(|(name, value)| unchanged(name, value)) {
@@ -71,7 +79,7 @@ pub(super) fn unreached(prior: &Value, planned: &Value) -> Option<Value> {
     let mut state = planned.clone();
     for (attribute, value) in planned.as_map()? {
         if value.is_unknown() {
-            state.set(attribute, prior.get(attribute).clone());
+            state.set_entry(attribute, prior.entry(attribute).clone());
         }
     }
     Some(state.unknown_as_null())

@@ -14,7 +14,9 @@ use crate::etcd::release::{Arch, Archive, FETCH, ReleaseError, Sha256Sum, carrie
 use crate::etcd::version::Version;
 use crate::host::shell::quote;
 use crate::host::{DOWNLOAD, Host, PRIVILEGE, RunError, Script, Upload, UploadError};
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
+use crate::shared::schema::member::{BINARY, MEMBER};
 
 /// Why the binaries are not there.
 #[derive(Debug, thiserror::Error)]
@@ -182,17 +184,17 @@ pub(super) struct Known {
 impl Known {
     /// From the state before, and from what is planned.
     pub(super) fn new(prior: &Value, planned: &Value) -> Self {
-        let binary = planned.get("binary");
-        let on_server = binary.get("host_path").as_str().is_some();
-        let of_program = on_server || binary.get("upload").as_str().is_some();
-        let same = |name: &str| prior.get(name) == planned.get(name);
-        let given = binary.get("sha256").as_str().filter(|_| of_program);
+        let binary = planned.get(MEMBER.binary());
+        let on_server = binary.known(BINARY.host_path()).is_some();
+        let of_program = on_server || binary.known(BINARY.upload()).is_some();
+        let same = |name: Field| prior.get(name) == planned.get(name);
+        let given = binary.known(BINARY.sha256()).filter(|_| of_program);
         // What lies on the server is the user's: another program of the same version is taken as it is.
-        let left = prior.get("binary_sha256").as_str();
-        let left = left.filter(|_| !on_server && same("version") && same("binary"));
+        let left = prior.known(MEMBER.binary_sha256());
+        let left = left.filter(|_| !on_server && same(MEMBER.version().any()) && same(MEMBER.binary().any()));
         Self {
             sum: given.or(left).map(str::to_ascii_lowercase),
-            elsewhere: !prior.is_null() && same("version") && !same("binary") && !on_server,
+            elsewhere: !prior.is_null() && same(MEMBER.version().any()) && !same(MEMBER.binary().any()) && !on_server,
             brought: AtomicBool::new(false),
         }
     }

@@ -12,11 +12,11 @@ use crate::etcd::api::{Api, Status};
 use crate::host::{Host, Script};
 use crate::membership::damage::Damage;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::shared::members::complaints::{ClusterComplaints, Kind};
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::log;
 use crate::shared::model::service_state::ServiceState;
+use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 
 const QUESTION: Duration = Duration::from_secs(5);
@@ -78,7 +78,7 @@ impl Complaints<'_> {
             found.lines
         );
         let summary = format!("The member on server {server} runs and does not answer");
-        let warning = Diagnostic::warning(summary, detail).at(Path::of("server"));
+        let warning = Diagnostic::warning(summary, detail).at(MEMBER.server());
         // A member may be silent for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::Silent), warning.into())
     }
@@ -141,7 +141,7 @@ impl Complaints<'_> {
     pub(super) async fn of_damage(&self, damage: &Damage) -> Diagnostic {
         let server = &self.whole.member.server;
         let summary = format!("The member on server {server} is not itself");
-        Diagnostic::warning(summary, self.of_cluster().replacing(server, damage).await).at(Path::of("server"))
+        Diagnostic::warning(summary, self.of_cluster().replacing(server, damage).await).at(MEMBER.server())
     }
 
     async fn answers(&self, server: &str) -> bool {

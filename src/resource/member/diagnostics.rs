@@ -8,7 +8,7 @@ use crate::etcd::put_away::{self, Further};
 use crate::membership::health::Remark;
 use crate::membership::member::MemberRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
+use crate::shared::schema::member::MEMBER;
 use crate::topology::ClusterName;
 
 /// What this provider did not take over is not its to take away.
@@ -19,7 +19,7 @@ pub(super) fn not_ours(member: &MemberModel) -> Diagnostic {
          two ways.\n1. Take it over: leave it in the configuration, and apply.\n2. Forget it: write a block like this one in place of each block of \
          the cluster, and apply.\n\nremoved {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  }}\n}}"
     );
-    Diagnostic::error(format!("Member {} is not this provider's yet", member.server), detail).at(Path::of("server"))
+    Diagnostic::error(format!("Member {} is not this provider's yet", member.server), detail).at(MEMBER.server())
 }
 
 /// Members that were down before this one was changed are not its fault, and not to be passed over.
@@ -45,7 +45,7 @@ pub(super) fn remarkable(server: &str, remarks: &[Remark]) -> Diagnostics {
         .map(|remark| format!("Server {server} {remark}."))
         .collect();
     Diagnostic::warning(format!("Member {server} is up, with warnings"), sentences.join("\n\n"))
-        .at(Path::of("server"))
+        .at(MEMBER.server())
         .into()
 }
 
@@ -59,27 +59,26 @@ pub(super) fn not_dialled(member: &MemberModel, left: &[String]) -> Diagnostics 
         member.server
     );
     Diagnostic::warning(summary, format!("Addresses have changed, and {}.", left.join("; ")))
-        .at(Path::of("cluster").attribute("servers"))
+        .at(MEMBER.cluster().servers())
         .into()
 }
 
 /// The error with the attribute that it is about. One that `existed` and was not changed may well be up.
 pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError) -> Diagnostic {
     let at = match error {
-        BringUpError::Binary(_) => Path::of("binary"),
-        BringUpError::Scheduled { what: "tools", .. } => Path::of("snapshots"),
-        BringUpError::Scheduled { what, .. } => Path::of("snapshots").attribute(what),
-        BringUpError::OldForSnapshot { .. } => Path::of("version"),
-        BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => Path::of("config"),
-        BringUpError::Wanted(_) => Path::of("cluster").attribute("certificate_authorities"),
+        BringUpError::Binary(_) => MEMBER.binary().to_path(),
+        BringUpError::Scheduled { at, .. } => at.clone(),
+        BringUpError::OldForSnapshot { .. } => MEMBER.version().to_path(),
+        BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => MEMBER.config().to_path(),
+        BringUpError::Wanted(_) => MEMBER.cluster().certificate_authorities().to_path(),
         BringUpError::Refused { refusal, .. } => match refusal {
-            MemberRefusal::ForeignData | MemberRefusal::DataElsewhere(_) => Path::of("data_dir"),
+            MemberRefusal::ForeignData | MemberRefusal::DataElsewhere(_) => MEMBER.data_dir().to_path(),
             MemberRefusal::Skew { .. } | MemberRefusal::JoinsApart { .. } | MemberRefusal::Version { .. } => {
-                Path::of("version")
+                MEMBER.version().to_path()
             }
-            _ => Path::of("server"),
+            _ => MEMBER.server().to_path(),
         },
-        _ => Path::of("server"),
+        _ => MEMBER.server().to_path(),
     };
     let what = if existed && error.changed_nothing() {
         "was not changed"

@@ -7,6 +7,7 @@ use super::wanted::WantedError;
 use crate::etcd::layout::PathError;
 use crate::host::RunError;
 use crate::membership::member::MemberRefusal;
+use crate::plugin::path::Path;
 use crate::reconcile::bring_up::MOST_INSTALLS;
 use crate::shared::members::down::{Down, not_well};
 use crate::shared::members::etcd_client::EtcdClientError;
@@ -189,8 +190,8 @@ pub(crate) enum BringUpError {
     Scheduled {
         /// Its server.
         server: String,
-        /// The attribute of `snapshots`, or `tools`.
-        what: &'static str,
+        /// The attribute that it is about.
+        at: Path,
         /// What it is.
         why: String,
     },

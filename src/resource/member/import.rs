@@ -9,22 +9,25 @@ use crate::etcd::version::Version;
 use crate::etcd::yaml;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 use crate::shared::import::{FoundMember, find, given, refused, response};
+use crate::shared::schema::identity::IDENTITY;
+use crate::shared::schema::member::{BINARY, MEMBER};
 
 /// What identifies a member.
 pub(super) fn identity() -> Vec<Attribute> {
     let mut identity = given::on_server_identity();
-    identity.push(given::adopted_from_attribute());
+    identity.push(IDENTITY.adopted_from().attribute());
     identity
 }
 
 /// The identity of a state.
 pub(super) fn identity_of(state: &Value) -> Value {
     let mut identity = given::on_server_identity_of(state);
-    identity.set("adopted_from", Value::Null);
+    identity.set(IDENTITY.adopted_from(), Value::Null);
     identity
 }
 
@@ -59,29 +62,29 @@ impl MemberResource {
 /// The member as the cluster that it is in knows it: not by its name yet.
 fn as_it_is(state: &mut Value, member: &FoundMember, service: &str) {
     for (name, value) in [
-        ("peer_url", &member.peer_url),
-        ("client_url", &member.client_url),
-        ("member_id", &member.member_id),
-        ("cluster_id", &member.cluster_id),
+        (MEMBER.peer_url(), &member.peer_url),
+        (MEMBER.client_url(), &member.client_url),
+        (MEMBER.member_id(), &member.member_id),
+        (MEMBER.cluster_id(), &member.cluster_id),
     ] {
         state.set(name, value.clone());
     }
     for name in [
-        "configuration",
-        "initial_cluster",
-        "certificate_expiry",
-        "certificate_serials",
+        MEMBER.configuration().any(),
+        MEMBER.initial_cluster().any(),
+        MEMBER.certificate_expiry().any(),
+        MEMBER.certificate_serials().any(),
     ] {
         state.set(name, Value::Null);
     }
-    state.set("drift", drift::of_import(service));
+    state.set(MEMBER.drift(), drift::of_import(service));
 }
 
 /// No server tells what the configuration has by default.
 fn with_defaults(mut state: Value) -> Value {
     for attribute in model::schema().attributes {
-        if let (Some(default), true) = (attribute.default, state.get(attribute.name).is_null()) {
-            state.set(attribute.name, default);
+        if let (Some(default), true) = (attribute.default, state.entry(attribute.name).is_null()) {
+            state.set_entry(attribute.name, default);
         }
     }
     state
@@ -94,17 +97,14 @@ fn foreign_state(server: &str, cluster: Value, found: &FoundMember) -> Value {
         .as_deref()
         .and_then(|version| Version::parse(version).ok());
     let executable = found.executable.as_deref().unwrap_or_default();
-    Value::object([
-        ("cluster", cluster),
-        ("server", server.into()),
-        ("version", found.version.clone().into()),
-        (
-            "binary",
-            version.map_or(Value::Null, |version| binary(executable, &version)),
-        ),
-        ("data_dir", found.data_dir.clone().into()),
-        ("config", options(found.config.clone())),
-    ])
+    object!(MEMBER {
+        cluster,
+        server,
+        version: found.version.clone(),
+        binary: version.map_or(Value::Null, |version| binary(executable, &version)),
+        data_dir: found.data_dir.clone(),
+        config: options(found.config.clone())
+    })
 }
 
 /// Where the provider brings releases and uploads there is nothing to say; what lies elsewhere was there before.
@@ -113,7 +113,7 @@ fn binary(executable: &str, version: &Version) -> Value {
     if folder == binaries_dir(version).as_str() || folder == other_binaries_dir(version).as_str() {
         Value::Null
     } else {
-        Value::object([("host_path", folder.into())])
+        object!(BINARY { host_path: folder })
     }
 }
 
@@ -144,13 +144,13 @@ fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Val
     let file =
         yaml::options(configuration).map_err(|error| format!("Its configuration file can't be read: {error}."))?;
     let data_dir = file.get("data-dir").and_then(serde_json::Value::as_str);
-    Ok(Value::object([
-        ("cluster", cluster),
-        ("server", server.into()),
-        ("version", version.to_string().into()),
-        ("binary", binary(executable, &version)),
-        ("data_dir", data_dir.into()),
-        ("config", options(extra_options(configuration, &version))),
-        ("snapshots", found.snapshots.clone()),
-    ]))
+    Ok(object!(MEMBER {
+        cluster,
+        server,
+        version: version.to_string(),
+        binary: binary(executable, &version),
+        data_dir,
+        config: options(extra_options(configuration, &version)),
+        snapshots: found.snapshots.clone()
+    }))
 }

@@ -24,7 +24,6 @@ use crate::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::membership::member::{Data, Service};
 use crate::membership::member_list::MemberList;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle, WithoutMember};
 use crate::reconcile::limits::Limits;
 use crate::shared::REMOVE_MEMBER;
@@ -37,6 +36,7 @@ use crate::shared::members::stale_connections;
 use crate::shared::members::survey::Survey;
 use crate::shared::members::turn::take_lock;
 use crate::shared::ownership::claim::InCluster;
+use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::shared::servers::each::{root_file, stamp};
 use crate::shared::servers::mounted;
@@ -253,7 +253,7 @@ impl<'a> Leave<'a> {
 
     fn failed(&self, detail: String) -> Diagnostics {
         let summary = format!("Member {} can't leave", self.member.server);
-        Diagnostic::error(summary, detail).at(Path::of("server")).into()
+        Diagnostic::error(summary, detail).at(MEMBER.server()).into()
     }
 
     fn left_behind(&self, how: &Leaving, error: &ConnectionError) -> Diagnostic {
@@ -281,7 +281,7 @@ impl<'a> Leave<'a> {
              reached: {error}",
             self.layout.data_dir(),
         );
-        Diagnostic::warning(format!("Server {name} was left as it is"), detail).at(Path::of("server"))
+        Diagnostic::warning(format!("Server {name} was left as it is"), detail).at(MEMBER.server())
     }
 
     async fn observe(&self, host: &Host, key: bool) -> Result<Seen, RunError> {
@@ -366,6 +366,6 @@ impl<'a> Leave<'a> {
             data = self.layout.data_dir(),
         );
         let summary = format!("The last member of cluster {cluster} is stopped on server {name}");
-        Ok(Diagnostic::warning(summary, detail).at(Path::of("server")).into())
+        Ok(Diagnostic::warning(summary, detail).at(MEMBER.server()).into())
     }
 }

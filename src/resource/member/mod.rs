@@ -50,7 +50,7 @@ use crate::plugin::block::{
     ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
+use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster;
@@ -62,6 +62,8 @@ use crate::shared::model::timeouts;
 use crate::shared::ownership::claim::{Claim, Owner};
 use crate::shared::ownership::objects::Creating;
 use crate::shared::ownership::other_aliases::skips_refresh;
+use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority};
+use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 use binary::Known;
@@ -115,7 +117,7 @@ impl MemberResource {
         };
         scheduled::add_secret(&mut whole.member, &request.config);
         if let Some(binary) = &mut whole.member.binary {
-            download_password::add(&mut binary.url, request.config.get("binary"));
+            download_password::add(&mut binary.url, request.config.get(MEMBER.binary()));
         }
         let session = self.connections.session(whole.member.cluster.token());
         session.announce_coming(&whole.member.server);
@@ -123,7 +125,7 @@ impl MemberResource {
         // A change of a member that runs and was verified before is none of its links'.
         let verified = ServiceState::Running.is_in(&prior) && !private.has(Note::Unverified);
         // One that may have joined again is asked who it is now.
-        let verify = !verified || request.planned.get("member_id").is_unknown() || drift::is_copied(&prior);
+        let verify = !verified || request.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&prior);
         let bring_up = BringUp {
             connections: &self.connections,
             member: &whole.member,
@@ -202,17 +204,26 @@ impl MemberResource {
     /// The keys of the authorities: the member's own, the cluster's, or the provider's.
     fn keys(&self, config: &Value, member: &MemberModel) -> Keys {
         let given = self.connections.authority_keys(&member.cluster.name);
-        let key = |own: &str, kind: &str, provider: Option<String>| {
-            let own = config.get(own).as_str().map(str::to_owned);
+        let key = |own: Field<String>, kind: Field<Authority>, provider: Option<String>| {
+            let own = config.known(own).map(str::to_owned);
             let cluster = config
-                .at(&["cluster", "certificate_authorities", kind, "private_key"])
-                .as_str()
+                .get(MEMBER.cluster().certificate_authorities())
+                .get(kind)
+                .known(AUTHORITY.private_key())
                 .map(str::to_owned);
             own.or(cluster).or(provider).map(PrivateKeyPem::new)
         };
         Keys {
-            peer: key("peer_ca_private_key_wo", "peer", given.peer_private_key),
-            client: key("client_ca_private_key_wo", "client", given.client_private_key),
+            peer: key(
+                MEMBER.peer_ca_private_key_wo(),
+                AUTHORITIES.peer(),
+                given.peer_private_key,
+            ),
+            client: key(
+                MEMBER.client_ca_private_key_wo(),
+                AUTHORITIES.client(),
+                given.client_private_key,
+            ),
         }
     }
 }
@@ -226,7 +237,7 @@ fn unreached(
     error: Option<&BringUpError>,
     kept: PrivateState,
 ) -> ApplyResponse {
-    for name in ["certificate_expiry", "certificate_serials"] {
+    for name in [MEMBER.certificate_expiry().any(), MEMBER.certificate_serials().any()] {
         planned.set(name, prior.get(name).clone());
     }
     let warning = error.map(|error| {
@@ -234,7 +245,7 @@ fn unreached(
             "Its server could not be reached. Its configuration does not have the cluster's present members yet. It needs them only for a \
              start without data. A later apply brings it up to date. {error}"
         );
-        Diagnostic::warning(format!("Member {} was not changed", member.server), detail).at(Path::of("server"))
+        Diagnostic::warning(format!("Member {} was not changed", member.server), detail).at(MEMBER.server())
     });
     ApplyResponse {
         state: planned.unknown_as_null(),
@@ -247,7 +258,7 @@ fn unreached(
 fn whole(block: &Value) -> Result<WholeResource, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let unreadable = |what: String| Diagnostics::from(Diagnostic::error("The member can't be read", what));
-    let topology = cluster::topology(block.get("cluster"), &Path::of("cluster"), &mut diagnostics);
+    let topology = cluster::topology_in(block, MEMBER.cluster(), &mut diagnostics);
     let Some(topology) = topology else {
         return Err(if diagnostics.has_errors() {
             diagnostics
@@ -258,7 +269,7 @@ fn whole(block: &Value) -> Result<WholeResource, Diagnostics> {
     let member: MemberModel = from_value(&block.unknown_as_null()).map_err(|error| unreadable(error.to_string()))?;
     let layout = plan::layout(block, topology.cluster())?;
     let version = Version::parse(&member.version)
-        .map_err(|error| Diagnostic::error("Invalid version of etcd", error.to_string()).at(Path::of("version")))?;
+        .map_err(|error| Diagnostic::error("Invalid version of etcd", error.to_string()).at(MEMBER.version()))?;
     Ok(WholeResource {
         member,
         topology,
@@ -296,10 +307,10 @@ impl Resource for MemberResource {
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned);
         // Members that are to be there have their cluster stay.
-        if let Some(token) = planned.at(&["cluster", "token"]).as_str() {
+        if let Some(token) = planned.known(MEMBER.cluster().token()) {
             self.connections.session(token).keep_cluster();
         }
-        let prior_token = request.prior.at(&["cluster", "token"]).as_str();
+        let prior_token = request.prior.known(MEMBER.cluster().token());
         if let (Some(token), Some(warning)) = (prior_token, plan::no_way_back(&request.prior, &planned))
             && self.connections.session(token).says_first("no way back")
         {
@@ -309,9 +320,12 @@ impl Resource for MemberResource {
         scheduled::model::refine(&request.config, &mut planned);
         if PrivateState::read(&request.private).has(Note::Unverified) {
             // The last apply was stopped before it had seen the member at work: this one shall.
-            planned.set("service", Value::Unknown);
+            planned.set(MEMBER.service(), Value::Unknown);
         }
-        let (token, server) = (request.prior.at(&["cluster", "token"]), request.prior.get("server"));
+        let (token, server) = (
+            request.prior.get(MEMBER.cluster().token()),
+            request.prior.get(MEMBER.server()),
+        );
         let private = if request.prior.is_null() {
             PrivateState::of_create(&request.private).write()
         } else {
@@ -334,12 +348,12 @@ impl Resource for MemberResource {
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let twice = self.refuse_twice(prior, &private, true);
-        let token = prior.at(&["cluster", "token"]).as_str();
+        let token = prior.known(MEMBER.cluster().token());
         let plan = match token {
             Some(token) => self.connections.session(token).cluster_plan(skips_refresh()).await,
             None => ClusterPlan::Goes,
         };
-        let server = prior.get("server").as_str();
+        let server = prior.known(MEMBER.server());
         let lost = token
             .zip(server)
             .is_some_and(|(token, server)| self.connections.session(token).is_lost(server));
@@ -350,7 +364,7 @@ impl Resource for MemberResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        if let Some(token) = request.state.at(&["cluster", "token"]).as_str() {
+        if let Some(token) = request.state.known(MEMBER.cluster().token()) {
             self.connections.session(token).refreshes();
         }
         let (state, diagnostics) = self.refresh(request.state, &request.private).await;
@@ -362,17 +376,17 @@ impl Resource for MemberResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "create", CREATE);
+        let within = timeouts::get(&request.planned, MEMBER.timeouts().create(), CREATE);
         self.bring_up(request, within).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "update", CREATE);
+        let within = timeouts::get(&request.planned, MEMBER.timeouts().update(), CREATE);
         self.bring_up(request, within).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.prior, "delete", DELETE);
+        let within = timeouts::get(&request.prior, MEMBER.timeouts().delete(), DELETE);
         let (plan, private) = PrivateState::read(&request.private).take_cluster();
         let replaced = private.has(Note::Created);
         let diagnostics = match whole(&request.prior) {

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use super::drift;
 use super::model::MemberModel;
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
+use crate::shared::schema::member::MEMBER;
+use crate::shared::schema::server::SERVER;
 use crate::topology::{Endpoint, Topology};
 
 /// The connections that a member has to open again.
@@ -29,15 +32,15 @@ impl Moved {
 
 /// Compares with the state before: the addresses that the member dialled, and the servers.
 pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) -> Moved {
-    let before = prior.get("initial_cluster").as_str().unwrap_or_default();
+    let before = prior.known(MEMBER.initial_cluster()).unwrap_or_default();
     let before: BTreeMap<&str, &str> = before.split(',').filter_map(|one| one.split_once('=')).collect();
-    let changed = |server: &str, name: &str, now: Option<&str>| {
-        let before = prior.at(&["cluster", "servers", server]);
-        !before.is_null() && before.get(name).as_str() != now
+    let changed = |server: &str, name: Field<String>, now: Option<&str>| {
+        let before = prior.get(MEMBER.cluster().servers()).entry(server);
+        !before.is_null() && before.known(name) != now
     };
     let private_changed = |server: &str| {
         let now = member.cluster.servers.get(server);
-        now.is_some_and(|now| changed(server, "private_address", Some(&now.private_address)))
+        now.is_some_and(|now| changed(server, SERVER.private_address(), Some(&now.private_address)))
     };
     let own = topology.find(&member.server).ok();
     let now = own
@@ -59,7 +62,7 @@ pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) ->
     });
     let former_ports: BTreeMap<String, u16> = former_ports.collect();
     let public = member.server().and_then(|own| own.public_address.as_deref());
-    let itself = private_changed(&member.server) || changed(&member.server, "public_address", public);
+    let itself = private_changed(&member.server) || changed(&member.server, SERVER.public_address(), public);
     Moved {
         peers,
         itself,

@@ -6,12 +6,13 @@ use super::{MemberResource, READ, WholeResource};
 use crate::etcd::api::Status;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::members::survey::QUESTION;
 use crate::shared::model::private_state::PrivateState;
 use crate::shared::ownership::claim::{InCluster, OnServer, Owner};
 use crate::shared::ownership::objects::Members;
+use crate::shared::schema::cluster::CLUSTER;
+use crate::shared::schema::member::MEMBER;
 
 /// What this process calls a member, whichever object of Terraform's it belongs to.
 pub(super) fn thing(token: &str, server: &str) -> String {
@@ -21,7 +22,7 @@ pub(super) fn thing(token: &str, server: &str) -> String {
 /// Its members, for what concerns all kinds of them.
 const MEMBERS: Members = Members {
     block: "etcd_member",
-    cluster: "token",
+    cluster: CLUSTER.token(),
     thing,
 };
 
@@ -68,7 +69,7 @@ impl MemberResource {
                      `lost` and leave it in the configuration. Nothing was changed."
                 );
                 Diagnostic::error(format!("Member {name} is not lost"), detail)
-                    .at(Path::of("server"))
+                    .at(MEMBER.server())
                     .into()
             }
             Err(error) => {
@@ -77,7 +78,7 @@ impl MemberResource {
                      can't join the new cluster {cluster}. Run `systemctl disable --now etcd-{cluster}` there. {error}"
                 );
                 Diagnostic::warning(format!("Member {name} was forgotten"), detail)
-                    .at(Path::of("server"))
+                    .at(MEMBER.server())
                     .into()
             }
         }

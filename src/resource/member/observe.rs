@@ -13,8 +13,10 @@ use crate::etcd::{restoring, scheduled};
 use crate::host::{Host, Output, PLACES, PRIVILEGE, RunError, Script};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::member::{Data, Service};
+use crate::plugin::path::Path;
 use crate::shared::members::etcd_client::Lent;
 use crate::shared::members::leaving::was_left_running;
+use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::ports;
 
 /// A process that systemd has started so often again, and that is so many seconds old, may end once more.
@@ -254,15 +256,16 @@ pub struct SeenScheduled {
     /// Whether the folder is there.
     pub directory: bool,
     /// An obstacle on this server: its attribute, and the reason.
-    pub wrong: Option<(&'static str, String)>,
+    pub wrong: Option<(Path, String)>,
 }
 
 impl SeenScheduled {
     /// What an observing script found.
     pub fn of(output: &Output) -> Self {
-        let wrong = ["schedule", "directory", "tools"]
-            .into_iter()
-            .find_map(|what| Some((what, output.value(&format!("snapshots.{what}"))?.to_owned())));
+        let obstacle = |answer, at: Path| Some((at, output.value(answer)?.to_owned()));
+        let wrong = obstacle("snapshots.schedule", MEMBER.snapshots().schedule().into())
+            .or_else(|| obstacle("snapshots.directory", MEMBER.snapshots().directory().into()))
+            .or_else(|| obstacle("snapshots.tools", MEMBER.snapshots().into()));
         Self {
             active: output.value("timer.ActiveState") == Some("active"),
             enabled: output.value("timer.UnitFileState") == Some("enabled"),

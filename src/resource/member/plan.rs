@@ -14,46 +14,49 @@ use crate::etcd::layout::Layout;
 use crate::etcd::release::{Arch, carried_sum};
 use crate::etcd::version::{Minor, Version, VersionChange};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
+use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::another_server;
 use crate::shared::model::reference;
 use crate::shared::model::server;
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::model::{authority_checks, cluster};
+use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER};
+use crate::shared::schema::member::{BINARY, CERTIFICATES, MEMBER};
+use crate::shared::schema::server::SERVER;
 use crate::topology::{ClusterName, ServerName, Topology};
 
 /// Refines the plan of a member.
 pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
-    let cluster_name = planned.at(&["cluster", "name"]).as_str().map(str::to_owned);
-    if let (Some(cluster), Some(server)) = (&cluster_name, planned.get("server").as_str()) {
+    let cluster_name = planned.known(MEMBER.cluster().name()).map(str::to_owned);
+    if let (Some(cluster), Some(server)) = (&cluster_name, planned.known(MEMBER.server())) {
         let id = format!("{cluster}/{server}");
-        planned.set("id", id);
+        planned.set(MEMBER.id(), id);
     }
-    if let (Some(cluster), true) = (&cluster_name, planned.get("data_dir").is_unknown()) {
-        planned.set("data_dir", model::default_data_dir(cluster));
+    if let (Some(cluster), true) = (&cluster_name, planned.get(MEMBER.data_dir()).is_unknown()) {
+        planned.set(MEMBER.data_dir(), model::default_data_dir(cluster));
     }
-    if let Some(Ok(version)) = planned.get("version").as_str().map(Version::parse) {
-        planned.set("running_version", version.to_string());
+    if let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) {
+        planned.set(MEMBER.running_version(), version.to_string());
     }
-    if planned.get("version").is_unknown() {
-        planned.set("running_version", Value::Unknown);
+    if planned.get(MEMBER.version()).is_unknown() {
+        planned.set(MEMBER.running_version(), Value::Unknown);
     }
-    if same_version(prior.get("version"), planned.get("version")) {
-        planned.set("version", prior.get("version").clone());
+    if same_version(prior.get(MEMBER.version()), planned.get(MEMBER.version())) {
+        planned.set(MEMBER.version(), prior.get(MEMBER.version()).clone());
     }
     ServiceState::Running.set(&mut planned);
-    planned.set("drift", BTreeMap::new());
+    planned.set(MEMBER.drift(), BTreeMap::new());
     // What is wrong with the servers is the cluster's to say, once.
-    let topology = cluster::topology(planned.get("cluster"), &Path::of("cluster"), &mut Diagnostics::new());
+    let topology = cluster::topology_in(&planned, MEMBER.cluster(), &mut Diagnostics::new());
     diagnostics.append(metrics::refine(&mut planned, topology.as_ref()).into_iter().collect());
     if let Some(topology) = &topology {
         views(&mut planned, topology, &mut diagnostics);
     }
-    if planned.at(&["cluster", "tls", "enabled"]).as_bool() == Some(false) {
-        planned.set("certificate_expiry", Value::Null);
-        planned.set("certificate_serials", Value::Null);
+    if planned.known(MEMBER.cluster().tls().enabled()) == Some(false) {
+        planned.set(MEMBER.certificate_expiry(), Value::Null);
+        planned.set(MEMBER.certificate_serials(), Value::Null);
     }
     diagnostics.append(unknown_release(prior, &planned, Arch::Amd64).into_iter().collect());
     if prior.is_null() {
@@ -61,39 +64,40 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     } else {
         refuse(prior, &planned, &mut diagnostics);
         let elsewhere = is_elsewhere(prior, &planned);
-        let [version, binary] = ["version", "binary"].map(|name| prior.get(name) != planned.get(name));
+        let [version, binary] =
+            [MEMBER.version().any(), MEMBER.binary().any()].map(|name| prior.get(name) != planned.get(name));
         let adopts = drift::is_to_be_adopted(prior);
-        let secured = planned.at(&["cluster", "tls", "enabled"]).as_bool() != Some(false);
+        let secured = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
         if adopts
             || drift::issues_certificates(prior)
             || other_certificates(prior, &planned)
             || expires_soon(prior, &planned)
         {
-            let certificates = if prior.get("certificate_expiry").is_null() && !(adopts && secured) {
+            let certificates = if prior.get(MEMBER.certificate_expiry()).is_null() && !(adopts && secured) {
                 Value::Null
             } else {
                 Value::Unknown
             };
-            planned.set("certificate_expiry", certificates.clone());
-            planned.set("certificate_serials", certificates);
+            planned.set(MEMBER.certificate_expiry(), certificates.clone());
+            planned.set(MEMBER.certificate_serials(), certificates);
         }
         if elsewhere || drift::joins_again(prior) {
-            planned.set("member_id", Value::Unknown);
+            planned.set(MEMBER.member_id(), Value::Unknown);
         }
         if elsewhere || adopts || drift::brings_program(prior) || version || binary {
-            planned.set("binary_sha256", Value::Unknown);
+            planned.set(MEMBER.binary_sha256(), Value::Unknown);
         }
         // A cluster that is recovered is another one, with other members.
-        if prior.at(&["cluster", "token"]) != planned.at(&["cluster", "token"]) {
-            planned.set("member_id", Value::Unknown);
-            planned.set("cluster_id", Value::Unknown);
+        if prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
+            planned.set(MEMBER.member_id(), Value::Unknown);
+            planned.set(MEMBER.cluster_id(), Value::Unknown);
         }
     }
     (planned, diagnostics)
 }
 
 fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
-    let Some(server) = planned.get("server").as_str() else {
+    let Some(server) = planned.known(MEMBER.server()) else {
         return;
     };
     let known = topology
@@ -107,29 +111,36 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         .filter(|name| topology.servers().contains_key(name))
     else {
         let text = format!("The cluster has no server {server:?}. Its servers are: {known}.");
-        diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(Path::of("server")));
+        diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(MEMBER.server()));
         return;
     };
-    planned.set("peer_url", topology.peer_url(&name).ok());
-    planned.set("client_url", topology.client_url(&name).ok());
+    planned.set(MEMBER.peer_url(), topology.peer_url(&name).ok());
+    planned.set(MEMBER.client_url(), topology.client_url(&name).ok());
     planned.set(
-        "initial_cluster",
+        MEMBER.initial_cluster(),
         topology.view(&name).ok().map(|view| view.initial_cluster),
     );
     // What is measured when servers come is not known before, nor may be what the user writes.
-    let measured = ["heartbeat_interval", "election_timeout"].map(|name| planned.at(&["cluster", name]));
-    let written = ["version", "config", "data_dir", "metrics"].map(|name| planned.get(name));
-    let revoked = planned.at(&["cluster", "tls", "revoked"]);
+    let measured =
+        [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()].map(|name| planned.get(MEMBER.cluster()).get(name));
+    let written = [
+        MEMBER.version().any(),
+        MEMBER.config().any(),
+        MEMBER.data_dir().any(),
+        MEMBER.metrics().any(),
+    ]
+    .map(|name| planned.get(name));
+    let revoked = planned.get(MEMBER.cluster().tls().revoked());
     if !revoked.as_list().unwrap_or_default().is_empty()
-        && let Some(Ok(version)) = planned.get("version").as_str().map(Version::parse)
+        && let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse)
         && version.is_newer_than_known()
     {
         let text = "This provider can't configure revoked certificates for this version of etcd. Use an older version of etcd, or a newer one of the \
                     provider.";
-        diagnostics.push(Diagnostic::error("Certificates can't be revoked here", text).at(Path::of("version")));
+        diagnostics.push(Diagnostic::error("Certificates can't be revoked here", text).at(MEMBER.version()));
     }
     if { measured.iter().chain(&written).chain([&revoked]) }.any(|value| !value.is_wholly_known()) {
-        planned.set("configuration", Value::Unknown);
+        planned.set(MEMBER.configuration(), Value::Unknown);
         return;
     }
     let layout = layout(planned, topology.cluster());
@@ -141,8 +152,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         }
     };
     if planned
-        .at(&["cluster", "token"])
-        .as_str()
+        .known(MEMBER.cluster().token())
         .is_none_or(|token| token.is_empty())
     {
         return;
@@ -151,27 +161,26 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
     forget_authorities(&mut known);
     let (Ok(member), Some(Ok(version))) = (
         from_value::<MemberModel>(&known),
-        planned.get("version").as_str().map(Version::parse),
+        planned.known(MEMBER.version()).map(Version::parse),
     ) else {
         return;
     };
     match configurations(&member, topology, &layout, &version) {
-        Ok(texts) => planned.set("configuration", texts.standing),
-        Err(error) => diagnostics.push(
-            Diagnostic::error("The member's configuration is not valid", error.to_string()).at(Path::of("config")),
-        ),
+        Ok(texts) => planned.set(MEMBER.configuration(), texts.standing),
+        Err(error) => diagnostics
+            .push(Diagnostic::error("The member's configuration is not valid", error.to_string()).at(MEMBER.config())),
     }
 }
 
 /// Warns of an official release that nothing but its own list of checksums tells from another. A plan does not know the processor. So the apply asks again
 /// for one that is not `Amd64`.
 pub(super) fn unknown_release(prior: &Value, planned: &Value, arch: Arch) -> Option<Diagnostic> {
-    let comes = prior.is_null() || prior.get("version") != planned.get("version");
-    let binary = planned.get("binary");
-    let fetched = ["host_path", "upload", "url", "sha256"]
+    let comes = prior.is_null() || prior.get(MEMBER.version()) != planned.get(MEMBER.version());
+    let binary = planned.get(MEMBER.binary());
+    let fetched = [BINARY.host_path(), BINARY.upload(), BINARY.url(), BINARY.sha256()]
         .iter()
         .all(|source| binary.get(source).is_null());
-    let version = Version::parse(planned.get("version").as_str()?).ok()?;
+    let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
     if !comes || !fetched || carried_sum(&version, arch).is_some() {
         return None;
     }
@@ -185,19 +194,19 @@ pub(super) fn unknown_release(prior: &Value, planned: &Value, arch: Arch) -> Opt
             "The checksum of this release has the same source as the release",
             detail,
         )
-        .at(Path::of("version")),
+        .at(MEMBER.version()),
     )
 }
 
 /// The keys that the member is given, and that are not those of its cluster's authorities.
 pub(super) fn wrong_keys(planned: &Value, config: &Value) -> Diagnostics {
     let given = [
-        ("peer", "peer_ca_private_key_wo"),
-        ("client", "client_ca_private_key_wo"),
+        (AUTHORITIES.peer(), MEMBER.peer_ca_private_key_wo()),
+        (AUTHORITIES.client(), MEMBER.client_ca_private_key_wo()),
     ];
     let wrong = given.iter().filter_map(|(kind, attribute)| {
-        let keys = config.get(attribute).as_str();
-        authority_checks::key(planned.get("cluster"), kind, keys, Some(attribute))
+        let keys = config.known(attribute);
+        authority_checks::key(planned.get(MEMBER.cluster()), *kind, keys, Some(*attribute))
     });
     wrong.collect()
 }
@@ -210,13 +219,13 @@ fn same_version(one: &Value, other: &Value) -> bool {
 
 /// What is to be known before a member goes to another minor version.
 pub(super) fn no_way_back(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let version = |block: &Value, name| block.get(name).as_str().and_then(|text| Version::parse(text).ok());
-    let before = version(prior, "running_version").or_else(|| version(prior, "version"))?;
-    let after = version(planned, "version")?;
+    let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
+    let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()))?;
+    let after = version(planned, MEMBER.version())?;
     if before.change_to(&after) != Ok(VersionChange::NextMinor) {
         return None;
     }
-    let cluster = planned.at(&["cluster", "name"]).as_str().unwrap_or_default();
+    let cluster = planned.known(MEMBER.cluster().name()).unwrap_or_default();
     let twice = if after.minor() == Minor::V3_7 {
         " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its old version, to write a snapshot."
     } else {
@@ -232,7 +241,7 @@ pub(super) fn no_way_back(prior: &Value, planned: &Value) -> Option<Diagnostic> 
         minor(&after),
         minor(&before)
     );
-    Some(Diagnostic::warning(summary, detail).at(Path::of("version")))
+    Some(Diagnostic::warning(summary, detail).at(MEMBER.version()))
 }
 
 fn minor(version: &Version) -> String {
@@ -245,43 +254,52 @@ fn minor(version: &Version) -> String {
 /// # Errors
 /// If the data directory can't be one.
 pub(super) fn layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
-    let chosen = block.get("data_dir").as_str();
+    let chosen = block.known(MEMBER.data_dir());
     Layout::new(cluster, chosen)
-        .map_err(|error| Diagnostic::error("Invalid data directory", error.to_string()).at(Path::of("data_dir")))
+        .map_err(|error| Diagnostic::error("Invalid data directory", error.to_string()).at(MEMBER.data_dir()))
 }
 
 /// Whether the member's server may be another machine by now, where it would join again.
 fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
-    let Some(name) = planned.get("server").as_str() else {
+    let Some(name) = planned.known(MEMBER.server()) else {
         return false;
     };
-    let own = |block: &Value| block.at(&["cluster", "servers", name]).clone();
+    let own = |block: &Value| block.get(MEMBER.cluster().servers()).entry(name).clone();
     let (before, after) = (own(prior), own(planned));
-    server::is_elsewhere(&before, &after) || (!before.is_null() && before.get("host_key") != after.get("host_key"))
+    server::is_elsewhere(&before, &after)
+        || (!before.is_null() && before.get(SERVER.host_key()) != after.get(SERVER.host_key()))
 }
 
 /// Whether nothing is to change but how the member sees the others: that may wait where its server can't be reached.
 pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
-    let Some(name) = planned.get("server").as_str() else {
+    let Some(name) = planned.known(MEMBER.server()) else {
         return false;
     };
     let same_cluster = || {
-        let (before, after) = (prior.get("cluster"), planned.get("cluster"));
+        let (before, after) = (prior.get(MEMBER.cluster()), planned.get(MEMBER.cluster()));
         let attributes = after.as_map().into_iter().flatten();
-        let mut others = attributes.filter(|(attribute, _)| *attribute != "servers");
-        others.all(|(attribute, value)| before.get(attribute) == value)
-            && before.at(&["servers", name]) == after.at(&["servers", name])
+        let mut others = attributes.filter(|(attribute, _)| *attribute != CLUSTER.servers().as_str());
+        others.all(|(attribute, value)| before.entry(attribute) == value)
+            && before.get(CLUSTER.servers()).entry(name) == after.get(CLUSTER.servers()).entry(name)
     };
-    let configuration = |block: &Value| block.get("configuration").as_str().unwrap_or_default().to_owned();
+    let may_differ = [
+        MEMBER.initial_cluster().as_str(),
+        MEMBER.certificate_expiry().as_str(),
+        MEMBER.certificate_serials().as_str(),
+        MEMBER.timeouts().as_str(),
+    ];
+    let configuration = |block: &Value| block.known(MEMBER.configuration()).unwrap_or_default().to_owned();
     let unchanged = |attribute: &str, value: &Value| match attribute {
-        "cluster" => same_cluster(),
+        _ if attribute == MEMBER.cluster().as_str() => same_cluster(),
         // They say of the cluster what is compared above.
-        reference::REVISION | reference::CARRIED_OVER => true,
-        "configuration" => value.is_unknown() || !restarting::is_needed(&configuration(prior), &configuration(planned)),
+        _ if reference::accompanies(attribute) => true,
+        _ if attribute == MEMBER.configuration().as_str() => {
+            value.is_unknown() || !restarting::is_needed(&configuration(prior), &configuration(planned))
+        }
         // How long a change may take is no change.
-        "initial_cluster" | "certificate_expiry" | "certificate_serials" | "timeouts" => true,
-        "drift" => drift::is_only_unreached(prior),
-        _ => prior.get(attribute) == value,
+        _ if may_differ.contains(&attribute) => true,
+        _ if attribute == MEMBER.drift().as_str() => drift::is_only_unreached(prior),
+        _ => prior.entry(attribute) == value,
     };
     let attributes = planned.as_map().into_iter().flatten();
     !prior.is_null() && { attributes }.all(|(attribute, value)| unchanged(attribute, value))
@@ -289,25 +307,23 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
 
 /// Nothing of a plan depends on the authorities, and their keys may not be known yet.
 fn forget_authorities(block: &mut Value) {
-    let mut cluster = block.get("cluster").clone();
-    cluster.set("certificate_authorities", Value::Null);
-    block.set("cluster", cluster);
+    block.set(MEMBER.cluster().certificate_authorities(), Value::Null);
 }
 
 /// What can't become of a member that is there.
 fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
-    let version = |block: &Value, name| block.get(name).as_str().and_then(|text| Version::parse(text).ok());
+    let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
     // What its data was written by: what runs, or what ran last.
-    let before = version(prior, "running_version").or_else(|| version(prior, "version"));
-    if let (Some(before), Some(after)) = (before, version(planned, "version"))
+    let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
+    if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
         && let Err(refusal) = before.change_to(&after)
     {
         let text = format!("{refusal}. Nothing was changed.");
-        diagnostics.push(Diagnostic::error("The member can't go to this version", text).at(Path::of("version")));
+        diagnostics.push(Diagnostic::error("The member can't go to this version", text).at(MEMBER.version()));
     }
     if let (Some(before), Some(after), true) = (
-        version(prior, "running_version"),
-        version(planned, "version"),
+        version(prior, MEMBER.running_version()),
+        version(planned, MEMBER.version()),
         drift::is_to_be_adopted(prior),
     ) && before.minor() != after.minor()
     {
@@ -317,10 +333,10 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
             before.minor()
         );
         diagnostics
-            .push(Diagnostic::error("Cannot take over and upgrade in the same apply", text).at(Path::of("version")));
+            .push(Diagnostic::error("Cannot take over and upgrade in the same apply", text).at(MEMBER.version()));
     }
     diagnostics.append(another_server::refuse("etcd_member", prior, planned));
-    if let (Some(before), Some(after)) = (prior.get("data_dir").as_str(), planned.get("data_dir").as_str())
+    if let (Some(before), Some(after)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
         && before != after
     {
         let detail = format!(
@@ -328,25 +344,25 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
              at once, and set the cluster's data aside. Nothing was changed. Remove the member and add it again in two applies instead, one \
              member after the other."
         );
-        diagnostics.push(Diagnostic::error("A member can't be moved", detail).at(Path::of("data_dir")));
+        diagnostics.push(Diagnostic::error("A member can't be moved", detail).at(MEMBER.data_dir()));
     }
 }
 
 /// Whether the certificates are to say something else than before, or to be issued by another authority.
 fn other_certificates(prior: &Value, planned: &Value) -> bool {
     let issued = |block: &Value| {
-        let topology = cluster::topology(block.get("cluster"), &Path::of("cluster"), &mut Diagnostics::new())?;
+        let topology = cluster::topology_in(block, MEMBER.cluster(), &mut Diagnostics::new())?;
         let member: MemberModel = from_value(&block.unknown_as_null()).ok()?;
         let version = Version::parse(&member.version).ok()?;
         // A member that was taken over has the hosts on its certificates at which the others dial it.
         let adopted = member.cluster.adopted_from.is_some();
         (!adopted).then(|| issued(&member, &topology, &version).ok())?
     };
-    let authorities = |block: &Value| block.at(&["cluster", "certificate_authorities"]).clone();
+    let authorities = |block: &Value| block.get(MEMBER.cluster().certificate_authorities()).clone();
     authorities(prior) != authorities(planned)
         || match (issued(prior), issued(planned)) {
             (Some(before), Some(after)) => before != after,
-            _ => ["cluster", "version"]
+            _ => [MEMBER.cluster().any(), MEMBER.version().any()]
                 .iter()
                 .any(|name| prior.get(name) != planned.get(name)),
         }
@@ -358,15 +374,19 @@ fn expires_soon(state: &Value, planned: &Value) -> bool {
         return true;
     };
     let soon = OffsetDateTime::now_utc() + window;
-    [("peer", "peer"), ("peer_client", "peer"), ("client", "client")]
-        .into_iter()
-        .any(|(kind, authority)| {
-            let end = state.at(&["certificate_expiry", kind]).as_str();
-            let end = end.and_then(|end| OffsetDateTime::parse(end, &Rfc3339).ok());
-            let authority = state.at(&["cluster", "certificate_authorities", authority, "certificate"]);
-            let authority = authority.as_str().and_then(|pem| parse(pem).ok());
-            end.is_some_and(|end| end < soon && authority.is_none_or(|authority| end < authority.not_after))
-        })
+    [
+        (CERTIFICATES.peer(), AUTHORITIES.peer()),
+        (CERTIFICATES.peer_client(), AUTHORITIES.peer()),
+        (CERTIFICATES.client(), AUTHORITIES.client()),
+    ]
+    .into_iter()
+    .any(|(kind, authority)| {
+        let end = state.get(MEMBER.certificate_expiry()).known(kind);
+        let end = end.and_then(|end| OffsetDateTime::parse(end, &Rfc3339).ok());
+        let authority = state.get(MEMBER.cluster().certificate_authorities()).get(authority);
+        let authority = authority.known(AUTHORITY.certificate()).and_then(|pem| parse(pem).ok());
+        end.is_some_and(|end| end < soon && authority.is_none_or(|authority| end < authority.not_after))
+    })
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use crate::plugin::value::Value;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::model::private_state::{Note, PrivateState};
 use crate::shared::model::service_state::ServiceState;
+use crate::shared::schema::member::{CERTIFICATES, MEMBER};
 use crate::shared::servers::blind::{self, Unseen};
 
 /// The certificates of a member that have ended: what they are for, and when that was.
@@ -55,7 +56,7 @@ impl MemberResource {
             Err(error) => {
                 if private.has(Note::Unreached) {
                     // Nothing else would make the next plan show that changes are still to be made there.
-                    state.set("drift", drift::of_unreached());
+                    state.set(MEMBER.drift(), drift::of_unreached());
                 }
                 let cluster = &whole.member.cluster;
                 if let Some(blind) = blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
@@ -102,8 +103,8 @@ impl MemberResource {
         host: &Host,
         mut seen: Seen,
     ) -> (Value, Diagnostics) {
-        state.set("configuration", seen.configuration.clone());
-        state.set("tcp_retries2", seen.tcp_retries2);
+        state.set(MEMBER.configuration(), seen.configuration.clone());
+        state.set(MEMBER.tcp_retries2(), seen.tcp_retries2);
         let service = match seen.service {
             _ if seen.token.is_none() && seen.foreign_runs() => ServiceState::Running,
             Service::Running => ServiceState::Running,
@@ -118,22 +119,26 @@ impl MemberResource {
                     .and_then(|pem| parse(pem).ok())
                     .map(|info| rfc3339(info.not_after))
             };
-            let expiry = [("peer", "peer"), ("peer_client", "peer-client"), ("client", "server")]
-                .map(|(kind, file)| (kind, Value::from(end(file))));
-            state.set("certificate_expiry", Value::object(expiry));
-            state.set("certificate_serials", revoked::serials(&seen.certificates));
+            let expiry = [
+                (CERTIFICATES.peer(), "peer"),
+                (CERTIFICATES.peer_client(), "peer-client"),
+                (CERTIFICATES.client(), "server"),
+            ]
+            .map(|(kind, file)| (kind, Value::from(end(file))));
+            state.set(MEMBER.certificate_expiry(), Value::of_fields(expiry));
+            state.set(MEMBER.certificate_serials(), revoked::serials(&seen.certificates));
         }
         let ended = ended(&seen);
         // What is there is compared with at the next refresh; a state of an older provider has nothing to compare with.
-        if state.get("binary_sha256").is_null() {
-            state.set("binary_sha256", seen.binary_sum.clone());
+        if state.get(MEMBER.binary_sha256()).is_null() {
+            state.set(MEMBER.binary_sha256(), seen.binary_sum.clone());
         }
         // What a stopped member goes on from.
         if let Some(last) = &seen.last {
-            state.set("running_version", last.as_str());
+            state.set(MEMBER.running_version(), last.as_str());
         }
         let awaits_adoption = drift::awaits_adoption(&state, &seen);
-        state.set("drift", drift::drift(whole, &seen, awaits_adoption).into_value());
+        state.set(MEMBER.drift(), drift::drift(whole, &seen, awaits_adoption).into_value());
         let etcd_client = EtcdClient::borrow(
             &self.connections,
             &whole.member.cluster,
@@ -211,12 +216,12 @@ impl MemberResource {
         status: Status,
     ) -> Diagnostics {
         let mut diagnostics = looked.of_status(api, &status).await;
-        state.set("running_version", status.version);
+        state.set(MEMBER.running_version(), status.version);
         if status.is_learner {
             // An apply that was cut off left it so; the next one makes a voter of it.
             ServiceState::Learner.set(state);
         }
-        state.set("cluster_id", format!("{:x}", status.cluster_id));
+        state.set(MEMBER.cluster_id(), format!("{:x}", status.cluster_id));
         let members = match drift::is_to_be_adopted(state) {
             true => Vec::new(),
             false => api.members(ANSWER).await.unwrap_or_default(),
@@ -231,7 +236,7 @@ impl MemberResource {
             return diagnostics;
         }
         diagnostics.append(looked.of_cluster().of_split(api, &members).await.into_iter().collect());
-        state.set("member_id", format!("{:x}", status.member_id));
+        state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
         let wanted =
             { whole.topology.find(&whole.member.server).ok() }.and_then(|(name, _)| whole.topology.peer_url(name).ok());
         let own = members.iter().find(|one| one.id == status.member_id);

@@ -6,14 +6,16 @@ use super::file::WantedFile;
 use super::model::MemberModel;
 use crate::etcd::certificates::{CertificateError, parse, revocation_list};
 use crate::etcd::layout::Layout;
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
+use crate::shared::schema::member::CERTIFICATES;
 
 /// The certificates of a member by their names in `certificate_serials`, and their files.
-pub(super) const FILES: [(&str, &str); 4] = [
-    ("peer", "peer"),
-    ("peer_client", "peer-client"),
-    ("client", "server"),
-    ("operator", "operator"),
+pub(super) const FILES: [(Field<String>, &str); 4] = [
+    (CERTIFICATES.peer(), "peer"),
+    (CERTIFICATES.peer_client(), "peer-client"),
+    (CERTIFICATES.client(), "server"),
+    (CERTIFICATES.operator(), "operator"),
 ];
 
 /// Whether the member is given a list.
@@ -39,7 +41,7 @@ pub(super) fn wanted(member: &MemberModel, layout: &Layout) -> Result<Option<Wan
 /// The serial numbers of certificates in PEM, by file.
 pub(super) fn serials(certificates: &BTreeMap<String, String>) -> Value {
     let serial = |file: &str| Some(parse(certificates.get(file)?).ok()?.serial.to_string());
-    Value::object(FILES.map(|(name, file)| (name, serial(file).into())))
+    Value::of_fields(FILES.map(|(name, file)| (name, serial(file).into())))
 }
 
 /// The serial numbers that a state has, as a configuration takes them.

@@ -15,8 +15,9 @@ use crate::etcd::scheduled::{self, Scheduled};
 use crate::etcd::version::Version;
 use crate::host::{Host, PRIVILEGE, Script, Secret};
 use crate::plugin::value::Value;
+use crate::shared::schema::member::{KEEP, MEMBER};
 use crate::topology::Topology;
-use model::{KEEP, paths};
+use model::paths;
 
 /// The key of a timer that does nothing, in `drift`.
 const TIMER: &str = "snapshot timer";
@@ -43,10 +44,10 @@ pub(crate) fn wanted(
     let Some(model) = &member.snapshots else {
         return Ok(None);
     };
-    if let Some((what, why)) = &seen.scheduled.wrong {
+    if let Some((at, why)) = &seen.scheduled.wrong {
         return Err(BringUpError::Scheduled {
             server: member.server.clone(),
-            what,
+            at: at.clone(),
             why: why.clone(),
         });
     }
@@ -118,7 +119,7 @@ fn left_over(wanted: Option<&Wanted>, layout: &Layout) -> Vec<String> {
 pub(crate) fn add_secret(member: &mut MemberModel, config: &Value) {
     let s3 = member.snapshots.as_mut().and_then(|snapshots| snapshots.s3.as_mut());
     if let Some(s3) = s3 {
-        let key = config.at(&["snapshots", "s3", "secret_key_wo"]).as_str();
+        let key = config.known(MEMBER.snapshots().s3().secret_key_wo());
         s3.secret_key = key.map(Secret::from);
     }
 }
@@ -148,7 +149,7 @@ pub(crate) async fn try_bucket(
     match s3.try_out(host, &member.cluster.name, &member.server).await? {
         Some(why) => Err(BringUpError::Scheduled {
             server: member.server.clone(),
-            what: "s3",
+            at: MEMBER.snapshots().s3().to_path(),
             why,
         }),
         None => Ok(()),

@@ -10,8 +10,10 @@ use super::revoked;
 use super::verify::Verified;
 use crate::etcd::release::Arch;
 use crate::membership::identity::{ClusterId, MemberId, founding_cluster_id, founding_member_id};
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::service_state::ServiceState;
+use crate::shared::schema::member::{CERTIFICATES, MEMBER};
 
 /// A member that is up.
 pub(super) struct Up {
@@ -39,24 +41,24 @@ pub(super) struct Up {
 pub(super) fn state_of(planned: Value, up: &Up) -> Value {
     let mut state = planned;
     for (name, id) in [
-        ("member_id", up.member_id.map(|id| id.to_string())),
-        ("cluster_id", up.cluster_id.map(|id| id.to_string())),
-        ("binary_sha256", up.binary_sum.clone()),
+        (MEMBER.member_id(), up.member_id.map(|id| id.to_string())),
+        (MEMBER.cluster_id(), up.cluster_id.map(|id| id.to_string())),
+        (MEMBER.binary_sha256(), up.binary_sum.clone()),
     ] {
         if state.get(name).is_unknown() {
             state.set(name, id);
         }
     }
-    state.set("configuration", up.configuration.as_str());
+    state.set(MEMBER.configuration(), up.configuration.as_str());
     ServiceState::Running.set(&mut state);
-    state.set("drift", BTreeMap::new());
-    if state.get("certificate_expiry").is_unknown() {
-        state.set("certificate_expiry", expiry(&up.expiry));
+    state.set(MEMBER.drift(), BTreeMap::new());
+    if state.get(MEMBER.certificate_expiry()).is_unknown() {
+        state.set(MEMBER.certificate_expiry(), expiry(&up.expiry));
     }
-    if state.get("certificate_serials").is_unknown() {
+    if state.get(MEMBER.certificate_serials()).is_unknown() {
         let none = up.certificates.is_empty();
         state.set(
-            "certificate_serials",
+            MEMBER.certificate_serials(),
             if none {
                 Value::Null
             } else {
@@ -71,12 +73,8 @@ fn expiry(ends: &BTreeMap<&'static str, OffsetDateTime>) -> Value {
     if ends.is_empty() {
         return Value::Null;
     }
-    let end = |kind: &str| Value::from(ends.get(kind).map(|end| rfc3339(*end)));
-    Value::object([
-        ("peer", end("peer")),
-        ("peer_client", end("peer_client")),
-        ("client", end("client")),
-    ])
+    let end = |kind: Field<String>| (kind, ends.get(kind.as_str()).map(|end| rfc3339(*end)).into());
+    Value::of_fields([CERTIFICATES.peer(), CERTIFICATES.peer_client(), CERTIFICATES.client()].map(end))
 }
 
 pub(super) fn rfc3339(time: OffsetDateTime) -> String {

@@ -20,7 +20,7 @@ pub(super) fn wanted(
     member.metrics?;
     let ends = FILES
         .into_iter()
-        .filter_map(|(kind, file)| Some((kind, parse(certificates.get(file)?).ok()?.not_after)));
+        .filter_map(|(kind, file)| Some((kind.as_str(), parse(certificates.get(file)?).ok()?.not_after)));
     let places: &[&str] = match &member.snapshots {
         None => &[],
         Some(snapshots) if snapshots.s3.is_some() => &["server", "bucket"],

@@ -19,9 +19,11 @@ use crate::etcd::layout::Layout;
 use crate::etcd::textfile;
 use crate::etcd::version::Version;
 use crate::host::hosts_file::watcher;
+use crate::plugin::field::Field;
 use crate::shared::members::survey::Survey;
 use crate::shared::model::cluster::{Authorities, Authority};
 use crate::shared::model::keys::{KeyError, Keys};
+use crate::shared::schema::member::CERTIFICATES;
 use crate::topology::{Domain, Server, ServerName, Topology, ViewError, timing};
 
 /// Why it can't be said what is to be on the server.
@@ -202,7 +204,7 @@ pub fn certificates(
             .push(secret(layout, &format!("{file}.crt"), certificate));
     }
     for leaf in leaves(member, topology, version, hosts)? {
-        let (kind, file, authority) = (leaf.kind, leaf.file, leaf.authority(authorities));
+        let (kind, file, authority) = (leaf.kind.as_str(), leaf.file, leaf.authority(authorities));
         if let Ok(end) = leaf.good(layout, authority, seen, now, member.renew_before())? {
             certificates.expiry.insert(kind, end);
             let there = seen.certificates.get(file).cloned();
@@ -276,7 +278,7 @@ fn authority_files(authorities: &Authorities) -> [(&'static str, &str); 2] {
 /// One of a member's certificates.
 struct WantedLeaf {
     /// Its name in `certificate_expiry`.
-    kind: &'static str,
+    kind: Field<String>,
     /// Its file, without ending.
     file: &'static str,
     mode: u32,
@@ -299,17 +301,25 @@ fn leaves(
     };
     Ok([
         leaf(
-            "peer",
+            CERTIFICATES.peer(),
             "peer",
             LeafRequest::peer_server(server, domain, version.minor()).valid_for(hosts),
         ),
-        leaf("peer_client", "peer-client", LeafRequest::peer_client(name)),
-        leaf("client", "server", LeafRequest::client_server(server, domain)),
+        leaf(
+            CERTIFICATES.peer_client(),
+            "peer-client",
+            LeafRequest::peer_client(name),
+        ),
+        leaf(
+            CERTIFICATES.client(),
+            "server",
+            LeafRequest::client_server(server, domain),
+        ),
         // Lent to root on the server, and to nobody else: a refresh and a delete have no keys of authorities.
         WantedLeaf {
             mode: 0o600,
             ..leaf(
-                "operator",
+                CERTIFICATES.operator(),
                 "operator",
                 LeafRequest::operator(ROOT).with_lifetime(OPERATOR_LIFETIME),
             )
@@ -334,7 +344,7 @@ pub fn issued(
 
 impl WantedLeaf {
     fn is_for_clients(&self) -> bool {
-        ["client", "operator"].contains(&self.kind)
+        [CERTIFICATES.client(), CERTIFICATES.operator()].contains(&self.kind)
     }
 
     fn authority<'a>(&self, authorities: &'a Authorities) -> &'a Authority {

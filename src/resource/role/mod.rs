@@ -14,15 +14,15 @@ use crate::plugin::block::{
     ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 use crate::shared::access::objects::{Claim, Thing};
 use crate::shared::access::{
-    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, cluster_attribute, deleted, import, is_enabled,
-    known, looked, perform, plan, plan_destroy,
+    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
+    perform, plan, plan_destroy,
 };
 use crate::shared::model::reference::remember_cluster;
+use crate::shared::schema::access::ROLE;
 use crate::shared::servers::connections::Connections;
 
 const KIND: &str = "role";
@@ -48,8 +48,8 @@ impl RoleResource {
         Ok(observed.map(|observed| {
             let mut now = state.clone();
             now.set(
-                "permissions",
-                permissions::as_configured(state.get("permissions"), &observed),
+                ROLE.permissions(),
+                permissions::as_configured(state.get(ROLE.permissions()), &observed),
             );
             (now, private)
         }))
@@ -59,7 +59,7 @@ impl RoleResource {
         let name = &name(planned);
         let observed = observe(api, name).await?;
         claim.take(api, observed.is_some()).await?;
-        let wanted = permissions::of(planned.get("permissions"), &mut Diagnostics::new());
+        let wanted = permissions::of(planned.get(ROLE.permissions()), &mut Diagnostics::new());
         let ours = ours || claim.was_left();
         perform(api, access::role(name, &wanted, observed.as_ref(), ours)?, None).await
     }
@@ -82,7 +82,7 @@ impl RoleResource {
             &what,
             state,
             private,
-            outcome.map_err(|error| (Path::of("permissions"), error)),
+            outcome.map_err(|error| (ROLE.permissions().to_path(), error)),
         )
     }
 
@@ -110,7 +110,7 @@ async fn observe(api: &Api, name: &str) -> Result<Option<Permissions>, AccessErr
 }
 
 fn name(block: &Value) -> String {
-    block.get("name").as_str().unwrap_or_default().to_owned()
+    block.known(ROLE.name()).unwrap_or_default().to_owned()
 }
 
 #[async_trait]
@@ -123,19 +123,7 @@ impl Resource for RoleResource {
         Schema {
             version: 0,
             description: "A role of etcd: keys, and the access that its users have to them. It applies if access control is on (`etcd_auth`).",
-            attributes: remember_cluster(vec![
-                cluster_attribute(),
-                Attribute::string("name")
-                    .required()
-                    .requires_replace()
-                    .describe("Its name."),
-                Attribute::set_of("permissions", permissions::attributes())
-                    .describe("Its permissions. Everything else is forbidden."),
-                Attribute::string("id")
-                    .computed()
-                    .use_state()
-                    .describe("Cluster and name: `<cluster>/<name>`."),
-            ]),
+            attributes: remember_cluster(ROLE.attributes()),
         }
     }
 
@@ -153,7 +141,7 @@ impl Resource for RoleResource {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        permissions::of(config.get("permissions"), &mut diagnostics);
+        permissions::of(config.get(ROLE.permissions()), &mut diagnostics);
         diagnostics
     }
 

@@ -1,22 +1,11 @@
 //! The permissions of a role, as a configuration has them.
 
 use crate::access::{Access, KeyRange, Permissions};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::Attribute;
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-
-/// The attributes of a permission.
-pub(super) fn attributes() -> Vec<Attribute> {
-    vec![
-        Attribute::string("access")
-            .required()
-            .describe("`read`, `write` or `readwrite`. Deleting is writing, and watching is reading."),
-        Attribute::string("key").describe("One key; with `range_end` the first one of a range."),
-        Attribute::string("prefix").describe("All keys that begin so; `\"\"` for all keys."),
-        Attribute::string("range_end").describe("The first key that is no longer in the range from `key` on."),
-    ]
-}
+use crate::shared::schema::access::{PERMISSION, ROLE};
 
 /// What the attribute `permissions` says, as far as it is known.
 pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
@@ -26,9 +15,9 @@ pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissi
             continue;
         }
         let mut wrong = |detail: String| {
-            diagnostics.push(Diagnostic::error("Invalid permission", detail).at(Path::of("permissions")));
+            diagnostics.push(Diagnostic::error("Invalid permission", detail).at(ROLE.permissions()));
         };
-        let text = one.get("access").as_str().unwrap_or_default();
+        let text = one.known(PERMISSION.access()).unwrap_or_default();
         let Some(access) = Access::parse(text) else {
             wrong(format!(
                 "The access is {text:?}. It is \"read\", \"write\" or \"readwrite\"."
@@ -49,14 +38,18 @@ pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissi
 }
 
 fn range(one: &Value) -> Result<KeyRange, crate::access::RangeError> {
-    let text = |name| one.get(name).as_str();
-    KeyRange::new(text("key"), text("prefix"), text("range_end"))
+    let text = |name: Field<String>| one.known(name);
+    KeyRange::new(
+        text(PERMISSION.key()),
+        text(PERMISSION.prefix()),
+        text(PERMISSION.range_end()),
+    )
 }
 
 fn words(one: &Value) -> String {
-    let said = ["key", "prefix", "range_end"]
+    let said = [PERMISSION.key(), PERMISSION.prefix(), PERMISSION.range_end()]
         .into_iter()
-        .filter_map(|name| Some(format!("{name} = {:?}", one.get(name).as_str()?)));
+        .filter_map(|name| Some(format!("{name} = {:?}", one.known(name)?)));
     let said: Vec<String> = said.collect();
     format!("{{ {} }}", said.join(", "))
 }
@@ -70,7 +63,7 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
     let mut left = observed.clone();
     let mut all = Vec::new();
     for one in known {
-        let access = one.get("access").as_str().and_then(Access::parse);
+        let access = one.known(PERMISSION.access()).and_then(Access::parse);
         if let (Ok(range), Some(access)) = (range(one), access)
             && left.get(&range) == Some(&access)
         {
@@ -80,12 +73,12 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
     }
     all.extend(left.iter().map(|(range, access)| {
         let [key, prefix, range_end] = range.words();
-        Value::object([
-            ("access", access.as_str().into()),
-            ("key", key.into()),
-            ("prefix", prefix.into()),
-            ("range_end", range_end.into()),
-        ])
+        object!(PERMISSION {
+            access: access.as_str(),
+            key,
+            prefix,
+            range_end
+        })
     }));
     Value::List(all)
 }

@@ -6,18 +6,18 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::import::{given, refused};
+use crate::shared::schema::server::SERVER;
 
 /// What identifies a server.
 pub(super) fn identity() -> Vec<Attribute> {
     vec![
-        Attribute::string("name").required().describe("Its name."),
-        Attribute::string("network")
-            .required()
-            .describe("The network that it is in."),
-        Attribute::string("private_address")
-            .required()
-            .describe("Its address within the network."),
-        Attribute::string("public_address").describe("Its address for everybody else."),
+        SERVER.name().input("Its name.").required(),
+        SERVER.network().input("The network that it is in.").required(),
+        SERVER
+            .private_address()
+            .input("Its address within the network.")
+            .required(),
+        SERVER.public_address().input("Its address for everybody else."),
     ]
 }
 

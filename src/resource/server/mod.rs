@@ -13,13 +13,15 @@ use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
 };
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Schema, Type};
+use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server as model;
 use crate::shared::model::server::ServerModel;
-use crate::shared::model::timeouts;
+use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
+use crate::shared::schema::server::{SERVER, arguments};
 use crate::shared::servers::blind::Unseen;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::shared::servers::ssh_settings::ShownKeys;
@@ -33,6 +35,33 @@ const READ: Duration = Duration::from_secs(20);
 
 /// `systemd-run --collect` came with this version (systemd's NEWS).
 const OLDEST_SYSTEMD: u32 = 236;
+
+attributes! {
+    /// The attributes that `etcd_server` has next to the arguments of every server.
+    struct ServerFacts as FACTS {
+        /// The name.
+        id: String [computed, use_state],
+        /// The host key that it showed, pinned from the first connection on.
+        host_key: String [computed, use_state],
+        /// The host key of its bastion, pinned from the first connection on. It has the bastion's name as in a known_hosts file. Null without a
+        /// bastion.
+        bastion_host_key: String [computed, use_state],
+        /// The operating system.
+        os: String [computed, use_state],
+        /// The processor architecture by Go's name, such as `amd64`.
+        arch: String [computed, use_state],
+        /// The init system: `systemd` or `openrc`.
+        init_system: String [computed, use_state],
+        /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without them. With OpenRC it is
+        /// `["all"]`. Null if nothing is omitted.
+        sandbox_omits: Vec<String> [computed, use_state],
+        /// The IP addresses on its interfaces. Of those on its loopback interface, only `private_address`.
+        addresses: Vec<String> [computed, use_state],
+        timeouts: Timeouts [like(timeouts::attribute(&[
+            (TIMEOUTS.create(), "How long to wait for a machine that is new. Default: `5m`."),
+        ]))],
+    }
+}
 
 /// The block.
 pub struct ServerResource {
@@ -57,8 +86,7 @@ impl ServerResource {
             .map_err(|error| not_reached(server, &error))?;
         let facts = loop {
             let facts = host.facts().await.map_err(|error| {
-                Diagnostic::error(format!("Server {} can't be used", server.name), error_chain(&error))
-                    .at(Path::of("ssh"))
+                Diagnostic::error(format!("Server {} can't be used", server.name), error_chain(&error)).at(SERVER.ssh())
             })?;
             let starting = facts.cloud_init == Some(CloudInit::Running);
             if !starting || patient.is_none() {
@@ -121,7 +149,7 @@ impl ServerResource {
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let mut diagnostics = Diagnostics::new();
-        let patience = timeouts::get(&request.planned, "create", CREATE);
+        let patience = timeouts::get(&request.planned, FACTS.timeouts().create(), CREATE);
         // A machine that was there is not being created.
         let stays = !request.prior.is_null() && !model::is_elsewhere(&request.prior, &request.planned);
         let patience = if stays { patience.min(KNOWN) } else { patience };
@@ -136,10 +164,10 @@ impl ServerResource {
             Ok(mut server) => {
                 // It is right for a bastion of this name alone, so it may stay where the server is another machine.
                 if server.bastion_host_key.is_none() {
-                    server.bastion_host_key = request.prior.get("bastion_host_key").as_str().map(str::to_owned);
+                    server.bastion_host_key = request.prior.known(FACTS.bastion_host_key()).map(str::to_owned);
                 }
                 // The key that an earlier apply pinned is planned again, unless it may be another machine.
-                let before = request.prior.get("host_key").as_str();
+                let before = request.prior.known(FACTS.host_key());
                 let observed = match self.same_or_other(server.clone(), before, patience).await {
                     Ok(server) => self.observe(&server, Some(patience)).await,
                     Err(diagnostic) => Err(diagnostic),
@@ -155,7 +183,7 @@ impl ServerResource {
                             if !stays {
                                 diagnostics.append(observed.weaker_sandbox(&server).into_iter().collect());
                             }
-                            let promised = ["bastion_host_key", "sandbox_omits"]
+                            let promised = [FACTS.bastion_host_key().any(), FACTS.sandbox_omits().any()]
                                 .map(|name| (name, request.planned.get(name).clone()));
                             let mut state = observed.into_state(request.planned, &server);
                             // If they have changed since the plan, the next refresh notes that.
@@ -200,7 +228,7 @@ impl Observed {
             format!("The host key of server {} was not checked", server.name),
             detail,
         )
-        .at(Path::of("ssh").attribute("host_key"))
+        .at(SERVER.ssh().host_key())
         .into()
     }
 
@@ -224,18 +252,18 @@ impl Observed {
 
     fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
         let facts = self.facts;
-        state.set("id", server.name.as_str());
+        state.set(FACTS.id(), server.name.as_str());
         ShownKeys::of(&self.host).pin(&mut state);
-        state.set("os", facts.os_name.as_str());
-        state.set("arch", facts.arch.as_str());
-        state.set("init_system", init_system_name(&facts.init_system));
+        state.set(FACTS.os(), facts.os_name.as_str());
+        state.set(FACTS.arch(), facts.arch.as_str());
+        state.set(FACTS.init_system(), init_system_name(&facts.init_system));
         match facts.sandbox_omits {
             Some(omits) if !omits.is_empty() => state.set(
-                "sandbox_omits",
+                FACTS.sandbox_omits(),
                 Value::List(omits.into_iter().map(Value::from).collect()),
             ),
-            None if !state.get("sandbox_omits").is_unknown() => {}
-            _ => state.set("sandbox_omits", Value::Null),
+            None if !state.get(FACTS.sandbox_omits()).is_unknown() => {}
+            _ => state.set(FACTS.sandbox_omits(), Value::Null),
         }
         // These would be drift though nobody has changed the server.
         let own: Option<IpAddr> = server.private_address.parse().ok();
@@ -246,7 +274,7 @@ impl Observed {
         addresses.sort_unstable();
         addresses.dedup();
         let addresses: Vec<Value> = addresses.iter().map(|address| address.to_string().into()).collect();
-        state.set("addresses", addresses);
+        state.set(FACTS.addresses(), addresses);
         state
     }
 }
@@ -277,7 +305,7 @@ fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
                     found.join(", ")
                 ),
             )
-            .at(Path::of("private_address")),
+            .at(SERVER.private_address()),
         );
     }
     if let InitSystem::Systemd {
@@ -316,9 +344,9 @@ fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
 fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
     let path = match error {
         ConnectionError::Connect(ConnectError::HostKeyChanged { .. } | ConnectError::HostKeyUnknown { .. }) => {
-            Path::of("ssh").attribute("host_key")
+            SERVER.ssh().host_key().to_path()
         }
-        _ => Path::of("ssh"),
+        _ => SERVER.ssh().to_path(),
     };
     Diagnostic::error(format!("Server {} can't be reached", server.name), error_chain(error)).at(path)
 }
@@ -345,38 +373,11 @@ impl Resource for ServerResource {
     }
 
     fn schema(&self) -> Schema {
-        let mut attributes = model::attributes();
-        if let Some(name) = attributes.iter_mut().find(|attribute| attribute.name == "name") {
-            name.requires_replace = true;
+        let mut attributes = arguments();
+        for attribute in &mut attributes {
+            attribute.requires_replace = attribute.name == SERVER.name().as_str();
         }
-        let fact = |name, description| Attribute::string(name).computed().use_state().describe(description);
-        attributes.extend([
-            fact("id", "The name."),
-            fact(
-                "host_key",
-                "The host key that it showed, pinned from the first connection on.",
-            ),
-            fact(
-                "bastion_host_key",
-                "The host key of its bastion, pinned from the first connection on. It has the bastion's name as in a known_hosts file. Null without \
-                 a bastion.",
-            ),
-            fact("os", "The operating system."),
-            fact("arch", "The processor architecture by Go's name, such as `amd64`."),
-            fact("init_system", "The init system: `systemd` or `openrc`."),
-            Attribute::list("sandbox_omits", Type::String).computed().use_state().describe(
-                "The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without them. With OpenRC it is \
-                 `[\"all\"]`. Null if nothing is omitted.",
-            ),
-            Attribute::list("addresses", Type::String)
-                .computed()
-                .use_state()
-                .describe("The IP addresses on its interfaces. Of those on its loopback interface, only `private_address`."),
-            timeouts::attribute(&[(
-                "create",
-                "How long to wait for a machine that is new. Default: `5m`.",
-            )]),
-        ]);
+        attributes.extend(FACTS.attributes());
         Schema {
             version: 0,
             description: "A machine that the provider reaches over SSH, and that can run an etcd member. Creating it connects, checks the machine, \
@@ -394,7 +395,7 @@ impl Resource for ServerResource {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        let mut diagnostics = timeouts::validate(config);
+        let mut diagnostics = Diagnostics::new();
         model::to_topology(config, &Path::root(), &mut diagnostics);
         diagnostics
     }
@@ -404,19 +405,22 @@ impl Resource for ServerResource {
         if model::is_elsewhere(&request.prior, &planned) {
             // It may be another machine, with another key. Whether that one is right known_hosts says, as for a new server.
             for fact in [
-                "host_key",
-                "bastion_host_key",
-                "os",
-                "arch",
-                "init_system",
-                "sandbox_omits",
-                "addresses",
+                FACTS.host_key().any(),
+                FACTS.bastion_host_key().any(),
+                FACTS.os().any(),
+                FACTS.arch().any(),
+                FACTS.init_system().any(),
+                FACTS.sandbox_omits().any(),
+                FACTS.addresses().any(),
             ] {
                 planned.set(fact, Value::Unknown);
             }
         } else if !request.prior.is_null() {
-            planned.set("sandbox_omits", request.prior.get("sandbox_omits").clone());
-            planned.set("bastion_host_key", model::planned_bastion_key(&request.prior, &planned));
+            planned.set(FACTS.sandbox_omits(), request.prior.get(FACTS.sandbox_omits()).clone());
+            planned.set(
+                FACTS.bastion_host_key(),
+                model::planned_bastion_key(&request.prior, &planned),
+            );
         }
         PlanResponse {
             planned,

@@ -10,12 +10,12 @@ use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster;
 use crate::shared::model::private_state::PrivateState;
 use crate::shared::model::timeouts;
+use crate::shared::schema::snapshot::SNAPSHOT;
 use crate::shared::servers::connections::Connections;
 use crate::shared::snapshot::diagnostics::{explain, warnings};
 use crate::shared::snapshot::model;
@@ -57,7 +57,7 @@ impl SnapshotResource {
         }
         let is_another = store.look(file).await?.is_some_and(|stored| match own {
             Some(_) => stored.written != own,
-            None => !has_checksum(file.as_ref(), request.prior.get("sha256")),
+            None => !has_checksum(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
         });
         if is_another {
             let detail = format!("{file} was written by something else since. Delete it if you don't need it.");
@@ -69,7 +69,7 @@ impl SnapshotResource {
 
     /// Protects the file of a state from the retention of others, or no longer. Only files in a folder need that.
     async fn protect(&self, state: &Value, protected: bool) -> std::io::Result<()> {
-        match (state.get("file").as_str(), state.get("directory").as_str()) {
+        match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
             (Some(file), Some(_)) => self.connections.stores().of(file).protect(file, protected).await,
             _ => Ok(()),
         }
@@ -82,7 +82,7 @@ impl SnapshotResource {
             diagnostics,
         };
         let mut diagnostics = Diagnostics::new();
-        let topology = cluster::topology(request.planned.get("cluster"), &Path::of("cluster"), &mut diagnostics);
+        let topology = cluster::topology_in(&request.planned, SNAPSHOT.cluster(), &mut diagnostics);
         let model = from_value::<SnapshotModel>(&request.planned.unknown_as_null());
         let (topology, model, place) = match (topology, model) {
             (Some(topology), Ok(model)) => match model.place() {
@@ -101,7 +101,7 @@ impl SnapshotResource {
             connections: &self.connections,
             cluster: &model.cluster,
             topology: &topology,
-            member: request.config.get("member").as_str(),
+            member: request.config.known(SNAPSHOT.member()),
             place: &place,
             recipients: model.age_recipients.clone(),
             stop: &context.stop,
@@ -155,15 +155,15 @@ fn unreadable(what: &str) -> Diagnostic {
 
 fn state_of(mut state: Value, taken: &Taken) -> Value {
     let file = taken.file.clone();
-    state.set("id", file.as_str());
-    state.set("file", file);
-    state.set("revision", taken.facts.revision);
-    state.set("size", i64::try_from(taken.facts.size).unwrap_or(i64::MAX));
-    state.set("sha256", taken.facts.sha256.as_str());
-    state.set("member", taken.member.as_str());
-    state.set("cluster_id", format!("{:x}", taken.cluster_id));
-    state.set("etcd_version", taken.etcd_version.as_str());
-    state.set("taken_at", taken.taken_at.format(&Rfc3339).unwrap_or_default());
+    state.set(SNAPSHOT.id(), file.as_str());
+    state.set(SNAPSHOT.file(), file);
+    state.set(SNAPSHOT.revision(), taken.facts.revision);
+    state.set(SNAPSHOT.size(), i64::try_from(taken.facts.size).unwrap_or(i64::MAX));
+    state.set(SNAPSHOT.sha256(), taken.facts.sha256.as_str());
+    state.set(SNAPSHOT.member(), taken.member.as_str());
+    state.set(SNAPSHOT.cluster_id(), format!("{:x}", taken.cluster_id));
+    state.set(SNAPSHOT.etcd_version(), taken.etcd_version.as_str());
+    state.set(SNAPSHOT.taken_at(), taken.taken_at.format(&Rfc3339).unwrap_or_default());
     state
 }
 
@@ -182,13 +182,12 @@ impl Resource for SnapshotResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let file = request.state.get("file").as_str().unwrap_or_default();
+        let file = request.state.known(SNAPSHOT.file()).unwrap_or_default();
         let size = request
             .state
-            .get("size")
-            .as_i64()
+            .known(SNAPSHOT.size())
             .and_then(|size| u64::try_from(size).ok());
-        let is_whole = |found| match request.state.get("age_recipients").is_null() {
+        let is_whole = |found| match request.state.get(SNAPSHOT.age_recipients()).is_null() {
             true => Some(found) == size,
             false => Some(found) > size,
         };
@@ -212,15 +211,15 @@ impl Resource for SnapshotResource {
         let mut planned = request.planned;
         if !request.prior.is_null() && model::needs_another(&request.prior, &planned, &request.config) {
             TAKEN.iter().for_each(|name| planned.set(name, Value::Unknown));
-            if request.config.get("member").is_null() {
-                planned.set("member", Value::Unknown);
+            if request.config.get(SNAPSHOT.member()).is_null() {
+                planned.set(SNAPSHOT.member(), Value::Unknown);
             }
         }
-        if planned.get("file").is_unknown()
-            && let Some(path) = planned.get("path").as_str().map(str::to_owned)
+        if planned.get(SNAPSHOT.file()).is_unknown()
+            && let Some(path) = planned.known(SNAPSHOT.path()).map(str::to_owned)
         {
-            planned.set("file", path.as_str());
-            planned.set("id", path);
+            planned.set(SNAPSHOT.file(), path.as_str());
+            planned.set(SNAPSHOT.id(), path);
         }
         PlanResponse {
             planned,
@@ -231,20 +230,20 @@ impl Resource for SnapshotResource {
     }
 
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let within = timeouts::get(&request.planned, "create", TAKE);
+        let within = timeouts::get(&request.planned, SNAPSHOT.timeouts().create(), TAKE);
         self.take(context, request, within).await
     }
 
     async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
-        if request.planned.get("revision").is_unknown() {
-            let within = timeouts::get(&request.planned, "update", TAKE);
+        if request.planned.get(SNAPSHOT.revision()).is_unknown() {
+            let within = timeouts::get(&request.planned, SNAPSHOT.timeouts().update(), TAKE);
             return self.take(context, request, within).await;
         }
         // Only the retention can concern the files that there are.
-        let changed = ["keep", "max_age"]
+        let changed = [SNAPSHOT.keep().any(), SNAPSHOT.max_age().any()]
             .iter()
             .any(|name| request.prior.get(name) != request.planned.get(name));
-        let own = request.planned.get("file").as_str().unwrap_or_default();
+        let own = request.planned.known(SNAPSHOT.file()).unwrap_or_default();
         let store = self.connections.stores().of(own);
         let mut diagnostics = Diagnostics::new();
         if changed
@@ -253,7 +252,7 @@ impl Resource for SnapshotResource {
             && let Err(error) = store.prune(&place, &model.cluster.name, model.retention(), own).await
         {
             let text = format!("Old snapshots in {} could not be deleted: {error}", place.path());
-            diagnostics.push(Diagnostic::error("Old snapshots stay", text).at(Path::of("directory")));
+            diagnostics.push(Diagnostic::error("Old snapshots stay", text).at(SNAPSHOT.directory()));
         }
         ApplyResponse {
             state: if diagnostics.has_errors() {
@@ -267,13 +266,11 @@ impl Resource for SnapshotResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let file = request.prior.get("file").as_str().unwrap_or_default();
-        let diagnostics = if request.prior.get("on_destroy").as_str() == Some("delete") {
+        let file = request.prior.known(SNAPSHOT.file()).unwrap_or_default();
+        let diagnostics = if request.prior.known(SNAPSHOT.on_destroy()) == Some("delete") {
             self.delete_file(file, &request).await.unwrap_or_else(|error| {
                 let text = format!("{file} could not be deleted: {error}");
-                Diagnostic::error("The snapshot stays", text)
-                    .at(Path::of("file"))
-                    .into()
+                Diagnostic::error("The snapshot stays", text).at(SNAPSHOT.file()).into()
             })
         } else {
             // If this fails, the snapshot only stays longer.

@@ -14,15 +14,15 @@ use crate::plugin::block::{
     ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Kind, Schema, Type};
+use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 use crate::shared::access::objects::{Claim, Thing};
 use crate::shared::access::{
-    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, cluster_attribute, deleted, import, is_enabled,
-    known, looked, perform, plan, plan_destroy,
+    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
+    perform, plan, plan_destroy,
 };
 use crate::shared::model::reference::remember_cluster;
+use crate::shared::schema::access::USER;
 use crate::shared::servers::connections::Connections;
 
 const KIND: &str = "user";
@@ -48,7 +48,7 @@ impl UserResource {
         Ok(observed.map(|observed| {
             let mut now = state.clone();
             if observed != roles(state) {
-                now.set("roles", observed.into_iter().map(Value::from).collect::<Vec<_>>());
+                now.set(USER.roles(), observed.into_iter().map(Value::from).collect::<Vec<_>>());
             }
             (now, private)
         }))
@@ -63,9 +63,9 @@ impl UserResource {
     ) -> Result<(), AccessError> {
         let observed = api.user(&name(planned), READ).await?;
         claim.take(api, observed.is_some()).await?;
-        let password = request.config.get("password_wo").as_str().map(Secret::from);
-        let version = |block: &Value| block.get("password_wo_version").clone();
-        let token = |block: &Value| block.at(&["cluster", "token"]).clone();
+        let password = request.config.known(USER.password_wo()).map(Secret::from);
+        let version = |block: &Value| block.get(USER.password_wo_version()).clone();
+        let token = |block: &Value| block.get(USER.cluster().token()).clone();
         let updates = !request.prior.is_null();
         let wanted = &User {
             name: name(planned),
@@ -97,7 +97,7 @@ impl UserResource {
             &what,
             state,
             private,
-            outcome.map_err(|error| (Path::of("name"), error)),
+            outcome.map_err(|error| (USER.name().to_path(), error)),
         )
     }
 
@@ -120,11 +120,11 @@ impl UserResource {
 }
 
 fn name(block: &Value) -> String {
-    block.get("name").as_str().unwrap_or_default().to_owned()
+    block.known(USER.name()).unwrap_or_default().to_owned()
 }
 
 fn roles(block: &Value) -> BTreeSet<String> {
-    let roles = block.get("roles").as_list().unwrap_or_default();
+    let roles = block.known(USER.roles()).unwrap_or_default();
     roles.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
@@ -139,25 +139,7 @@ impl Resource for UserResource {
             version: 0,
             description: "A user of etcd: the common name of a client's certificate, or a name with a password. Its roles apply if access control is \
                           on (`etcd_auth`).",
-            attributes: remember_cluster(vec![
-                cluster_attribute(),
-                Attribute::string("name")
-                    .required()
-                    .requires_replace()
-                    .describe("Its name. A client with a certificate of this common name is this user."),
-                Attribute {
-                    kind: Kind::Plain(Type::Set(Box::new(Type::String))),
-                    ..Attribute::string("roles")
-                }
-                .describe("The names of its roles. `root` allows everything."),
-                Attribute::string("password_wo").sensitive().write_only().describe(
-                    "A password, for clients that have no certificate of this name. Never stored. Without it, only such a certificate identifies \
-                     the user. Needs `password_wo_version`.",
-                ),
-                Attribute::number("password_wo_version")
-                    .describe("Raise it to set another password."),
-                Attribute::string("id").computed().use_state().describe("Cluster and name: `<cluster>/<name>`."),
-            ]),
+            attributes: remember_cluster(USER.attributes()),
         }
     }
 
@@ -175,28 +157,23 @@ impl Resource for UserResource {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        let (password, version) = (config.get("password_wo"), config.get("password_wo_version"));
+        let (password, version) = (config.get(USER.password_wo()), config.get(USER.password_wo_version()));
         if password.is_null() != version.is_null() && !password.is_unknown() && !version.is_unknown() {
             let detail = "Terraform stores no password. Only password_wo_version shows that there is one, and that it has changed. Set \
                           both, or none.";
-            diagnostics.push(Diagnostic::error("Half a password", detail).at(Path::of("password_wo_version")));
+            diagnostics.push(Diagnostic::error("Half a password", detail).at(USER.password_wo_version()));
         }
-        if password.as_str() == Some("") {
-            diagnostics.push(
-                Diagnostic::error("An empty password", "Leave it out for a user without one.")
-                    .at(Path::of("password_wo")),
-            );
-        }
+
         diagnostics
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let with = |block: &Value| !block.get("password_wo_version").is_null();
+        let with = |block: &Value| !block.get(USER.password_wo_version()).is_null();
         // etcd gives no password to a user that was made without one, and takes none away.
         let other = !request.prior.is_null() && with(&request.prior) != with(&request.planned);
         let mut response = plan(&self.connections, KIND, request);
         if other {
-            response.requires_replace.push(Path::of("password_wo_version"));
+            response.requires_replace.push(USER.password_wo_version().to_path());
         }
         response
     }

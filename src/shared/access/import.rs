@@ -1,20 +1,21 @@
 //! Import of roles, users and access control: the cluster is read back from its servers, the rest from etcd.
 
 use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::{Attribute, Kind};
 use crate::plugin::value::Value;
 use crate::shared::import::{find, given};
 use crate::shared::model::private_state::{Note, PrivateState};
+use crate::shared::schema::access::{AUTH, USER};
+use crate::shared::schema::identity::IDENTITY;
 use crate::shared::servers::connections::Connections;
 
 /// What identifies one; with a name where a cluster has several.
 pub fn identity(name: Option<&'static str>) -> Vec<Attribute> {
-    let cluster = Attribute::string("cluster")
-        .required()
-        .describe("The name of its cluster.");
-    let name = name.map(|description| Attribute::string("name").required().describe(description));
-    [Some(cluster), name, Some(given::servers_attribute())]
+    let cluster = IDENTITY.cluster().attribute();
+    let name = name.map(|description| IDENTITY.name().attribute().describe(description));
+    [Some(cluster), name, Some(IDENTITY.servers().attribute())]
         .into_iter()
         .flatten()
         .collect()
@@ -22,12 +23,12 @@ pub fn identity(name: Option<&'static str>) -> Vec<Attribute> {
 
 /// The identity of a state. The servers are for the import only: they come and go.
 pub fn identity_of(state: &Value, named: bool) -> Value {
-    let mut identity = Value::object([
-        ("cluster", state.at(&["cluster", "name"]).clone()),
-        ("servers", Value::Null),
-    ]);
+    let mut identity = object!(IDENTITY {
+        cluster: state.get(AUTH.cluster().name()).clone(),
+        servers: Value::Null
+    });
     if named {
-        identity.set("name", state.get("name").clone());
+        identity.set(IDENTITY.name(), state.get(USER.name()).clone());
     }
     identity
 }
@@ -53,13 +54,13 @@ async fn found(
 ) -> Result<(Value, Diagnostics), Diagnostics> {
     let (given, name) = given::in_cluster(request, what, named)?;
     let found = find(connections, &given).await?;
-    let mut state = Value::object([
-        ("cluster", known_to(&super::cluster_attribute(), &found.cluster)),
-        ("id", given.cluster.as_str().into()),
-    ]);
+    let mut state = object!(AUTH {
+        cluster: known_to(&AUTH.cluster().attribute(), &found.cluster),
+        id: given.cluster.as_str()
+    });
     if let Some(name) = name {
-        state.set("id", format!("{}/{name}", given.cluster));
-        state.set("name", name);
+        state.set(AUTH.id(), format!("{}/{name}", given.cluster));
+        state.set(USER.name(), name);
     }
     Ok((state, Diagnostics::new()))
 }
@@ -70,7 +71,7 @@ fn known_to(attribute: &Attribute, value: &Value) -> Value {
         (Kind::Single(nested), Value::Map(_)) => {
             let entries = nested
                 .iter()
-                .map(|one| (one.name.to_owned(), known_to(one, value.get(one.name))));
+                .map(|one| (one.name.to_owned(), known_to(one, value.entry(one.name))));
             Value::Map(entries.collect())
         }
         _ => value.clone(),

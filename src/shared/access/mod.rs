@@ -16,11 +16,11 @@ use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::{ApplyResponse, PlanRequest, PlanResponse, ReadRequest, ReadResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
-use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::members::borrowing::{borrow, lent};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::private_state::{Note, PrivateState};
+use crate::shared::schema::access::{AUTH, USER};
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::shared_connection::ClusterKey;
@@ -57,16 +57,6 @@ pub enum AccessError {
     Stopped,
 }
 
-/// The attribute `cluster`.
-pub fn cluster_attribute() -> Attribute {
-    let mut attributes = model::shared_attributes();
-    attributes.extend(model::attributes_without_keys());
-    attributes.push(Attribute::string("adopted_from").describe("The service that ran its members before."));
-    Attribute::object("cluster", attributes)
-        .required()
-        .describe("The cluster: `etcd_cluster.<name>`. Private keys are left out, and are in no state here.")
-}
-
 /// A cluster whose users and roles are looked at or changed.
 pub struct Cluster<'a> {
     connections: &'a Connections,
@@ -81,8 +71,8 @@ impl<'a> Cluster<'a> {
     /// If it is none.
     pub fn of(connections: &'a Connections, block: &Value) -> Result<Self, AccessError> {
         let mut diagnostics = Diagnostics::new();
-        let cluster = block.get("cluster");
-        let topology = model::topology(cluster, &Path::of("cluster"), &mut diagnostics);
+        let cluster = block.get(AUTH.cluster());
+        let topology = model::topology(cluster, &AUTH.cluster().to_path(), &mut diagnostics);
         let unusable = |text: String| AccessError::Cluster(format!("the cluster can't be read: {text}"));
         let model: ClusterModel = from_value(cluster).map_err(|error| unusable(error.to_string()))?;
         let said = || {
@@ -205,13 +195,13 @@ pub async fn is_enabled(api: &Api) -> Result<bool, AccessError> {
 pub fn known(planned: &Value) -> Value {
     let mut state = planned.unknown_as_null();
     let id = id_of(&state);
-    state.set("id", id);
+    state.set(AUTH.id(), id);
     state
 }
 
 fn id_of(block: &Value) -> Value {
-    let cluster = block.at(&["cluster", "name"]).as_str();
-    match (cluster, block.get("name")) {
+    let cluster = block.known(AUTH.cluster().name());
+    match (cluster, block.get(USER.name())) {
         (None, _) | (_, Value::Unknown) => Value::Unknown,
         (Some(cluster), name) => name
             .as_str()
@@ -225,14 +215,14 @@ fn id_of(block: &Value) -> Value {
 pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
     let mut planned = request.planned;
     let (before, now) = (Thing::of(kind, &request.prior), Thing::of(kind, &planned));
-    let goes = !request.prior.is_null() && !planned.get("name").is_unknown() && before.key() != now.key();
+    let goes = !request.prior.is_null() && !planned.get(USER.name()).is_unknown() && before.key() != now.key();
     let belongs_to_another = !request.prior.is_null() && !goes && before.stays(connections, &request.private);
     let id = if belongs_to_another {
         Value::Unknown
     } else {
         id_of(&planned)
     };
-    planned.set("id", id);
+    planned.set(AUTH.id(), id);
     let mut diagnostics = Diagnostics::new();
     if !request.prior.is_null() && !goes {
         diagnostics.append(before.refuse_twice(connections, &request.private, false));
@@ -245,7 +235,7 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     let private = match request.prior.is_null() {
         true => {
             let thing = now;
-            if planned.get("id").is_unknown() {
+            if planned.get(AUTH.id()).is_unknown() {
                 PrivateState::of_create(&request.private).write()
             } else {
                 let private = thing.of_create(&request.private);
@@ -260,11 +250,11 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
         }
         false => request.private,
     };
-    let cluster = |block: &Value| block.at(&["cluster", "name"]).clone();
+    let cluster = |block: &Value| block.get(AUTH.cluster().name()).clone();
     let other = !request.prior.is_null() && cluster(&request.prior) != cluster(&planned);
     PlanResponse {
         planned,
-        requires_replace: other.then(|| Path::of("cluster")).into_iter().collect(),
+        requires_replace: other.then(|| AUTH.cluster().to_path()).into_iter().collect(),
         private,
         diagnostics,
     }
@@ -293,7 +283,7 @@ fn refuse_moved(
 
 /// What the plan of a delete keeps for it.
 pub fn plan_destroy(connections: &Connections, kind: &str, prior: &Value, private: &[u8]) -> (Vec<u8>, Diagnostics) {
-    let token = prior.at(&["cluster", "token"]).as_str();
+    let token = prior.known(AUTH.cluster().token());
     let stays = token.is_some_and(|token| connections.session(token).cluster_stays());
     let kept = PrivateState::of(PrivateState::read(private).object).with_if(stays, Note::ClusterStays);
     let thing = Thing::of(kind, prior);
@@ -347,7 +337,7 @@ pub async fn looked(
                 let detail = format!("Keeping the last known state. {}", sentence(&error));
                 Diagnostic::warning(format!("{what} could not be looked at"), detail)
             });
-            (before, said.at(Path::of("cluster")).into())
+            (before, said.at(AUTH.cluster()).into())
         }
     };
     ReadResponse {
@@ -359,7 +349,7 @@ pub async fn looked(
 
 /// An error, if no server of this block's cluster is reached.
 async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagnostic> {
-    let cluster: ClusterModel = from_value(block.get("cluster")).ok()?;
+    let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
     blind::refuse_alone(connections, &cluster.name, &cluster.servers, QUESTION * 3).await
 }
 
@@ -369,7 +359,7 @@ pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (
         Ok(()) => Diagnostics::new(),
         Err((path, error)) => {
             let of_cluster = matches!(error, AccessError::Nobody(_) | AccessError::Cluster(_));
-            let path = if of_cluster { Path::of("cluster") } else { path };
+            let path = if of_cluster { AUTH.cluster().to_path() } else { path };
             let summary = format!("{what} could not be created or changed");
             Diagnostic::error(summary, sentence(&error)).at(path).into()
         }
@@ -389,11 +379,11 @@ pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), Acc
         Err(error @ AccessError::Nobody(_)) if !private.has(Note::ClusterStays) => {
             let detail = format!("It is deleted with the cluster. {}", sentence(&error));
             let warning = Diagnostic::warning(format!("{what} was left in the cluster's data"), detail);
-            (Value::Null, warning.at(Path::of("cluster")).into())
+            (Value::Null, warning.at(AUTH.cluster()).into())
         }
         Err(error) => {
             let error = Diagnostic::error(format!("{what} could not be removed"), sentence(&error));
-            (prior, error.at(Path::of("cluster")).into())
+            (prior, error.at(AUTH.cluster()).into())
         }
     };
     ApplyResponse {

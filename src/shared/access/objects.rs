@@ -16,6 +16,8 @@ use crate::shared::ownership::other_aliases;
 use crate::shared::servers::connections::Connections;
 
 use super::QUESTION;
+use crate::plugin::field::Field;
+use crate::shared::schema::access::{AUTH, USER};
 
 /// A user, a role or access control of a cluster.
 pub struct Thing {
@@ -40,21 +42,21 @@ impl fmt::Display for Thing {
 impl Thing {
     /// Of this kind, as a plan or state has it.
     pub fn of(kind: &str, block: &Value) -> Self {
-        let text = |path: &[&str]| block.at(path).as_str().unwrap_or_default().to_owned();
-        let name = text(&["name"]);
+        let text = |field: Field<String>| block.known(field).unwrap_or_default().to_owned();
+        let name = text(USER.name());
         let key = format!(
             "terraform-provider-etcd/{}/objects/{kind}/{name}",
-            text(&["cluster", "name"])
+            text(AUTH.cluster().name())
         );
-        let password = if block.get("password_wo_version").is_null() {
+        let password = if block.get(USER.password_wo_version()).is_null() {
             ""
         } else {
             " with a password"
         };
         Self {
             form: format!("{key}{password}"),
-            token: block.at(&["cluster", "token"]).as_str().map(str::to_owned),
-            known_as: format!("{kind} {}/{name}", text(&["cluster", "token"])),
+            token: block.known(AUTH.cluster().token()).map(str::to_owned),
+            known_as: format!("{kind} {}/{name}", text(AUTH.cluster().token())),
             key,
             kind: kind.to_owned(),
             name,

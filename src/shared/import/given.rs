@@ -1,14 +1,17 @@
 //! What an import is given: an ID in JSON, or an identity (Terraform 1.12 and later).
 
-use std::collections::BTreeMap;
-
 use super::refused;
 use crate::plugin::block::ImportRequest;
 use crate::plugin::codec::{attributes_type, decode_given};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
-use crate::shared::model::server::{self, CLIENT_PORT, PEER_PORT};
+use crate::shared::model::server::{CLIENT_PORT, PEER_PORT};
+use crate::shared::schema::identity::IDENTITY;
+use crate::shared::schema::member::MEMBER;
+use crate::shared::schema::server::{SERVER, arguments};
 
 /// What a user says of a cluster, and of which of its members.
 #[derive(Debug)]
@@ -23,39 +26,22 @@ pub struct Given {
     pub adopted_from: Option<String>,
 }
 
-/// The attribute of an identity that only an import has.
-pub(crate) fn servers_attribute() -> Attribute {
-    Attribute::string("servers")
-        .describe("For an import, which needs it: the servers by name, in JSON, with the arguments of `etcd_server`.")
-}
-
-/// The other one.
-pub(crate) fn adopted_from_attribute() -> Attribute {
-    Attribute::string("adopted_from").describe(
-        "For the import only: the service that runs the members, if another tool made the cluster. An example is `etcd.service`.",
-    )
-}
-
 /// What identifies something that runs on one server of a cluster.
 pub(crate) fn on_server_identity() -> Vec<Attribute> {
     vec![
-        Attribute::string("cluster")
-            .required()
-            .describe("The name of its cluster."),
-        Attribute::string("server")
-            .required()
-            .describe("The name of its server."),
-        servers_attribute(),
+        IDENTITY.cluster().attribute(),
+        IDENTITY.server().attribute(),
+        IDENTITY.servers().attribute(),
     ]
 }
 
 /// The same of a state. The servers are for the import only: they come and go.
 pub(crate) fn on_server_identity_of(state: &Value) -> Value {
-    Value::object([
-        ("cluster", state.at(&["cluster", "name"]).clone()),
-        ("server", state.get("server").clone()),
-        ("servers", Value::Null),
-    ])
+    object!(IDENTITY {
+        cluster: state.get(MEMBER.cluster().name()).clone(),
+        server: state.get(MEMBER.server()).clone(),
+        servers: Value::Null
+    })
 }
 
 /// What is given for an `etcd_server`: its arguments.
@@ -66,11 +52,11 @@ pub(crate) fn server(request: &ImportRequest) -> Result<Value, Diagnostics> {
     let example = r#"jsonencode({ name = "a1", network = "office", private_address = "10.0.0.11", public_address = "203.0.113.11" })"#;
     let what = "etcd_server";
     let mut given = match &request.id {
-        Some(id) => decode(id, &attributes_type(&server::attributes()), what, example)?,
+        Some(id) => decode(id, &attributes_type(&arguments()), what, example)?,
         None => request.identity.clone(),
     };
-    for name in ["name", "network", "private_address"] {
-        if given.get(name).as_str().is_none_or(str::is_empty) {
+    for name in [SERVER.name(), SERVER.network(), SERVER.private_address()] {
+        if given.known(name).is_none_or(str::is_empty) {
             return Err(refused(what, &format!("{name} is missing. The ID is {example}.")));
         }
     }
@@ -84,11 +70,11 @@ pub(crate) fn server(request: &ImportRequest) -> Result<Value, Diagnostics> {
 /// If ID or identity is none.
 pub(crate) fn cluster(request: &ImportRequest, what: &str) -> Result<Given, Diagnostics> {
     let example = r#"jsonencode({ name = "main", servers = local.servers })"#;
-    let given = whole(request, &[("name", Type::String)], what, example)?;
+    let given = whole(request, &[IDENTITY.name()], what, example)?;
     Ok(Given {
-        cluster: text(&given, "name", what, example)?,
+        cluster: text(&given, IDENTITY.name(), what, example)?,
         server: String::new(),
-        servers: servers(given.get("servers"), what, example)?,
+        servers: servers(given.get(IDENTITY.servers()), what, example)?,
         adopted_from: service(&given, what)?,
     })
 }
@@ -99,19 +85,14 @@ pub(crate) fn cluster(request: &ImportRequest, what: &str) -> Result<Given, Diag
 /// If ID or identity is none, or the server is none of the servers.
 pub(crate) fn member(request: &ImportRequest, what: &str) -> Result<Given, Diagnostics> {
     let example = r#"jsonencode({ cluster = "main", server = "a1", servers = local.servers })"#;
-    let given = whole(
-        request,
-        &[("cluster", Type::String), ("server", Type::String)],
-        what,
-        example,
-    )?;
+    let given = whole(request, &[IDENTITY.cluster(), IDENTITY.server()], what, example)?;
     let given = Given {
-        cluster: text(&given, "cluster", what, example)?,
-        server: text(&given, "server", what, example)?,
-        servers: servers(given.get("servers"), what, example)?,
+        cluster: text(&given, IDENTITY.cluster(), what, example)?,
+        server: text(&given, IDENTITY.server(), what, example)?,
+        servers: servers(given.get(IDENTITY.servers()), what, example)?,
         adopted_from: service(&given, what)?,
     };
-    if given.servers.get(&given.server).is_null() {
+    if given.servers.entry(&given.server).is_null() {
         let problem = format!("There is no {:?} among its servers.", given.server);
         return Err(refused(what, &problem));
     }
@@ -129,38 +110,37 @@ pub(crate) fn in_cluster(
 ) -> Result<(Given, Option<String>), Diagnostics> {
     let (example, texts): (_, &[_]) = if named {
         let example = r#"jsonencode({ cluster = "main", name = "app", servers = local.servers })"#;
-        (example, &[("cluster", Type::String), ("name", Type::String)])
+        (example, &[IDENTITY.cluster(), IDENTITY.name()])
     } else {
         let example = r#"jsonencode({ cluster = "main", servers = local.servers })"#;
-        (example, &[("cluster", Type::String)])
+        (example, &[IDENTITY.cluster()])
     };
     let given = whole(request, texts, what, example)?;
-    let name = named.then(|| text(&given, "name", what, example)).transpose()?;
+    let name = named
+        .then(|| text(&given, IDENTITY.name(), what, example))
+        .transpose()?;
     let given = Given {
-        cluster: text(&given, "cluster", what, example)?,
+        cluster: text(&given, IDENTITY.cluster(), what, example)?,
         server: String::new(),
-        servers: servers(given.get("servers"), what, example)?,
+        servers: servers(given.get(IDENTITY.servers()), what, example)?,
         adopted_from: service(&given, what)?,
     };
     Ok((given, name))
 }
 
 /// The ID, or the identity with its servers decoded.
-fn whole(request: &ImportRequest, texts: &[(&str, Type)], what: &str, example: &str) -> Result<Value, Diagnostics> {
-    let of_servers = Type::Map(Box::new(attributes_type(&server::element_attributes())));
+fn whole(request: &ImportRequest, texts: &[Field<String>], what: &str, example: &str) -> Result<Value, Diagnostics> {
+    let of_servers = Type::Map(Box::new(attributes_type(&SERVER.attributes())));
     let Some(id) = &request.id else {
         let mut given = request.identity.clone();
-        let json = text(&given, "servers", what, example)?;
-        given.set("servers", decode(&json, &of_servers, what, example)?);
+        let json = text(&given, IDENTITY.servers(), what, example)?;
+        given.set(IDENTITY.servers(), decode(&json, &of_servers, what, example)?);
         return Ok(given);
     };
-    let mut attributes: BTreeMap<String, Type> = texts
-        .iter()
-        .map(|(name, of)| ((*name).to_owned(), of.clone()))
-        .collect();
-    attributes.insert("servers".to_owned(), of_servers);
-    attributes.insert("adopted_from".to_owned(), Type::String);
-    decode(id, &Type::Object(attributes), what, example)
+    let mut attributes: Vec<Attribute> = texts.iter().map(|field| field.attribute()).collect();
+    attributes.push(IDENTITY.servers().attribute().of_type(of_servers));
+    attributes.push(IDENTITY.adopted_from().attribute());
+    decode(id, &attributes_type(&attributes), what, example)
 }
 
 fn decode(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Diagnostics> {
@@ -174,8 +154,8 @@ fn decode(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Dia
     })
 }
 
-fn text(given: &Value, name: &str, what: &str, example: &str) -> Result<String, Diagnostics> {
-    let text = given.get(name).as_str().filter(|text| !text.is_empty());
+fn text(given: &Value, name: Field<String>, what: &str, example: &str) -> Result<String, Diagnostics> {
+    let text = given.known(name).filter(|text| !text.is_empty());
     text.map(str::to_owned)
         .ok_or_else(|| refused(what, &format!("{name} is missing. The ID is {example}.")))
 }
@@ -188,7 +168,7 @@ pub(crate) fn is_service(name: &str) -> bool {
 
 /// The name of a service, with its ending.
 fn service(given: &Value, what: &str) -> Result<Option<String>, Diagnostics> {
-    let Some(name) = given.get("adopted_from").as_str() else {
+    let Some(name) = given.known(IDENTITY.adopted_from()) else {
         return Ok(None);
     };
     if !is_service(name) {
@@ -206,8 +186,8 @@ fn servers(given: &Value, what: &str, example: &str) -> Result<Value, Diagnostic
         return Err(refused(what, &format!("servers is missing. The ID is {example}.")));
     }
     for (name, server) in &mut servers {
-        if server.get("name").is_null() {
-            server.set("name", name.as_str());
+        if server.get(SERVER.name()).is_null() {
+            server.set(SERVER.name(), name.as_str());
         }
         default_ports(server);
     }
@@ -215,7 +195,7 @@ fn servers(given: &Value, what: &str, example: &str) -> Result<Value, Diagnostic
 }
 
 fn default_ports(server: &mut Value) {
-    for (name, port) in [("peer_port", PEER_PORT), ("client_port", CLIENT_PORT)] {
+    for (name, port) in [(SERVER.peer_port(), PEER_PORT), (SERVER.client_port(), CLIENT_PORT)] {
         if server.get(name).is_null() {
             server.set(name, port);
         }

@@ -14,11 +14,14 @@ use crate::etcd::{certificates, program, yaml};
 use crate::host::{Host, PRIVILEGE, RunError, Script};
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::ImportResponse;
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::members::leaving::imported;
 use crate::shared::model::private_state::{Note, PrivateState};
 use crate::shared::model::server::ServerModel;
+use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
+use crate::shared::schema::member::SCHEDULED;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
 use crate::shared::servers::ssh_settings::ShownKeys;
@@ -118,9 +121,9 @@ where
 pub(crate) fn with_keys<'k>(servers: &Value, keys: impl Iterator<Item = (&'k String, &'k ShownKeys)>) -> Value {
     let mut pinned = servers.clone();
     for (server, keys) in keys {
-        let mut with_key = servers.get(server).clone();
+        let mut with_key = servers.entry(server).clone();
         keys.pin(&mut with_key);
-        pinned.set(server, with_key);
+        pinned.set_entry(server, with_key);
     }
     pinned
 }
@@ -144,13 +147,13 @@ fn snapshots(schedule: Option<&str>, keep: Option<&str>, directory: Option<&str>
     else {
         return Value::Null;
     };
-    Value::object([
-        ("schedule", schedule.into()),
-        ("keep", keep.into()),
-        ("directory", directory.into()),
+    object!(SCHEDULED {
+        schedule,
+        keep,
+        directory,
         // Its key is on no server in a form that a state could have.
-        ("s3", Value::Null),
-    ])
+        s3: Value::Null
+    })
 }
 
 /// Asks all servers of a cluster of this provider's.
@@ -239,11 +242,11 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
     let authority = |kind: &'static str| {
         let certificate = members.values().find_map(|member| member.authorities.get(kind));
         let certificate = certificate.map(String::as_str);
-        Value::object([
-            ("certificate", certificate.into()),
-            ("trusted", certificate.into()),
-            ("private_key", Value::Null),
-        ])
+        object!(AUTHORITY {
+            certificate,
+            trusted: certificate,
+            private_key: Value::Null
+        })
     };
     let secured = scheme == "https";
     let several = |text: &String| certificates::count(text) > 1;
@@ -259,14 +262,17 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         );
     }
     let authorities = if secured {
-        Value::object([("peer", authority("peer-ca")), ("client", authority("client-ca"))])
+        object!(AUTHORITIES {
+            peer: authority("peer-ca"),
+            client: authority("client-ca")
+        })
     } else {
         Value::Null
     };
     let tls = if secured {
         Value::Null
     } else {
-        Value::object([("enabled", false.into())])
+        object!(TLS { enabled: false })
     };
     let number = |key: &str, default: u32| {
         let number = options.get(key).and_then(serde_json::Value::as_i64);
@@ -279,24 +285,18 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         None => founders(members).into_iter().map(Value::from).collect(),
     };
     let servers = with_keys(servers, members.iter().map(|(server, member)| (server, &member.keys)));
-    Ok(Value::object([
-        ("name", name.into()),
-        ("servers", servers),
-        ("tls", tls),
-        ("token", token.into()),
-        ("domain", domain.into()),
-        (
-            "heartbeat_interval",
-            number("heartbeat-interval", timing::DEFAULT.heartbeat_ms),
-        ),
-        (
-            "election_timeout",
-            number("election-timeout", timing::DEFAULT.election_ms),
-        ),
-        ("founders", founders.into()),
-        ("certificate_authorities", authorities),
-        ("adopted_from", adopted_from.into()),
-    ]))
+    Ok(object!(CLUSTER {
+        name,
+        servers,
+        tls,
+        token,
+        domain,
+        heartbeat_interval: number("heartbeat-interval", timing::DEFAULT.heartbeat_ms),
+        election_timeout: number("election-timeout", timing::DEFAULT.election_ms),
+        founders,
+        certificate_authorities: authorities,
+        adopted_from
+    }))
 }
 
 /// The founding set: what the founders once started with, or all that there are.

@@ -8,11 +8,14 @@ use super::unit;
 use crate::etcd::yaml;
 use crate::host::{Script, Secret};
 use crate::membership::incarnation::Incarnation;
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::import::given::Given;
 use crate::shared::import::{ask_all, refused, with_keys};
 use crate::shared::members::leaving::imported;
+use crate::shared::schema::k3s::{DATASTORE, K3S_CLUSTER};
+use crate::shared::schema::server::SERVER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::ssh_settings::ShownKeys;
 use crate::topology::Pool;
@@ -124,12 +127,12 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
     let endpoint = option("datastore-endpoint");
     let datastore = match &endpoint {
         Value::Null => Value::Null,
-        _ => Value::object([
-            ("endpoint", endpoint.clone()),
-            ("ca_file", option("datastore-cafile")),
-            ("cert_file", option("datastore-certfile")),
-            ("key_file", option("datastore-keyfile")),
-        ]),
+        _ => object!(DATASTORE {
+            endpoint: endpoint.clone(),
+            ca_file: option("datastore-cafile"),
+            cert_file: option("datastore-certfile"),
+            key_file: option("datastore-keyfile")
+        }),
     };
     let mut addresses = BTreeMap::new();
     for (server, found) in servers {
@@ -138,31 +141,25 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
         }
     }
     let service = servers.values().find_map(|server| server.service.clone());
-    Ok(Value::object([
-        ("name", name.into()),
-        (
-            "servers",
-            with_keys(given, servers.iter().map(|(server, found)| (server, &found.keys))),
-        ),
-        ("datastore", datastore),
-        ("pool", pool(given, &addresses).into()),
-        ("token", token.expose().into()),
-        ("id", id.into()),
-        ("service", service.unwrap_or_else(|| "k3s.service".to_owned()).into()),
-        (
-            "addresses",
-            Value::Map(
-                { addresses.into_iter() }
-                    .map(|(server, address)| (server, address.to_string().into()))
-                    .collect(),
-            ),
-        ),
-    ]))
+    Ok(object!(K3S_CLUSTER {
+        name,
+        servers: with_keys(given, servers.iter().map(|(server, found)| (server, &found.keys))),
+        datastore,
+        pool: pool(given, &addresses),
+        token: token.expose(),
+        id,
+        service: service.unwrap_or_else(|| "k3s.service".to_owned()),
+        addresses: Value::Map(
+            { addresses.into_iter() }
+                .map(|(server, address)| (server, address.to_string().into()))
+                .collect(),
+        )
+    }))
 }
 
 /// The pool that the addresses are of which no server has itself. No server tells its length: it is taken to be 24.
 fn pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
-    let own = |server: &str| given.at(&[server, "private_address"]).as_str().map(str::to_owned);
+    let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
     let default = Pool::parse(POOL).ok();
     let of_pool = { addresses.iter() }.find(|(server, address)| own(server) != Some(address.to_string()));
     match of_pool {

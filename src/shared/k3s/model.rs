@@ -3,59 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use serde::Deserialize;
-
 use super::API_PORT;
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
 use crate::shared::model::cluster::{self, ClusterModel};
-use crate::shared::model::server::{self, ServerModel};
+use crate::shared::model::server;
+use crate::shared::schema::cluster::CLUSTER;
+use crate::shared::schema::k3s::{DATASTORE, K3S_CLUSTER};
+pub use crate::shared::schema::k3s::{Datastore, K3sClusterModel, POOL};
+use crate::shared::schema::server::SERVER;
 use crate::topology::{Pool, ServerName, Topology, Translation};
-
-/// The pool unless the configuration has one.
-pub const POOL: &str = "100.64.77.0/24";
-
-/// A cluster as plan and state have it; everything known that is needed.
-#[derive(Clone, Debug, Deserialize)]
-pub struct K3sClusterModel {
-    /// Its name.
-    pub name: String,
-    /// Its servers by name.
-    pub servers: BTreeMap<String, ServerModel>,
-    /// What sets it apart from every other cluster.
-    #[serde(default)]
-    pub id: Option<String>,
-    /// The service that is started after the translation.
-    #[serde(default)]
-    pub service: Option<String>,
-    /// An etcd outside of k3s.
-    #[serde(default)]
-    pub datastore: Option<Datastore>,
-}
-
-/// The attribute `datastore`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Datastore {
-    /// Where each server finds it.
-    pub endpoint: String,
-    /// The authority of its certificate, a file on the server.
-    #[serde(default)]
-    pub ca_file: Option<String>,
-    /// The certificate to show, a file on the server.
-    #[serde(default)]
-    pub cert_file: Option<String>,
-    /// The key of that, a file on the server.
-    #[serde(default)]
-    pub key_file: Option<String>,
-}
 
 /// Whether two values of `datastore` are the same etcd, as far as they tell. Either only ports and files differ. Or members come and go, while
 /// one stays and the authority stays. The members of one cluster have names in one domain.
 pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
     let hosts = |datastore: &Value| -> BTreeSet<String> {
-        let endpoints = datastore.get("endpoint").as_str().unwrap_or_default();
+        let endpoints = datastore.known(DATASTORE.endpoint()).unwrap_or_default();
         let host = |endpoint: &str| match endpoint.rsplit_once(':') {
             Some((host, port)) if port.parse::<u16>().is_ok() => host.to_owned(),
             _ => endpoint.to_owned(),
@@ -63,7 +28,8 @@ pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
         { endpoints.split(',') }.map(|endpoint| host(endpoint.trim())).collect()
     };
     let (old, new) = (hosts(before), hosts(after));
-    let same_authority = before.get("ca_file").as_str().is_some() && before.get("ca_file") == after.get("ca_file");
+    let same_authority = before.known(DATASTORE.ca_file()).is_some()
+        && before.get(DATASTORE.ca_file()) == after.get(DATASTORE.ca_file());
     let members = old.union(&new).filter(|host| *host != "https://127.0.0.1");
     let domains: BTreeSet<Option<&str>> = members
         .map(|host| Some(host.strip_prefix("https://")?.split_once('.')?.1))
@@ -71,7 +37,7 @@ pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
     let named = |domain: &Option<&str>| domain.is_some_and(|domain| domain.contains(char::is_alphabetic));
     let overlap = !old.is_disjoint(&new) && domains.len() == 1 && domains.iter().all(named);
     // The endpoints of new servers may be unknown. Terraform plans again when it knows them.
-    let members_change = same_authority && (overlap || after.get("endpoint").is_unknown());
+    let members_change = same_authority && (overlap || after.get(DATASTORE.endpoint()).is_unknown());
     before.is_null() == after.is_null() && (old == new || members_change)
 }
 
@@ -104,49 +70,22 @@ impl K3sClusterModel {
     }
 }
 
-/// The attributes that `etcd_k3s_cluster` has and `etcd_k3s_server.cluster` takes from it.
-pub fn shared_attributes() -> Vec<Attribute> {
-    vec![
-        Attribute::string("name")
-            .required()
-            .describe("Its name: lower case letters, digits and hyphens. Files and services on the servers carry it."),
-        Attribute::map_of("servers", server::element_attributes()).required().describe(
-            "Its servers by name: a map of `etcd_server` objects. Only IPv4 is translated, and ports are etcd's defaults.",
-        ),
-        Attribute::object(
-            "datastore",
-            vec![
-                Attribute::string("endpoint").required().describe(
-                    "The value of k3s' `datastore-endpoint`, such as the `client_url` of all members, with commas between them.",
-                ),
-                Attribute::string("ca_file").describe("The authority that signed its certificate: a file on every server."),
-                Attribute::string("cert_file").describe("The client certificate that k3s shows: a file on every server."),
-                Attribute::string("key_file").describe("The key of that certificate: a file on every server."),
-            ],
-        )
-        .describe(
-            "An etcd outside of k3s, such as one of `etcd_member`s. Then k3s runs no etcd, no address is translated, and all servers are equal. \
-             Ports, files and members can change later. Another etcd is refused.",
-        ),
-    ]
-}
-
 /// The topology of a cluster block, or of a server's `cluster`. `None` while something is unknown, or where there are errors.
 pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
     // The names of etcd's members are none here; whatever the domain is nobody sees.
-    let as_cluster = Value::object([
-        ("name", block.get("name").clone()),
-        ("servers", block.get("servers").clone()),
-    ]);
+    let as_cluster = object!(CLUSTER {
+        name: block.get(K3S_CLUSTER.name()).clone(),
+        servers: block.get(K3S_CLUSTER.servers()).clone()
+    });
     let topology = cluster::topology(&as_cluster, at, diagnostics)?;
     if let Some(server) = topology.servers().values().find(|server| server.outbound_only)
         && has_etcd(block) == Some(false)
     {
         let detail = "Pods and agents can't reach an API server there. With a datastore, give this server only an etcd_member. Leave it out of the k3s cluster.";
         let place = at
-            .attribute("servers")
+            .join(K3S_CLUSTER.servers())
             .key(server.name.as_str())
-            .attribute("outbound_only");
+            .join(SERVER.outbound_only());
         diagnostics.push(Diagnostic::error("An outbound_only server in a k3s cluster", detail).at(place));
         return None;
     }
@@ -154,9 +93,9 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
     if let Some(server) = servers.find(|server| server.public_name().is_some()) {
         let detail = "k3s servers need an IP address as public_address: Kubernetes gives it to nodes and pods.";
         let place = at
-            .attribute("servers")
+            .join(K3S_CLUSTER.servers())
             .key(server.name.as_str())
-            .attribute("public_address");
+            .join(SERVER.public_address());
         diagnostics.push(Diagnostic::error("A name as address in a k3s cluster", detail).at(place));
         return None;
     }
@@ -165,7 +104,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
 
 /// Whether k3s runs etcd itself; `None` while that is not known.
 pub fn has_etcd(block: &Value) -> Option<bool> {
-    match block.get("datastore") {
+    match block.get(K3S_CLUSTER.datastore()) {
         Value::Unknown => None,
         datastore => Some(datastore.is_null()),
     }
@@ -179,14 +118,14 @@ pub fn translation(
     at: &Path,
     diagnostics: &mut Diagnostics,
 ) -> Option<Translation> {
-    let pool = match block.get("pool") {
+    let pool = match block.get(K3S_CLUSTER.pool()) {
         Value::Unknown => return None,
         pool => Pool::parse(pool.as_str().unwrap_or(POOL)),
     };
     let pool = match pool {
         Ok(pool) => pool,
         Err(error) => {
-            diagnostics.push(Diagnostic::error("Invalid pool", error.to_string()).at(at.attribute("pool")));
+            diagnostics.push(Diagnostic::error("Invalid pool", error.to_string()).at(at.join(K3S_CLUSTER.pool())));
             return None;
         }
     };
@@ -199,11 +138,11 @@ pub fn translation(
         Err(errors) => {
             for error in errors {
                 let path = match error.place() {
-                    None => at.attribute("pool"),
+                    None => at.join(K3S_CLUSTER.pool()),
                     Some((server, field)) => at
-                        .attribute("servers")
+                        .join(K3S_CLUSTER.servers())
                         .key(server.as_str())
-                        .attribute(field.attribute()),
+                        .join(server::field(field)),
                 };
                 let summary = "These addresses can't be translated";
                 diagnostics.push(Diagnostic::error(summary, error.to_string()).at(path));
@@ -214,17 +153,12 @@ pub fn translation(
 }
 
 fn join_ports(block: &Value) -> Vec<u16> {
-    match block.get("join_ports").as_list() {
+    match block.known(K3S_CLUSTER.join_ports()) {
         Some(ports) => { ports.iter() }
             .filter_map(|port| u16::try_from(port.as_i64()?).ok())
             .collect(),
         None => vec![API_PORT],
     }
-}
-
-/// A list of ports.
-pub fn ports_attribute(name: &'static str) -> Attribute {
-    Attribute::list(name, Type::Number)
 }
 
 #[cfg(test)]

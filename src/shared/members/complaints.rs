@@ -16,9 +16,9 @@ use crate::host::Host;
 use crate::membership::damage::{Damage, Remedy};
 use crate::membership::quorum;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::shared::k3s::DATA;
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 
 const QUESTION: Duration = Duration::from_secs(5);
@@ -139,7 +139,7 @@ impl ClusterComplaints<'_> {
             self.kind.lost_for_good()
         );
         let summary = format!("The {} {} has no quorum", self.kind.cluster(), self.name);
-        Some(Diagnostic::warning(summary, detail).at(Path::of("cluster")))
+        Some(Diagnostic::warning(summary, detail).at(MEMBER.cluster()))
     }
 
     /// Of a member that answers: whether it knows no leader, or an alarm.
@@ -185,7 +185,7 @@ impl ClusterComplaints<'_> {
             apart.join(", "),
         );
         let summary = format!("The {} {} is split", self.kind.cluster(), self.name);
-        Some(Diagnostic::warning(summary, detail).at(Path::of("cluster")))
+        Some(Diagnostic::warning(summary, detail).at(MEMBER.cluster()))
     }
 
     /// A warning for the alarms that are raised. Once for a cluster and run.
@@ -213,7 +213,7 @@ impl ClusterComplaints<'_> {
             self.kind.full_database()
         );
         let summary = format!("The {} {} has an alarm", self.kind.cluster(), self.name);
-        Some(Diagnostic::warning(summary, detail).at(Path::of("cluster")))
+        Some(Diagnostic::warning(summary, detail).at(MEMBER.cluster()))
     }
 
     /// A warning if certificates of the member on this server have ended. Once for a cluster and run.
@@ -232,7 +232,7 @@ impl ClusterComplaints<'_> {
             self.kind.renews()
         );
         let summary = format!("Certificates of the {} {} have expired", self.kind.cluster(), self.name);
-        Some(Diagnostic::warning(summary, detail).at(Path::of("cluster")))
+        Some(Diagnostic::warning(summary, detail).at(MEMBER.cluster()))
     }
 
     /// Of a server whose process ends again and again.
@@ -247,7 +247,7 @@ impl ClusterComplaints<'_> {
             found.lines
         );
         let summary = format!("{} on server {server} ends again and again", self.kind.process());
-        Diagnostic::warning(summary, detail).at(Path::of("server"))
+        Diagnostic::warning(summary, detail).at(MEMBER.server())
     }
 
     /// What can be done about the data of the member on this server, and whether that is safe now.

@@ -9,6 +9,7 @@ use crate::etcd::version::Version;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{Host, Output, PRIVILEGE, RunError, Script};
 use crate::shared::model::server::ServerModel;
+use crate::shared::schema::server::SERVER;
 use crate::topology::ClusterName;
 
 /// What a server says of it.
@@ -173,8 +174,13 @@ fn misplaced(former: &Former, server: &ServerModel) -> Vec<String> {
     let addresses: Vec<IpAddr> = server.private_address.parse().into_iter().collect();
     let mut obstacles = Vec::new();
     for (what, urls, port, attribute) in [
-        ("peers", &former.listen_peer, server.peer_port, "peer_port"),
-        ("clients", &former.listen_client, server.client_port, "client_port"),
+        ("peers", &former.listen_peer, server.peer_port, SERVER.peer_port()),
+        (
+            "clients",
+            &former.listen_client,
+            server.client_port,
+            SERVER.client_port(),
+        ),
     ] {
         let ports: Vec<String> = urls.iter().map(|url| url.port.to_string()).collect();
         if !urls.iter().any(|url| url.port == port) {

@@ -13,13 +13,13 @@ use crate::etcd::api::ApiError;
 use crate::host::{Host, RunError};
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::reconcile::leave::Obstacle;
 use crate::reconcile::limits::Limits;
 use crate::reconcile::session::Session;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::claim::Owner;
+use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 
 const REACH: Duration = Duration::from_secs(15);
@@ -103,7 +103,7 @@ pub fn still_runs(session: &Session, what: &str, server: &str, cluster: &str) ->
          that block takes it over. In both cases you need to do nothing. If not, destroy the cluster."
     );
     let first = session.says_first("members still run");
-    first.then(|| Diagnostic::warning(summary, detail).at(Path::of("server")))
+    first.then(|| Diagnostic::warning(summary, detail).at(MEMBER.server()))
 }
 
 /// The end of a refusal that waits for other members: those that are not healthy, and why.

@@ -1,12 +1,12 @@
 //! Refuses a member that would move to another server. Terraform would replace it, and with `count` it would replace several at once.
 
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::value::Value;
+use crate::shared::schema::member::MEMBER;
 
 /// An error, if the plan has a member of this block at another server than before.
 pub fn refuse(block: &str, prior: &Value, planned: &Value) -> Diagnostics {
-    let (Some(before), Some(after)) = (prior.get("server").as_str(), planned.get("server").as_str()) else {
+    let (Some(before), Some(after)) = (prior.known(MEMBER.server()), planned.known(MEMBER.server())) else {
         return Diagnostics::new();
     };
     if before == after {
@@ -20,7 +20,7 @@ pub fn refuse(block: &str, prior: &Value, planned: &Value) -> Diagnostics {
          To run it on another server, remove it in one apply, and add the new one in the next."
     );
     Diagnostic::error("A member can't move to another server", detail)
-        .at(Path::of("server"))
+        .at(MEMBER.server())
         .into()
 }
 

@@ -6,35 +6,36 @@ use time::{Duration, OffsetDateTime};
 
 use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, PrivateKeyPem, parse_all};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
+use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority, CLUSTER, TLS};
 
 /// So long before an authority ends a plan says so. Another one takes its place in three applies, with days between them.
 const WARN_BEFORE: Duration = Duration::days(90);
 
 /// An authority's kind, and the attribute by which a user gives it.
-const KINDS: [(&str, &str); 2] = [("peer", "peer_ca_certificate"), ("client", "client_ca_certificate")];
+pub(crate) const KINDS: [(Field<Authority>, Field<String>); 2] = [
+    (AUTHORITIES.peer(), TLS.peer_ca_certificate()),
+    (AUTHORITIES.client(), TLS.client_ca_certificate()),
+];
 
 /// Checks the certificates in `tls`, and where there are none those that the cluster has.
 pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let bundles = KINDS.map(|(kind, attribute)| {
-        let given = planned.at(&["tls", attribute]);
+        let given = planned.get(CLUSTER.tls()).get(attribute);
         let (text, given) = match given {
             Value::String(text) => (text.as_str(), true),
             Value::Unknown => return None,
-            _ => (
-                prior.at(&["certificate_authorities", kind, "certificate"]).as_str()?,
-                false,
-            ),
+            _ => (stored(prior, kind).known(AUTHORITY.certificate())?, false),
         };
-        let at = Path::of("tls").attribute(attribute);
-        let changes = |names: &[&str]| prior.at(names) != planned.at(names);
-        let replaced =
-            changes(&["tls", attribute]) || changes(&["tls", "ca_rotation"]) || !prior.get("rotation").is_null();
+        let at = CLUSTER.tls().to_path().join(attribute);
+        let changes = |field| prior.get(CLUSTER.tls()).get(field) != planned.get(CLUSTER.tls()).get(field);
+        let replaced = changes(attribute) || changes(TLS.ca_rotation()) || !prior.get(CLUSTER.rotation()).is_null();
         match parse_all(text) {
             Ok(all) => {
-                let present = prior.at(&["certificate_authorities", kind, "certificate"]);
+                let present = stored(prior, kind).get(AUTHORITY.certificate());
                 let runs = present.as_str() == Some(text);
                 if given || !replaced {
                     diagnostics.append(authority(kind, &all[0], (given, runs), now, &at));
@@ -48,8 +49,8 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
         }
     });
     if let [Some(peers), Some(clients)] = &bundles {
-        let before = |attribute| prior.at(&["tls", attribute]) == planned.at(&["tls", attribute]);
-        let known = !prior.is_null() && KINDS.iter().all(|(_, attribute)| before(attribute));
+        let before = |attribute| prior.get(CLUSTER.tls()).get(attribute) == planned.get(CLUSTER.tls()).get(attribute);
+        let known = !prior.is_null() && KINDS.iter().all(|(_, attribute)| before(*attribute));
         diagnostics.append(common(peers, clients, known));
         if !known && !diagnostics.has_errors() {
             diagnostics.append(swapped(prior, peers, clients));
@@ -60,11 +61,11 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
 
 /// The authority that one kind has now can't become that of the other kind: certificates that it signed are still in use.
 fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
-    let present = |kind: &str| {
-        let text = prior.at(&["certificate_authorities", kind, "certificate"]).as_str();
+    let present = |kind: Field<Authority>| {
+        let text = stored(prior, kind).known(AUTHORITY.certificate());
         text.and_then(|text| parse_all(text).ok()).unwrap_or_default()
     };
-    let (of_peers, of_clients) = (present("peer"), present("client"));
+    let (of_peers, of_clients) = (present(AUTHORITIES.peer()), present(AUTHORITIES.client()));
     let is_in =
         |one: &CertificateInfo, all: &[CertificateInfo]| all.iter().any(|other| other.public_key == one.public_key);
     let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]
@@ -76,7 +77,7 @@ fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]
              authority.",
             one.subject
         );
-        Diagnostic::error("Peers and clients need authorities of their own", text).at(Path::of("tls"))
+        Diagnostic::error("Peers and clients need authorities of their own", text).at(CLUSTER.tls())
     });
     refused.into_iter().collect()
 }
@@ -93,7 +94,7 @@ fn sentence(error: &CertificateError) -> String {
 
 /// `given`: by the user; `runs`: the cluster has it already.
 fn authority(
-    kind: &str,
+    kind: Field<Authority>,
     first: &CertificateInfo,
     (given, runs): (bool, bool),
     now: OffsetDateTime,
@@ -180,7 +181,7 @@ fn common(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -
          nothing in common. Or give each intermediate authority alone, without the one that signed it: members trust an intermediate authority as it \
          is."
     );
-    let at = Path::of("tls").attribute("client_ca_certificate");
+    let at = CLUSTER.tls().client_ca_certificate().to_path();
     let summary = "Peers and clients need authorities of their own";
     let diagnostic = match known {
         true => Diagnostic::warning(summary, text),
@@ -212,7 +213,7 @@ fn unseen_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diag
          every client can act as a member of the cluster. Use an authority for peers that can sign no other authorities (`pathlen:0`).",
         client.issuer, client.subject, client.issuer, peer.subject
     );
-    let at = Path::of("tls").attribute("peer_ca_certificate");
+    let at = CLUSTER.tls().peer_ca_certificate().to_path();
     Diagnostic::warning("Clients may lead to the authority for peers", text)
         .at(at)
         .into()
@@ -220,13 +221,16 @@ fn unseen_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diag
 
 /// Refuses keys that are not the authority's. `keys` is one PEM block or several, of which one has to fit. A member has them in `attribute`, the
 /// provider's configuration in `certificate_authorities`.
-pub fn key(cluster: &Value, kind: &str, keys: Option<&str>, attribute: Option<&str>) -> Option<Diagnostic> {
+pub fn key(
+    cluster: &Value,
+    kind: Field<Authority>,
+    keys: Option<&str>,
+    attribute: Option<Field<String>>,
+) -> Option<Diagnostic> {
     let keys = keys?;
-    let name = cluster.get("name").as_str()?;
-    let certificate = cluster.at(&["certificate_authorities", kind, "certificate"]).as_str()?;
-    let next = cluster
-        .at(&["certificate_authorities", kind, "next_certificate"])
-        .as_str();
+    let name = cluster.known(CLUSTER.name())?;
+    let certificate = stored(cluster, kind).known(AUTHORITY.certificate())?;
+    let next = stored(cluster, kind).known(AUTHORITY.next_certificate());
     let keys = PrivateKeyPem::new(keys.to_owned()).each();
     // The last reason, if none of them fits.
     let fits = |certificate: &str| {
@@ -250,7 +254,7 @@ pub fn key(cluster: &Value, kind: &str, keys: Option<&str>, attribute: Option<&s
         Err(None) => "It is not in PEM form.".to_owned(),
     };
     let (given, summary) = match attribute {
-        Some(attribute) => (attribute.to_owned(), "A key of the member does not fit"),
+        Some(attribute) => (attribute.to_string(), "A key of the member does not fit"),
         None => (
             format!("The provider's certificate_authorities.{name}.{kind}_private_key"),
             "A key of the provider's configuration does not fit",
@@ -267,7 +271,11 @@ pub fn key(cluster: &Value, kind: &str, keys: Option<&str>, attribute: Option<&s
     );
     let diagnostic = Diagnostic::error(summary, text);
     Some(match attribute {
-        Some(attribute) => diagnostic.at(Path::of(attribute)),
+        Some(attribute) => diagnostic.at(attribute),
         None => diagnostic,
     })
+}
+
+fn stored(cluster: &Value, kind: Field<Authority>) -> &Value {
+    cluster.get(CLUSTER.certificate_authorities()).get(kind)
 }

@@ -2,41 +2,46 @@
 
 use std::fmt::Write as _;
 
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
 use crate::plugin::path::Path;
-use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-const NAME: &str = "url_password_wo";
-
-/// The attribute, which stands beside `url`. Terraform shows no write-only value. If it were marked as sensitive too, the plan of an
-/// older state would update each member.
-pub fn attribute() -> Attribute {
-    Attribute::string(NAME)
-        .write_only()
-        .describe("The password of the user in `url`, such as `https://user@mirror.example/file`. Never stored.")
+attributes! {
+    /// The part that `binary` of a member and `install` of a k3s server have in common.
+    pub struct Download as DOWNLOAD {
+        url: String,
+        // Terraform shows no write-only value. If it were sensitive too, the plan of an older state would update each member.
+        /// The password of the user in `url`, such as `https://user@mirror.example/file`. Never stored.
+        url_password_wo: String [write_only],
+    }
 }
+
+const PASSWORD: Field<String> = DOWNLOAD.url_password_wo();
 
 /// Refuses a password in `url`, and one that no user has. `source` has both attributes.
 pub fn validate(source: &Value, at: &Path) -> Diagnostics {
-    let (Some(url), password) = (source.get("url").as_str(), source.get(NAME)) else {
+    let (Some(url), password) = (source.known(DOWNLOAD.url()), source.get(PASSWORD)) else {
         return Diagnostics::new();
     };
     let text = match user(url) {
         Some((user, _)) if user.contains(':') => {
-            format!("Plans and states show url, so it can't have a password. Write the password in {NAME}.")
+            format!("Plans and states show url, so it can't have a password. Write the password in {PASSWORD}.")
         }
         None if !password.is_null() => {
-            format!("{NAME} is the password of a user, and url has none. Write https://<user>@…")
+            format!("{PASSWORD} is the password of a user, and url has none. Write https://<user>@…")
         }
         _ => return Diagnostics::new(),
     };
-    Diagnostic::error("Invalid url", text).at(at.attribute("url")).into()
+    Diagnostic::error("Invalid url", text)
+        .at(at.join(DOWNLOAD.url()))
+        .into()
 }
 
 /// Puts the password of `source` into the address that the server fetches from.
 pub fn add(url: &mut Option<String>, source: &Value) {
-    if let (Some(address), Some(password)) = (url.as_mut(), source.get(NAME).as_str())
+    if let (Some(address), Some(password)) = (url.as_mut(), source.known(PASSWORD))
         && let Some((name, rest)) = user(address)
     {
         let begin = address.len() - rest.len() - name.len() - 1;
@@ -67,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_password_is_in_what_is_fetched_and_in_no_plan() {
-        let source = |url: &str, password: Value| Value::object([("url", url.into()), (NAME, password)]);
+        let source = |url: &str, password: Value| Value::object([("url", url.into()), ("url_password_wo", password)]);
         let fetched = |url: &str| {
             let mut address = Some(url.to_owned());
             add(&mut address, &source(url, "p@ss/1:ü".into()));

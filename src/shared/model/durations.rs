@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::path::Path;
+use crate::plugin::value::Value;
 
 /// How long something may be.
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +92,11 @@ impl Range {
     /// As [`Self::parse`].
     pub fn read(&self, text: &str, summary: &str, at: Path) -> Result<Duration, Diagnostic> {
         self.parse(text).map_err(|why| Diagnostic::error(summary, why).at(at))
+    }
+
+    /// As [`Self::parse`], for the `check` of an attribute.
+    pub fn check(&self, value: &Value, summary: &str) -> Option<Diagnostic> {
+        Some(Diagnostic::error(summary, self.parse(value.as_str()?).err()?))
     }
 }
 

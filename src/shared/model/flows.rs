@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::plugin::codec::attributes_type;
+use crate::plugin::declare::{attributes, object};
+use crate::plugin::field::Field;
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 use crate::shared::k3s::API_PORT;
 use crate::shared::model::server::{CLIENT_PORT, PEER_PORT};
+use crate::shared::schema::server::SERVER;
 use crate::topology::links::K3S_LINK_PORT;
 use crate::topology::translation::{ETCD_PORTS, WIREGUARD_PORT};
 use crate::topology::{Address, LINK_PORT};
@@ -28,14 +32,14 @@ enum Port {
     /// The same port on every server.
     Fixed(i64),
     /// An attribute of the server, with its default.
-    Of(&'static [&'static str], i64),
+    Of(Field<i64>, i64),
 }
 
 impl Port {
     fn on(&self, server: &Value) -> Value {
         match self {
             Self::Fixed(port) => (*port).into(),
-            Self::Of(names, default) => match server.at(names) {
+            Self::Of(field, default) => match server.get(field) {
                 Value::Null => (*default).into(),
                 port => port.clone(),
             },
@@ -51,7 +55,7 @@ const fn tcp(purpose: &'static str, port: Port) -> Service {
     }
 }
 
-pub(crate) const PEER: Service = tcp("peer", Port::Of(&["peer_port"], PEER_PORT));
+pub(crate) const PEER: Service = tcp("peer", Port::Of(SERVER.peer_port(), PEER_PORT));
 
 /// The service to which servers that are `outbound_only` connect.
 pub(crate) const LINK: Service = tcp("link", Port::Fixed(LINK_PORT as i64));
@@ -71,9 +75,9 @@ pub(crate) const K3S: [Service; 6] = [
 
 /// What others than the servers connect to.
 pub(crate) const ACCESS: [Service; 3] = [
-    tcp("client", Port::Of(&["client_port"], CLIENT_PORT)),
+    tcp("client", Port::Of(SERVER.client_port(), CLIENT_PORT)),
     tcp("kubernetes", Port::Fixed(API_PORT as i64)),
-    tcp("ssh", Port::Of(&["ssh", "port"], SSH_PORT)),
+    tcp("ssh", Port::Of(SERVER.ssh().port(), SSH_PORT)),
 ];
 
 /// One connection, without what listens at its end.
@@ -87,35 +91,23 @@ pub(crate) struct Flow<'a> {
 impl Flow<'_> {
     pub(crate) fn add(self, service: &Service, source: &str, flows: &mut BTreeMap<String, Value>) {
         let key = format!("{} {} from {source}", self.to.0, service.purpose);
-        let flow = Value::object([
-            ("from", self.from.0.into()),
-            ("from_network", self.from.1.get("network").clone()),
-            ("to", self.to.0.into()),
-            ("to_network", self.to.1.get("network").clone()),
-            ("source_cidr", self.source_cidr),
-            ("address", self.address.clone()),
-            ("port", service.port.on(self.to.1)),
-            ("protocol", service.protocol.into()),
-            ("purpose", service.purpose.into()),
-        ]);
+        let flow = object!(FLOW {
+            from: self.from.0,
+            from_network: self.from.1.get(SERVER.network()).clone(),
+            to: self.to.0,
+            to_network: self.to.1.get(SERVER.network()).clone(),
+            source_cidr: self.source_cidr,
+            address: self.address.clone(),
+            port: service.port.on(self.to.1),
+            protocol: service.protocol,
+            purpose: service.purpose
+        });
         flows.insert(key, flow);
     }
 }
 
 pub(crate) fn flows_type() -> Type {
-    let text = [
-        "from",
-        "from_network",
-        "to",
-        "to_network",
-        "source_cidr",
-        "address",
-        "protocol",
-        "purpose",
-    ];
-    let mut attributes: BTreeMap<String, Type> = text.map(|name| (name.to_owned(), Type::String)).into();
-    attributes.insert("port".into(), Type::Number);
-    Type::Map(Box::new(Type::Object(attributes)))
+    Type::Map(Box::new(attributes_type(&FLOW.attributes())))
 }
 
 /// Every server connects to every other one.
@@ -123,8 +115,12 @@ pub(crate) fn between(servers: &BTreeMap<String, Value>, services: &[Service]) -
     let mut flows = BTreeMap::new();
     for (to, server) in servers {
         for (from, other) in servers.iter().filter(|(from, _)| *from != to) {
-            let same = server.get("network") == other.get("network");
-            let address = server.get(if same { "private_address" } else { "public_address" });
+            let same = server.get(SERVER.network()) == other.get(SERVER.network());
+            let address = server.get(if same {
+                SERVER.private_address()
+            } else {
+                SERVER.public_address()
+            });
             let Some(sources) = sources(other, same) else {
                 return Ok(Value::Unknown);
             };
@@ -162,27 +158,27 @@ pub(crate) fn between(servers: &BTreeMap<String, Value>, services: &[Service]) -
 }
 
 pub(crate) fn is_outbound_only(server: &Value) -> bool {
-    server.get("outbound_only").as_bool() == Some(true)
+    server.known(SERVER.outbound_only()) == Some(true)
 }
 
 /// Whether there are servers in other networks than this one's.
 fn needs_link(servers: &BTreeMap<String, Value>, server: &Value) -> bool {
     servers
         .values()
-        .any(|other| other.get("network") != server.get("network"))
+        .any(|other| other.get(SERVER.network()) != server.get(SERVER.network()))
 }
 
 /// The addresses that a server's connections come from. `None` if it is not known how many there are.
 fn sources(server: &Value, same_network: bool) -> Option<Vec<&Value>> {
     if same_network {
-        return Some(vec![server.get("private_address")]);
+        return Some(vec![server.get(SERVER.private_address())]);
     }
-    match server.get("egress_addresses") {
+    match server.get(SERVER.egress_addresses()) {
         Value::Unknown => None,
         Value::List(egress) if !egress.is_empty() => Some(egress.iter().collect()),
         // Carriers change the addresses of their customers.
-        _ if is_outbound_only(server) && server.get("public_address").is_null() => Some(vec![&Value::Null]),
-        _ => Some(vec![server.get("public_address")]),
+        _ if is_outbound_only(server) && server.get(SERVER.public_address()).is_null() => Some(vec![&Value::Null]),
+        _ => Some(vec![server.get(SERVER.public_address())]),
     }
 }
 
@@ -198,4 +194,19 @@ fn cidr(address: &Value) -> Result<Value, String> {
     };
     let bits = if address.is_ipv4() { 32 } else { 128 };
     Ok(format!("{address}/{bits}").into())
+}
+
+attributes! {
+    /// A flow as Terraform gets it.
+    pub(crate) struct FlowObject as FLOW {
+        from: String,
+        from_network: String,
+        to: String,
+        to_network: String,
+        source_cidr: String,
+        address: String,
+        protocol: String,
+        purpose: String,
+        port: i64,
+    }
 }

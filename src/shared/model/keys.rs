@@ -4,6 +4,7 @@ use super::cluster::Authorities;
 use crate::etcd::api::TlsMaterial;
 use crate::etcd::certificates::{Ca, CertificateError, Leaf, LeafRequest, PrivateKeyPem, ROOT};
 use crate::host::Secret;
+use crate::shared::schema::member::MEMBER;
 use time::{Duration, OffsetDateTime};
 
 /// Why an authority issues no certificate.
@@ -34,7 +35,7 @@ impl Keys {
         let keys = self.client.as_ref();
         authority(
             certificate,
-            keys.ok_or(KeyError::NoKey("clients", "client_ca_private_key_wo"))?,
+            keys.ok_or(KeyError::NoKey("clients", MEMBER.client_ca_private_key_wo().as_str()))?,
         )
     }
 
@@ -64,7 +65,7 @@ impl Keys {
         let keys = self.peer.as_ref();
         authority(
             certificate,
-            keys.ok_or(KeyError::NoKey("peers", "peer_ca_private_key_wo"))?,
+            keys.ok_or(KeyError::NoKey("peers", MEMBER.peer_ca_private_key_wo().as_str()))?,
         )
     }
 }

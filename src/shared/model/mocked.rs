@@ -5,13 +5,15 @@
 //! refuses a port 0 that a user wrote.
 
 use crate::plugin::value::Value;
+use crate::shared::schema::cluster::CLUSTER;
+use crate::shared::schema::server::SERVER;
 
 /// The configuration of a cluster, or the `cluster` of what belongs to one, for validation alone.
 pub fn without_mocked_ports(cluster: &Value) -> Value {
     let mut cluster = cluster.clone();
-    if let Some(servers) = cluster.get("servers").as_map() {
+    if let Some(servers) = cluster.known(CLUSTER.servers()) {
         let servers = servers.iter().map(|(name, server)| (name.clone(), of_server(server)));
-        cluster.set("servers", Value::Map(servers.collect()));
+        cluster.set(CLUSTER.servers(), Value::Map(servers.collect()));
     }
     cluster
 }
@@ -19,8 +21,8 @@ pub fn without_mocked_ports(cluster: &Value) -> Value {
 /// The same for one server.
 pub fn of_server(server: &Value) -> Value {
     let mut server = server.clone();
-    for port in ["peer_port", "client_port"] {
-        if server.get(port).as_i64() == Some(0) {
+    for port in [SERVER.peer_port(), SERVER.client_port()] {
+        if server.known(port) == Some(0) {
             server.set(port, Value::Null);
         }
     }

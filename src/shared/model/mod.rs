@@ -1,4 +1,4 @@
-//! Attributes that several blocks have: their schemas, decoding and checks. No I/O.
+//! Reads and checks the attributes that several blocks have. No I/O.
 
 pub mod another_server;
 pub mod authority_checks;

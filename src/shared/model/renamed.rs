@@ -2,12 +2,13 @@
 
 use super::server::{ServerModel, is_at};
 use crate::plugin::value::{Value, from_value};
+use crate::shared::schema::cluster::CLUSTER;
 use std::collections::BTreeMap;
 
 /// The names that a plan gives to places where other names were, with those: as far as the plan knows. A machine whose name leaves may get
 /// a new one.
 pub fn shifted(prior: &Value, planned: &Value) -> BTreeMap<String, String> {
-    let (Some(before), Some(after)) = (prior.get("servers").as_map(), planned.get("servers").as_map()) else {
+    let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
         return BTreeMap::new();
     };
     let mut shifted = BTreeMap::new();
@@ -30,7 +31,7 @@ pub fn shifted(prior: &Value, planned: &Value) -> BTreeMap<String, String> {
 
 /// Whether a plan gives a new name to a machine.
 pub fn renames(prior: &Value, planned: &Value) -> bool {
-    let (Some(before), Some(after)) = (prior.get("servers").as_map(), planned.get("servers").as_map()) else {
+    let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
         return false;
     };
     let mut new = after.iter().filter(|(name, _)| !before.contains_key(*name));
@@ -39,7 +40,7 @@ pub fn renames(prior: &Value, planned: &Value) -> bool {
 
 /// The servers of a plan, as far as they are known.
 pub fn models(planned: &Value) -> BTreeMap<String, ServerModel> {
-    let servers = planned.get("servers").as_map().into_iter().flatten();
+    let servers = planned.known(CLUSTER.servers()).into_iter().flatten();
     let known = servers.filter_map(|(name, server)| {
         let model = from_value::<ServerModel>(&server.unknown_as_null()).ok()?;
         Some((name.clone(), model))

@@ -1,6 +1,7 @@
 //! The attribute `service` of a member and of a k3s server: what its service does.
 
 use crate::plugin::value::Value;
+use crate::shared::schema::member::MEMBER;
 
 /// What a service does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +52,11 @@ impl ServiceState {
 
     /// Whether a state has this one.
     pub fn is_in(self, state: &Value) -> bool {
-        state.get("service").as_str() == Some(self.code())
+        state.known(MEMBER.service()) == Some(self.code())
     }
 
     /// Sets it in a plan or state.
     pub fn set(self, block: &mut Value) {
-        block.set("service", self.code());
+        block.set(MEMBER.service(), self.code());
     }
 }

@@ -3,54 +3,72 @@
 use std::time::Duration;
 
 use super::durations::WAIT;
-use crate::plugin::diagnostics::Diagnostics;
-use crate::plugin::path::Path;
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::field::Field;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-/// The schema of `timeouts` with these operations.
-pub fn attribute(operations: &[(&'static str, &'static str)]) -> Attribute {
-    let attributes = operations
+const INVALID: &str = "Invalid time-out";
+
+attributes! {
+    /// Each block describes the operations that it has.
+    pub struct Timeouts as TIMEOUTS {
+        create: String [check(check)],
+        update: String [check(check)],
+        delete: String [check(check)],
+    }
+}
+
+/// The schema of `timeouts` with these operations, for `like`.
+pub fn attribute(operations: &[(Field<String>, &'static str)]) -> Attribute {
+    let described = operations
         .iter()
-        .map(|(name, description)| Attribute::string(name).describe(description))
-        .collect();
-    Attribute::object("timeouts", attributes)
-        .describe("How long operations may take, as durations such as `90s` or `10m`, from `1s` to `7d`.")
+        .map(|(operation, text)| operation.attribute().describe(text));
+    TIMEOUTS
+        .input("How long operations may take, as durations such as `90s` or `10m`, from `1s` to `7d`.")
+        .nested(described.collect())
+}
+
+/// A time-out, or the default if it is not set.
+///
+/// # Errors
+/// If it is no duration within bounds.
+pub fn read(block: &Value, field: Field<String>, default: Duration) -> Result<Duration, Diagnostic> {
+    block
+        .known(field)
+        .map_or(Ok(default), |text| WAIT.read(text, INVALID, field.to_path()))
+}
+
+/// Checks that a time-out is a duration within bounds.
+pub fn check(value: &Value) -> Option<Diagnostic> {
+    WAIT.check(value, INVALID)
 }
 
 /// The time-out of an operation, or its default.
-pub fn get(block: &Value, operation: &str, default: Duration) -> Duration {
-    block
-        .at(&["timeouts", operation])
-        .as_str()
-        .and_then(|text| WAIT.parse(text).ok())
-        .unwrap_or(default)
-}
-
-/// Checks that the time-outs are durations within bounds.
-pub fn validate(config: &Value) -> Diagnostics {
-    let Some(timeouts) = config.get("timeouts").as_map() else {
-        return Diagnostics::new();
-    };
-    timeouts
-        .iter()
-        .filter_map(|(operation, value)| {
-            let at = Path::of("timeouts").attribute(operation);
-            WAIT.read(value.as_str()?, "Invalid time-out", at).err()
-        })
-        .collect()
+pub fn get(block: &Value, operation: Field<String>, default: Duration) -> Duration {
+    read(block, operation, default).unwrap_or(default)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plugin::diagnostics::Diagnostics;
+    use crate::shared::schema::cluster::CLUSTER;
+
+    fn validate(config: &Value) -> Diagnostics {
+        crate::plugin::schema::check(&CLUSTER.attributes(), config)
+    }
 
     #[test]
     fn durations_are_read_and_nonsense_is_named() {
         let block = |text: &str| Value::object([("timeouts", Value::object([("create", text.into())]))]);
-        assert_eq!(get(&block("90s"), "create", Duration::ZERO), Duration::from_secs(90));
         assert_eq!(
-            get(&block("90s"), "delete", Duration::from_secs(5)),
+            get(&block("90s"), CLUSTER.timeouts().create(), Duration::ZERO),
+            Duration::from_secs(90)
+        );
+        assert_eq!(
+            get(&block("90s"), CLUSTER.timeouts().delete(), Duration::from_secs(5)),
             Duration::from_secs(5)
         );
         let wrong = validate(&block("soon"));
@@ -66,6 +84,9 @@ mod tests {
         let long = validate(&block("584554530872y"));
         assert!(long.iter().next().unwrap().detail.contains("from 1s to 7d"));
         // One of a state that was written before there were bounds.
-        assert_eq!(get(&block("584554530872y"), "create", Duration::ZERO), Duration::ZERO);
+        assert_eq!(
+            get(&block("584554530872y"), CLUSTER.timeouts().create(), Duration::ZERO),
+            Duration::ZERO
+        );
     }
 }

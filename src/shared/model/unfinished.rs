@@ -3,28 +3,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::plugin::field::MapField;
 use crate::plugin::value::Value;
+use crate::shared::schema::cluster::CLUSTER;
 
 /// Puts what was not done back into the state. `unwritten` are servers that were not written to, `kept` those that did not leave.
 /// `by_server` are the attributes that have one entry for each server.
 pub fn put_back(
     state: &mut Value,
     prior: &Value,
-    by_server: &[&str],
+    by_server: &[MapField],
     unwritten: &BTreeSet<String>,
     kept: &BTreeSet<String>,
 ) {
-    let names = |attribute: &&str| {
-        let names = kept.iter().chain(unwritten.iter().filter(|_| *attribute != "servers"));
+    let names = |attribute: &MapField| {
+        let names = kept
+            .iter()
+            .chain(unwritten.iter().filter(|_| *attribute != CLUSTER.servers()));
         names.cloned().collect::<BTreeSet<String>>()
     };
-    for attribute in by_server.iter().chain(&["servers"]) {
-        let Some(now) = state.get(attribute).as_map() else {
+    for attribute in by_server.iter().chain(&[CLUSTER.servers()]) {
+        let Some(now) = state.known(attribute) else {
             continue;
         };
         let mut now: BTreeMap<String, Value> = now.clone();
         for name in names(attribute) {
-            let before = prior.at(&[attribute, &name]).clone();
+            let before = prior.get(attribute).entry(&name).clone();
             match before {
                 Value::Null => drop(now.remove(&name)),
                 before => drop(now.insert(name, before)),
@@ -70,7 +74,7 @@ mod tests {
             let kept: BTreeSet<String> = before.difference(&after).filter(|name| refused.contains(*name)).cloned().collect();
             let unwritten: BTreeSet<String> = after.intersection(&failed).cloned().collect();
             let mut state = planned.clone();
-            put_back(&mut state, &prior, &["members"], &unwritten, &kept);
+            put_back(&mut state, &prior, &[CLUSTER.members()], &unwritten, &kept);
             for name in NAMES {
                 let at = |block: &Value, attribute: &str| block.at(&[attribute, name]).clone();
                 let left = before.contains(name) && !after.contains(name);

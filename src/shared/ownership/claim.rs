@@ -9,10 +9,10 @@ use crate::etcd::api::{Api, ApiError};
 use crate::host::{FileSpec, Host, RunError, Script};
 use crate::membership::incarnation::{Incarnation, is_superseded};
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::path::Path;
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::model::private_state::PrivateState;
 use crate::shared::model::server::ServerModel;
+use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::root_file;
 
@@ -208,7 +208,7 @@ impl Owner {
              running {what}. Then remove it."
         );
         let remark = Diagnostic::warning(format!("The {what} on server {server} was not removed"), detail);
-        (self == Self::Another).then(|| remark.at(Path::of("server")))
+        (self == Self::Another).then(|| remark.at(MEMBER.server()))
     }
 }
 

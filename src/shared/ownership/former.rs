@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::path::Path;
+use crate::plugin::field::Field;
 use crate::shared::members::complaints::Kind;
 use crate::shared::model::server::{CLIENT_PORT, PEER_PORT, ServerModel};
+use crate::shared::schema::cluster::CLUSTER;
+use crate::shared::schema::server::SERVER;
 
 /// Says where data of a former cluster lies, before an empty one is founded. `aside` has the folders by their servers.
 pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>>) -> Option<Diagnostic> {
@@ -24,7 +26,7 @@ pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>
         kind.recovery_guide()
     );
     let summary = format!("The cluster {cluster} is founded empty");
-    Some(Diagnostic::warning(summary, detail).at(Path::of("servers")))
+    Some(Diagnostic::warning(summary, detail).at(CLUSTER.servers()))
 }
 
 /// What to write if the cluster that is on the servers is the one that is wanted.
@@ -50,20 +52,20 @@ pub fn how_to_keep(kind: Kind, name: &str, servers: &BTreeMap<String, ServerMode
 
 /// The arguments of an `etcd_server` that an import takes.
 fn arguments(server: &ServerModel) -> String {
-    let text = |name: &str, value: &str| Some(format!("{name} = {value:?}"));
-    let port = |name: &str, port: u16, usual: i64| (i64::from(port) != usual).then(|| format!("{name} = {port}"));
+    let text = |name: Field<String>, value: &str| Some(format!("{name} = {value:?}"));
+    let port = |name: Field<i64>, port: u16, usual: i64| (i64::from(port) != usual).then(|| format!("{name} = {port}"));
     let egress = server.egress_addresses.as_ref();
     let arguments = [
-        text("network", &server.network),
-        text("private_address", &server.private_address),
+        text(SERVER.network(), &server.network),
+        text(SERVER.private_address(), &server.private_address),
         server
             .public_address
             .as_ref()
-            .and_then(|address| text("public_address", address)),
+            .and_then(|address| text(SERVER.public_address(), address)),
         egress.map(|addresses| format!("egress_addresses = {addresses:?}")),
         (server.outbound_only == Some(true)).then(|| "outbound_only = true".to_owned()),
-        port("peer_port", server.peer_port, PEER_PORT),
-        port("client_port", server.client_port, CLIENT_PORT),
+        port(SERVER.peer_port(), server.peer_port, PEER_PORT),
+        port(SERVER.client_port(), server.client_port, CLIENT_PORT),
     ];
     format!(
         "{{ {} }}",

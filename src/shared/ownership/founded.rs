@@ -1,16 +1,18 @@
 //! Whether a cluster was founded, as the blocks of etcd and of k3s have it in common. The state of a cluster may be from before: a create ends
 //! before its members start.
 
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::founding::FOUNDED;
+use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 
 /// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.
-pub fn seen_founded(connections: &Connections, prior: &Value, identity: &str) -> Option<bool> {
-    match prior.get("founding").as_str() {
+pub fn seen_founded(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {
+    match prior.known(CLUSTER.founding()) {
         _ if prior.is_null() => Some(false),
         Some(FOUNDED) => Some(true),
-        _ => connections.session(prior.get(identity).as_str()?).is_founded(),
+        _ => connections.session(prior.known(identity)?).is_founded(),
     }
 }
 
@@ -18,7 +20,7 @@ pub fn seen_founded(connections: &Connections, prior: &Value, identity: &str) ->
 pub fn as_known(prior: &Value, founded: Option<bool>) -> Value {
     let mut known = prior.clone();
     if !prior.is_null() && founded != Some(false) {
-        known.set("founding", FOUNDED);
+        known.set(CLUSTER.founding(), FOUNDED);
     }
     known
 }

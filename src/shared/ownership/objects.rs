@@ -5,8 +5,10 @@ use super::other_aliases;
 use super::random::random_text;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::private_state::{Note, PrivateState};
+use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 
 /// A fresh identity.
@@ -23,7 +25,7 @@ pub struct Members {
     /// The type of the block.
     pub block: &'static str,
     /// The attribute of its `cluster` that sets clusters apart.
-    pub cluster: &'static str,
+    pub cluster: Field<String>,
     /// The name of one in this process, by its cluster and its server.
     pub thing: fn(&str, &str) -> String,
 }
@@ -32,8 +34,8 @@ impl Members {
     /// The same as [`refuse_twice`] for the member with this state.
     pub fn refuse_twice(&self, connections: &Connections, prior: &Value, private: &[u8], goes: bool) -> Diagnostics {
         let (cluster, server) = (
-            prior.at(&["cluster", self.cluster]).as_str(),
-            prior.get("server").as_str(),
+            prior.get(MEMBER.cluster()).known(self.cluster),
+            prior.known(MEMBER.server()),
         );
         let Some((cluster, server)) = cluster.zip(server) else {
             return Diagnostics::new();

@@ -4,10 +4,13 @@ use super::objects::refuse_twice;
 use super::other_aliases::{Event, opposite};
 use crate::membership::refounding::Planned;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::model::private_state::PrivateState;
+use crate::shared::schema::cluster::CLUSTER;
+use crate::shared::schema::k3s::K3S_CLUSTER;
+use crate::shared::schema::server::SERVER;
 use crate::shared::servers::connections::Connections;
 
 /// A plan can't refuse that: Terraform does not ask the provider about the delete of a tainted object.
@@ -31,35 +34,35 @@ pub struct Kind {
     /// The block of its members.
     pub member: &'static str,
     /// The attribute that sets it apart.
-    pub token: &'static str,
+    pub token: Field<String>,
 }
 
 /// Clusters of etcd.
 pub const ETCD: Kind = Kind {
     cluster: "etcd_cluster",
     member: "etcd_member",
-    token: "token",
+    token: CLUSTER.token(),
 };
 /// Clusters of k3s.
 pub const K3S: Kind = Kind {
     cluster: "etcd_k3s_cluster",
     member: "etcd_k3s_server",
-    token: "id",
+    token: K3S_CLUSTER.id(),
 };
 
 fn planned(block: &Value) -> Planned {
-    let text = |block: &Value, name: &str| block.get(name).as_str().map(str::to_owned);
-    let servers = block.get("servers").as_map();
+    let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
+    let servers = block.known(CLUSTER.servers());
     let places = servers
         .into_iter()
         .flat_map(|servers| servers.values())
         .flat_map(|server| {
-            let private = text(server, "network").zip(text(server, "private_address"));
+            let private = text(server, SERVER.network()).zip(text(server, SERVER.private_address()));
             let private = private.map(|(network, address)| format!("{network} {address}"));
-            [private, text(server, "public_address")]
+            [private, text(server, SERVER.public_address())]
         });
     Planned {
-        name: text(block, "name").unwrap_or_default(),
+        name: text(block, CLUSTER.name()).unwrap_or_default(),
         places: places.flatten().collect(),
     }
 }
@@ -68,16 +71,16 @@ fn planned(block: &Value) -> Planned {
 pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics {
     let mut diagnostics = refuse_twice_cluster(connections, kind, prior, true);
     let cluster = planned(prior);
-    if prior.get("deletion_protection").as_bool() == Some(true) {
+    if prior.known(CLUSTER.deletion_protection()) == Some(true) {
         let detail = format!(
             "Its `deletion_protection` is true. Nothing was changed. If the cluster is to go, set `deletion_protection = false` in \
              {}, run `terraform apply`, and repeat this.",
             kind.cluster
         );
         let summary = format!("The cluster {} is protected from being destroyed", cluster.name);
-        diagnostics.push(Diagnostic::error(summary, detail).at(Path::of("deletion_protection")));
+        diagnostics.push(Diagnostic::error(summary, detail).at(CLUSTER.deletion_protection()));
     }
-    if prior.get("founding").as_str() == Some(FOUNDED) {
+    if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
         let new = connections.clusters(kind.cluster, |clusters| {
             clusters.goes(token(kind, prior), cluster.clone())
         });
@@ -96,7 +99,7 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
 /// The plan of a create, or of a change. A replacement has both.
 pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, planned_block: &Value) -> Diagnostics {
     if !prior.is_null() {
-        if prior.get("founding").as_str() == Some(FOUNDED) {
+        if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
             connections.clusters(kind.cluster, |clusters| {
                 clusters.stays(token(kind, prior), planned(prior))
             });
@@ -123,7 +126,7 @@ fn refuse_twice_cluster(connections: &Connections, kind: Kind, prior: &Value, go
 }
 
 fn token(kind: Kind, block: &Value) -> &str {
-    block.get(kind.token).as_str().unwrap_or_default()
+    block.known(kind.token).unwrap_or_default()
 }
 
 fn refusal(kind: Kind, old: &Planned, new: &Planned) -> Diagnostic {
@@ -149,5 +152,5 @@ fn refusal(kind: Kind, old: &Planned, new: &Planned) -> Diagnostic {
         new = new.name,
     );
     let summary = format!("The founded cluster {} would be replaced by an empty one", old.name);
-    Diagnostic::error(summary, detail).at(Path::of("name"))
+    Diagnostic::error(summary, detail).at(CLUSTER.name())
 }

@@ -9,9 +9,10 @@ use super::connections::{ConnectionError, Connections};
 use super::each::StepError;
 use crate::host::RunError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
-use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server::ServerModel;
+use crate::shared::schema::cluster::CLUSTER;
+use crate::shared::schema::server::SERVER;
 
 /// What a refresh could not be told by a server.
 pub struct Unseen<'a> {
@@ -39,7 +40,7 @@ impl<'a> Unseen<'a> {
         }
         let summary = format!("Server {} could not be observed", self.name);
         let warning = Diagnostic::warning(summary, format!("{} {error}", self.what));
-        warning.at(Path::of("servers").key(self.name)).into()
+        warning.at(CLUSTER.servers().entry(self.name)).into()
     }
 
     /// A warning, once for a server and run, or once if the provider's configuration is not known yet. Each block asks the same server, and the first one to ask says it. An error, once for a run,
@@ -67,7 +68,7 @@ impl<'a> Unseen<'a> {
         );
         Diagnostic {
             severity: Severity::Warning,
-            ..Diagnostic::error(summary, detail).at(Path::of("ssh"))
+            ..Diagnostic::error(summary, detail).at(SERVER.ssh())
         }
         .into()
     }
@@ -85,7 +86,12 @@ pub fn refuse_refusing(
     }
     let refusing = planned.iter().filter_map(|(name, server)| {
         let before = prior.get(name)?;
-        let ways = ["ssh", "private_address", "public_address", "host_key"];
+        let ways = [
+            SERVER.ssh().any(),
+            SERVER.private_address().any(),
+            SERVER.public_address().any(),
+            SERVER.host_key().any(),
+        ];
         if ways.iter().any(|way| before.get(way) != server.get(way)) {
             return None;
         }
@@ -103,7 +109,7 @@ fn refusal(name: &str, error: &str) -> Diagnostic {
          of its etcd_server. To continue without this server, give it another machine's addresses, or take it out of the configuration. Or set \
          ETCD_ALLOW_UNREACHABLE=true for this command."
     );
-    Diagnostic::error(format!("No access to server {name}"), detail).at(Path::of("ssh"))
+    Diagnostic::error(format!("No access to server {name}"), detail).at(SERVER.ssh())
 }
 
 /// An error, if none of a cluster's servers could be observed. `errors` has those that could not. While the provider's configuration is not known, no
@@ -124,13 +130,13 @@ pub fn refuse(
             each.join("\n")
         );
         let summary = format!("No server of the cluster {cluster} could be reached");
-        Diagnostic::error(summary, detail).at(Path::of("servers"))
+        Diagnostic::error(summary, detail).at(CLUSTER.servers())
     })
 }
 
 /// The servers of a cluster's block.
 pub fn servers_of(block: &Value) -> BTreeMap<String, &Value> {
-    let servers = block.get("servers").as_map().into_iter().flatten();
+    let servers = block.known(CLUSTER.servers()).into_iter().flatten();
     servers.map(|(name, server)| (name.clone(), server)).collect()
 }
 

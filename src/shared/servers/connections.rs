@@ -21,6 +21,7 @@ use crate::reconcile::limits::{Limits, Stopped};
 use crate::reconcile::session::{Session, Sessions};
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::newest::Newest;
+pub use crate::shared::schema::provider::AuthorityKeys;
 use crate::shared::snapshot::stores::Stores;
 
 /// What the provider was configured with, shared by its blocks. Empty until then.
@@ -60,16 +61,6 @@ struct Configured {
     /// What this run has said already.
     said: Mutex<HashSet<Saying>>,
     allow_unreachable: bool,
-}
-
-/// The private keys of certificate authorities that were given to the provider.
-#[derive(Clone, Default, serde::Deserialize)]
-#[serde(default)]
-pub struct AuthorityKeys {
-    /// Of the authority for peers, in PEM.
-    pub peer_private_key: Option<String>,
-    /// Of the authority for clients, in PEM.
-    pub client_private_key: Option<String>,
 }
 
 impl fmt::Debug for AuthorityKeys {

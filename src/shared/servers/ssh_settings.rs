@@ -6,66 +6,19 @@ mod schema;
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::host::{Host, HostKey, HostKeyPolicy, Secret, Sudo, Target};
 use crate::platform::{system_known_hosts, with_home};
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::durations::{CONNECT, KEEP_ALIVE, Range};
-use openssh::{Answers, Asked, HostSettings, Jump};
+use crate::shared::schema::server::SERVER;
+pub use crate::shared::schema::server::{BastionOverrides, SshOverrides};
+use openssh::{Asked, HostSettings, Jump};
 
-pub use schema::{provider_attributes, server_attributes};
-
-/// How `ssh` of the provider says to enter servers. Environment variables are already merged in.
-#[derive(Clone, Default, Deserialize)]
-#[serde(default)]
-pub struct SshConfig {
-    user: Option<String>,
-    port: Option<u16>,
-    private_key: Option<String>,
-    private_key_file: Option<String>,
-    private_key_passphrase: Option<String>,
-    password: Option<String>,
-    agent: Option<bool>,
-    identities_only: Option<bool>,
-    known_hosts_file: Option<String>,
-    host_key_checking: Option<String>,
-    host_key: Option<String>,
-    host: Option<String>,
-    keep_alive: Option<String>,
-    connect_timeout: Option<String>,
-    sudo: Option<SudoConfig>,
-    bastion: Option<Box<SshConfig>>,
-    config_file: Option<String>,
-    #[serde(skip)]
-    openssh: Answers,
-}
+pub use schema::{SSH, SshConfig, provider_attributes};
 
 /// The most machines that one `ProxyJump` may lead to by the next.
 const MOST_JUMPS: usize = 8;
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(default)]
-struct SudoConfig {
-    enabled: Option<bool>,
-    password: Option<String>,
-}
-
-/// What a server says about its own connection.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default)]
-pub struct SshOverrides {
-    /// Name or address to connect to.
-    pub host: Option<String>,
-    /// Port of its sshd.
-    pub port: Option<u16>,
-    /// User to log in as.
-    pub user: Option<String>,
-    /// The only host key that is right.
-    pub host_key: Option<String>,
-    /// The machine to jump over.
-    pub bastion: Option<BastionOverrides>,
-}
 
 /// The host keys that a server's state has pinned.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,23 +50,9 @@ impl ShownKeys {
 
     /// Writes them into a server's attributes.
     pub fn pin(&self, server: &mut Value) {
-        server.set("host_key", self.server.as_str());
-        server.set("bastion_host_key", self.bastion.clone());
+        server.set(SERVER.host_key(), self.server.as_str());
+        server.set(SERVER.bastion_host_key(), self.bastion.clone());
     }
-}
-
-/// What a server says about its bastion. Credentials come from the provider.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default)]
-pub struct BastionOverrides {
-    /// Name or address.
-    pub host: Option<String>,
-    /// Port of its sshd.
-    pub port: Option<u16>,
-    /// User to log in as.
-    pub user: Option<String>,
-    /// The only host key that is right.
-    pub host_key: Option<String>,
 }
 
 /// Why the SSH configuration is of no use.
@@ -149,7 +88,7 @@ pub enum ConfigError {
     #[error("ssh.{name}: {problem}")]
     Duration {
         /// The attribute of `ssh`.
-        name: &'static str,
+        name: Box<Field<String>>,
         /// Why that is wrong.
         problem: String,
     },
@@ -200,11 +139,14 @@ impl SshConfig {
             });
         }
         for (name, value, range) in [
-            ("keep_alive", &self.keep_alive, KEEP_ALIVE),
-            ("connect_timeout", &self.connect_timeout, CONNECT),
+            (SSH.keep_alive(), &self.keep_alive, KEEP_ALIVE),
+            (SSH.connect_timeout(), &self.connect_timeout, CONNECT),
         ] {
             if let Some(Err(problem)) = value.as_deref().map(|value| range.parse(value)) {
-                return Err(ConfigError::Duration { name, problem });
+                return Err(ConfigError::Duration {
+                    name: Box::new(name),
+                    problem,
+                });
             }
         }
         Ok(self)
@@ -387,7 +329,7 @@ fn pin_bastion(bastion: &mut Target, line: Option<&str>) -> Result<(), ConfigErr
     let parts = line.trim().split_once(' ');
     let Some((name, key)) = parts.filter(|(_, key)| HostKey::from_line(key).is_some()) else {
         return Err(ConfigError::Value {
-            name: "bastion_host_key",
+            name: SERVER.bastion_host_key().as_str(),
             value: line.to_owned(),
             problem: "no line as in a known_hosts file, such as \"bastion.example.com ssh-ed25519 AAAA…\"",
         });

@@ -8,8 +8,8 @@ use crate::host::Output;
 use crate::host::said;
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::path::Path;
 use crate::shared::model::server::{ServerModel, place_of};
+use crate::shared::schema::cluster::CLUSTER;
 use crate::topology::Topology;
 
 /// Asks a machine who it is. Its answers are for [`machine`]. Given: `member_name`.
@@ -95,5 +95,5 @@ pub fn refusal(
         );
     }
     let summary = format!("Servers of cluster {cluster} are at other servers' addresses");
-    Diagnostic::error(summary, text).at(Path::of("servers"))
+    Diagnostic::error(summary, text).at(CLUSTER.servers())
 }

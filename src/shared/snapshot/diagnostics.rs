@@ -3,15 +3,15 @@
 use super::model::Place;
 use super::take::{TakeError, Taken};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::s3::Location;
+use crate::shared::schema::snapshot::SNAPSHOT;
 
 /// The error for a block that has the place in `path` or `directory`.
 pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
     let at = match (error, place) {
-        (TakeError::File { .. }, Place::File(_)) => Path::of("path"),
-        (TakeError::File { .. }, Place::Folder(_)) => Path::of("directory"),
-        _ => Path::of("cluster"),
+        (TakeError::File { .. }, Place::File(_)) => SNAPSHOT.path().to_path(),
+        (TakeError::File { .. }, Place::Folder(_)) => SNAPSHOT.directory().to_path(),
+        _ => SNAPSHOT.cluster().to_path(),
     };
     let detail = match place {
         // The store may have taken the upload, and then failed to say so.
@@ -44,7 +44,7 @@ pub fn warnings(taken: &Taken, pruned: Option<&std::io::Error>) -> Diagnostics {
             "{} is stored. Older snapshots next to it could not be deleted: {error}. The next snapshot tries again.",
             taken.file
         );
-        Diagnostic::warning("Old snapshots stay", text).at(Path::of("directory"))
+        Diagnostic::warning("Old snapshots stay", text).at(SNAPSHOT.directory())
     });
     maybe_old(taken).into_iter().chain(stay).collect()
 }
@@ -56,5 +56,5 @@ fn maybe_old(taken: &Taken) -> Option<Diagnostic> {
     );
     taken
         .without_leader
-        .then(|| Diagnostic::warning("The snapshot may be old", text).at(Path::of("member")))
+        .then(|| Diagnostic::warning("The snapshot may be old", text).at(SNAPSHOT.member()))
 }

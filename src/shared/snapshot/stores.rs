@@ -1,4 +1,4 @@
-//! The provider's attributes `s3` and `age_identity`, and the store of each path.
+//! The store of each path, from the provider's `s3` and `age_identity`.
 
 use std::path::PathBuf;
 
@@ -8,15 +8,13 @@ use super::file::Draft;
 use super::store::Store;
 use super::store::bucket::Bucket;
 use super::store::disk::Disk;
-use crate::etcd::scheduled::bucket::Part;
 use crate::etcd::snapshot::encryption::{decrypt, is_encrypted};
 use crate::etcd::snapshot::{self, Facts, SnapshotError};
 use crate::host::Secret;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
-use crate::plugin::schema::Attribute;
+use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::s3::{Location, Settings};
+use crate::shared::schema::provider::{PROVIDER, S3};
 
 /// The stores that the provider reaches.
 #[derive(Clone, Default)]
@@ -36,54 +34,18 @@ pub struct Fetched {
     _temporary: Option<Draft>,
 }
 
-/// The attributes of the provider.
-pub fn attributes() -> [Attribute; 2] {
-    let text = Attribute::string;
-    [
-        Attribute::object("s3", vec![
-            text("endpoint").describe("The store's URL, with `https://` and without a bucket. Also from `AWS_ENDPOINT_URL_S3`. Default: Amazon S3."),
-            text("region").describe("The store's region. Also from `AWS_REGION`. Default: `us-east-1`."),
-            text("access_key").describe("The ID of the key. Also from `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or instance profile of this machine."),
-            text("secret_key").sensitive().describe("The key itself. Also from `AWS_SECRET_ACCESS_KEY`."),
-            text("session_token").sensitive().describe("The token of a temporary key. Also from `AWS_SESSION_TOKEN`."),
-            text("ca_certificate").describe("The authority that signed the store's certificate, in PEM. Mozilla's list of authorities is trusted too."),
-        ])
-        .describe("How this machine reaches snapshots whose paths begin with `s3://`."),
-        text("age_identity").sensitive().describe(
-            "Private keys of age, one on each line. Only a `restore` from an encrypted snapshot needs them. Also from `ETCD_AGE_IDENTITY`.",
-        ),
-    ]
-}
-
-/// Checks the provider's configuration.
-pub fn validate(config: &Value) -> Diagnostics {
-    let s3 = config.get("s3");
-    let wrong =
-        |name, text: String| Diagnostic::error("Invalid S3 configuration", text).at(Path::of("s3").attribute(name));
-    let parts = [
-        ("endpoint", Part::Endpoint),
-        ("region", Part::Region),
-        ("access_key", Part::AccessKey),
-    ];
-    let invalid = parts.into_iter().filter_map(|(name, part)| {
-        let rule = part.check(s3.get(name).as_str()?).err()?;
-        Some(wrong(name, format!("`{name}` can't be used: {rule}.")))
-    });
-    invalid.collect()
-}
-
 impl Stores {
     /// Reads the provider's configuration and the environment.
     pub fn new(config: &Value, stop: CancellationToken) -> Self {
-        let (s3, identity) = (config.get("s3"), config.get("age_identity"));
-        let text = |name| s3.get(name).as_str().map(str::to_owned);
+        let (s3, identity) = (config.get(PROVIDER.s3()), config.get(PROVIDER.age_identity()));
+        let text = |name: Field<String>| s3.known(name).map(str::to_owned);
         let settings = Settings {
-            endpoint: text("endpoint"),
-            region: text("region"),
-            access_key: text("access_key"),
-            secret_key: text("secret_key").map(Secret::from),
-            session_token: text("session_token").map(Secret::from),
-            ca_certificate: text("ca_certificate"),
+            endpoint: text(S3.endpoint()),
+            region: text(S3.region()),
+            access_key: text(S3.access_key()),
+            secret_key: text(S3.secret_key()).map(Secret::from),
+            session_token: text(S3.session_token()).map(Secret::from),
+            ca_certificate: text(S3.ca_certificate()),
         };
         let inherited = || {
             std::env::var("ETCD_AGE_IDENTITY")

@@ -1,5 +1,6 @@
 use super::*;
 use crate::membership::preflight::{Pair, Trip};
+use crate::plugin::path::Path;
 use crate::shared::model::cluster as model;
 
 const TIMING: [&str; 2] = ["heartbeat_interval", "election_timeout"];

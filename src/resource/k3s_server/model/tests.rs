@@ -1,5 +1,7 @@
 use super::*;
+use crate::plugin::path::Path;
 use crate::plugin::value::from_value;
+use crate::shared::k3s::model;
 use crate::topology::Pool;
 
 fn server(config: &[(&str, &str)]) -> (K3sServerModel, Topology) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::plugin::value::Value;
+use crate::shared::schema::member::MEMBER;
 
 /// What can be different. Plans and deletes decide by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -225,14 +226,14 @@ impl Drift {
 
 /// Notes one difference in a state that has others.
 pub(crate) fn add(state: &mut Value, part: &str, difference: impl Into<Difference>) {
-    let mut drift = state.get("drift").as_map().cloned().unwrap_or_default();
+    let mut drift = state.known(MEMBER.drift()).cloned().unwrap_or_default();
     drift.insert(part.to_owned(), difference.into().to_string().into());
-    state.set("drift", drift);
+    state.set(MEMBER.drift(), drift);
 }
 
 /// The kinds that a state has; `None` for one that only a newer provider knows.
 pub(super) fn kinds(state: &Value) -> impl Iterator<Item = Option<Kind>> {
-    let drift = state.get("drift").as_map().into_iter().flatten();
+    let drift = state.known(MEMBER.drift()).into_iter().flatten();
     drift.map(|(part, text)| Kind::read(part, text.as_str().unwrap_or_default()))
 }
 

@@ -2,134 +2,37 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
-
-use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, Part};
+use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS};
 use crate::host::{Host, RunError, Script, Secret};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
 use crate::plugin::path::Path;
-use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
 use crate::shared::model::durations::SNAPSHOT_AGE;
-use crate::shared::snapshot::model::validate_age_and_recipients;
+use crate::shared::schema::member::{BUCKET, BucketModel, FOLDER, REGION};
 
-const REGION: &str = "us-east-1";
-const FOLDER: &str = "etcd";
-/// The script reads one answer of the store, and that lists up to 1000 objects.
-const MOST: i64 = 900;
 /// How long the server may take to write the first object.
 const TRIAL: Duration = Duration::from_secs(180);
 
-/// The attribute.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct BucketModel {
-    /// Where the store answers.
-    pub endpoint: String,
-    /// The bucket's name.
-    pub bucket: String,
-    /// The store's region.
-    #[serde(default)]
-    pub region: Option<String>,
-    /// The folder in the bucket.
-    #[serde(default)]
-    pub folder: Option<String>,
-    /// The ID of the key.
-    #[serde(default)]
-    pub access_key: Option<String>,
-    /// The public keys that copies are encrypted for.
-    #[serde(default)]
-    pub age_recipients: Option<Vec<String>>,
-    /// How long snapshots stay there.
-    #[serde(default)]
-    pub max_age: Option<String>,
-    /// How many snapshots of each server stay there.
-    #[serde(default)]
-    pub keep: Option<u32>,
-    /// The authority of the store's certificate.
-    #[serde(default)]
-    pub ca_certificate: Option<String>,
-    /// The key: while a change is made only, as neither plan nor state has it.
-    #[serde(skip)]
-    pub secret_key: Option<Secret>,
-}
-
-/// The attribute's schema.
-pub(super) fn attribute() -> Attribute {
-    let text = Attribute::string;
-    Attribute::object("s3", vec![
-        text("endpoint").required().describe(
-            "Where the store answers: `https://`, a name or an address, and a port if it is not 443. Without the bucket's name.",
-        ),
-        text("bucket").required().describe("The bucket. It has to be there."),
-        text("region").default(REGION).describe("The store's region. Default: `us-east-1`."),
-        text("folder").default(FOLDER).describe(
-            "The folder in the bucket. Each server writes to a folder of its own name in there. Default: `etcd`.",
-        ),
-        text("access_key").describe("The ID of the key. Default: the instance profile of a server on Amazon EC2."),
-        text("secret_key_wo").sensitive().write_only().describe(
-            "The key itself. Neither plan nor state has it. On the servers only root can read it.",
-        ),
-        Attribute::number("secret_key_wo_version").default(1).describe(
-            "Raise it when `secret_key_wo` is another one: Terraform does not see that by itself. Default: 1.",
-        ),
-        Attribute::number("keep").describe(
-            "How many snapshots of each server stay in the bucket, 1 to 900. The key has to be allowed to list and to delete then. Default: all.",
-        ),
-        text("max_age").describe(
-            "Older snapshots of this server are deleted in the bucket after a new one is stored. A duration such as `30d`. Default: no limit.",
-        ),
-        Attribute::list("age_recipients", Type::String).describe(
-            "Public keys of age (`age1…`). The server encrypts each copy for them, and needs the program `age`. Default: not encrypted.",
-        ),
-        text("ca_certificate").describe(
-            "The authority that signed the store's certificate, in PEM. Default: the authorities that the server knows.",
-        ),
-    ])
-    .describe("A bucket of an S3-compatible store that the server copies each snapshot to. Default: none.")
-}
-
 /// Checks what the configuration alone tells. `s3` is at `at`.
 pub(super) fn validate(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
-    if s3.is_null() || s3.is_unknown() {
-        return;
-    }
-    diagnostics.append(validate_age_and_recipients(s3, |name| at.clone().attribute(name)));
-    let mut wrong = |name: &'static str, text: String| {
-        diagnostics.push(Diagnostic::error("Invalid bucket for snapshots", text).at(at.clone().attribute(name)));
+    let mut wrong = |name: Field<String>, text: String| {
+        diagnostics.push(Diagnostic::error("Invalid bucket for snapshots", text).at(at.join(name)));
     };
-    for (name, part) in [
-        ("endpoint", Part::Endpoint),
-        ("bucket", Part::Name),
-        ("region", Part::Region),
-        ("folder", Part::Folder),
-        ("access_key", Part::AccessKey),
-    ] {
-        if let Some(text) = s3.get(name).as_str()
-            && let Err(rule) = part.check(text)
-        {
-            wrong(name, format!("{text:?} can't be used: {rule}."));
-        }
-    }
-    let secret = s3.get("secret_key_wo");
-    if s3.get("access_key").is_null() && secret.as_str().is_some() {
+
+    let secret = s3.get(BUCKET.secret_key_wo());
+    if s3.get(BUCKET.access_key()).is_null() && secret.as_str().is_some() {
         wrong(
-            "access_key",
+            BUCKET.access_key(),
             "A key needs its ID. For the instance profile, leave out `secret_key_wo` too.".into(),
         );
     }
-    if (secret.is_null() && s3.get("access_key").as_str().is_some())
+    if (secret.is_null() && s3.known(BUCKET.access_key()).is_some())
         || secret
             .as_str()
             .is_some_and(|text| text.is_empty() || text.contains(char::is_control))
     {
-        wrong("secret_key_wo", "The servers need the key, on one line.".into());
-    }
-    let keep = s3.get("keep");
-    if !keep.is_null() && !keep.is_unknown() && !keep.as_i64().is_some_and(|keep| (1..=MOST).contains(&keep)) {
-        wrong(
-            "keep",
-            format!("It has to be a whole number from 1 to {MOST}. For more, have the store delete old objects."),
-        );
+        wrong(BUCKET.secret_key_wo(), "The servers need the key, on one line.".into());
     }
 }
 
@@ -185,7 +88,7 @@ mod tests {
         let said = |name: &'static str, value: Value| {
             let mut s3 = Value::object(good.clone());
             s3.set(name, value);
-            let mut diagnostics = Diagnostics::new();
+            let mut diagnostics = crate::plugin::schema::check(&BUCKET.attributes(), &s3);
             validate(&s3, &Path::of("s3"), &mut diagnostics);
             diagnostics.iter().map(|one| format!("{one:?}")).collect::<Vec<_>>()
         };

@@ -1,6 +1,7 @@
 use super::model::{refine, validate};
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::schema::check;
 use crate::plugin::value::Value;
+use crate::shared::schema::member::MEMBER;
 
 fn complaints(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<String> {
     let snapshots = { snapshots.iter() }
@@ -11,7 +12,7 @@ fn complaints(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<Strin
         ("data_dir", data_dir),
         ("snapshots", Value::Map(snapshots)),
     ]);
-    let mut diagnostics = Diagnostics::new();
+    let mut diagnostics = check(&MEMBER.attributes(), &config);
     validate(&config, &mut diagnostics);
     diagnostics.iter().map(|one| format!("{one:?}")).collect()
 }

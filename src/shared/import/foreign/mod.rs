@@ -14,6 +14,7 @@ use crate::etcd::certificates::PrivateKeyPem;
 use crate::etcd::foreign::Former;
 use crate::etcd::version::Version;
 use crate::host::Secret;
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
@@ -22,6 +23,7 @@ use crate::shared::members::foreign::{self, Sight};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::keys::Keys;
 use crate::shared::model::server::ServerModel;
+use crate::shared::schema::cluster::{CLUSTER, TLS};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
 use crate::shared::servers::ssh_settings::ShownKeys;
@@ -72,7 +74,7 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
     let mut trust = trust::Trust::default();
     if tls {
         trust = trust::look(connections, name, &models, &seen).await?;
-        cluster.set("certificate_authorities", trust.authorities.clone());
+        cluster.set(CLUSTER.certificate_authorities(), trust.authorities.clone());
     }
     let answers = ask(connections, name, &cluster, trust.borrowed.take()).await?;
     let members = listed(&answers).await.map_err(whole)?;
@@ -92,13 +94,13 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
             )));
         }
     }
-    cluster.set("token", token);
+    cluster.set(CLUSTER.token(), token);
     let found: Result<BTreeMap<String, FoundMember>, String> = seen
         .into_iter()
         .map(|(server, one)| {
             let answer = answers.get(&server).map(|answer| &answer.status);
             let mut member = found_member(name, &server, one, answer, &members)?;
-            let domain = cluster.get("domain").as_str().unwrap_or_default();
+            let domain = cluster.known(CLUSTER.domain()).unwrap_or_default();
             member.lost_names = trust.lost_names(&models[&server], domain);
             Ok((server, member))
         })
@@ -148,34 +150,28 @@ async fn on_servers(
 fn describe(given: &Given, service: &str, seen: &BTreeMap<String, Seen>) -> Value {
     let mut servers = given.servers.clone();
     for (server, one) in seen {
-        let mut with_key = servers.get(server).clone();
+        let mut with_key = servers.entry(server).clone();
         one.keys.pin(&mut with_key);
-        servers.set(server, with_key);
+        servers.set_entry(server, with_key);
     }
     let domain = ClusterName::parse(&given.cluster).map(|name| Domain::of_cluster(&name).to_string());
     let first = seen.values().next().map(|one| &one.former);
     let tls = if first.is_some_and(|former| former.tls) {
         Value::Null
     } else {
-        Value::object([("enabled", false.into())])
+        object!(TLS { enabled: false })
     };
-    Value::object([
-        ("name", given.cluster.as_str().into()),
-        ("servers", servers),
-        ("tls", tls),
-        ("domain", domain.ok().into()),
-        (
-            "heartbeat_interval",
-            first.map(|former| i64::from(former.heartbeat_interval)).into(),
-        ),
-        (
-            "election_timeout",
-            first.map(|former| i64::from(former.election_timeout)).into(),
-        ),
-        ("founders", Vec::new().into()),
-        ("certificate_authorities", Value::Null),
-        ("adopted_from", service.into()),
-    ])
+    object!(CLUSTER {
+        name: given.cluster.as_str(),
+        servers,
+        tls,
+        domain: domain.ok(),
+        heartbeat_interval: first.map(|former| i64::from(former.heartbeat_interval)),
+        election_timeout: first.map(|former| i64::from(former.election_timeout)),
+        founders: Vec::new(),
+        certificate_authorities: Value::Null,
+        adopted_from: service
+    })
 }
 
 /// Asks every member, with a certificate of the authority's where its key is known, and else with that of a member.

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use super::{READ, Seen};
 use crate::etcd::certificates::{count, parse};
 use crate::host::{PRIVILEGE, Script, Secret};
+use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::import::refused;
 use crate::shared::model::server::ServerModel;
+use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
 
@@ -79,18 +81,18 @@ pub(super) async fn look(
         trust.borrowed = trust.borrowed.or(certificate.zip(key.map(Secret::new)));
     }
     let mut kinds = BTreeMap::new();
-    for (kind, all) in ["peer", "client"].into_iter().zip(&authorities) {
+    for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&authorities) {
         let [certificate] = all.values().collect::<Vec<_>>()[..] else {
             let problem =
                 format!("Its members trust different authorities for {kind}s. All have to trust the same one.");
             return Err(refused(name, &problem));
         };
-        let authority = Value::object([
-            ("certificate", certificate.as_str().into()),
-            ("trusted", certificate.as_str().into()),
-            ("private_key", Value::Null),
-        ]);
-        kinds.insert(kind.to_owned(), authority);
+        let authority = object!(AUTHORITY {
+            certificate: certificate.as_str(),
+            trusted: certificate.as_str(),
+            private_key: Value::Null
+        });
+        kinds.insert(kind.to_string(), authority);
     }
     trust.authorities = Value::Map(kinds);
     Ok(trust)

@@ -1,0 +1,257 @@
+//! Typed access to the attributes of a declaration ([`super::declare`]).
+//!
+//! Plans and states stay [`Value`]s, since any part of them may be unknown. A [`Field`] names one part, and knows its type.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+
+use super::path::Path;
+use super::schema::{Attribute, Kind};
+use super::value::Value;
+
+/// The most names in a field. A test checks that no schema needs more.
+pub const DEEPEST: usize = 4;
+
+/// A declared attribute of type `T`, such as `MEMBER.cluster().name()`. `Field<Value>` may have any type.
+pub struct Field<T = Value> {
+    names: [&'static str; DEEPEST],
+    depth: usize,
+    declaration: fn() -> Attribute,
+    holds: PhantomData<fn() -> T>,
+}
+
+impl<T> Field<T> {
+    /// An object itself. Only declarations call it.
+    pub(crate) const fn root(declaration: fn() -> Attribute) -> Self {
+        Self {
+            names: [""; DEEPEST],
+            depth: 0,
+            declaration,
+            holds: PhantomData,
+        }
+    }
+
+    /// An attribute of this object. Only declarations call it.
+    pub(crate) const fn child<U>(mut self, name: &'static str, declaration: fn() -> Attribute) -> Field<U> {
+        self.names[self.depth] = name;
+        Field {
+            names: self.names,
+            depth: self.depth + 1,
+            ..Field::root(declaration)
+        }
+    }
+
+    /// Drops the type, for a list of fields with different types.
+    pub const fn any(self) -> Field {
+        Field {
+            names: self.names,
+            depth: self.depth,
+            ..Field::root(self.declaration)
+        }
+    }
+
+    /// The attribute's own name, without those of the objects around it.
+    pub const fn as_str(self) -> &'static str {
+        self.names[self.depth.saturating_sub(1)]
+    }
+
+    /// Its path, if the declared object is the block. Otherwise use [`Path::join`].
+    pub fn to_path(self) -> Path {
+        Path::root().join(self)
+    }
+
+    /// Its schema, as declared.
+    pub fn attribute(self) -> Attribute {
+        (self.declaration)()
+    }
+
+    /// Its schema in a block that takes the value from another block: optional, with the same name and type.
+    pub fn as_input(self) -> Attribute {
+        let declared = self.attribute();
+        Attribute::new(declared.name, declared.kind).describe(declared.description)
+    }
+
+    /// The same with another description.
+    pub fn input(self, description: &'static str) -> Attribute {
+        self.as_input().describe(description)
+    }
+
+    /// The schemas of the attributes in it.
+    pub fn attributes(self) -> Vec<Attribute> {
+        match self.attribute().kind {
+            Kind::Plain(_) => Vec::new(),
+            Kind::Single(all) | Kind::List(all) | Kind::Set(all) | Kind::Map(all) => all,
+        }
+    }
+
+    /// The same without some of them.
+    pub fn attributes_without(self, omitted: &[Field]) -> Vec<Attribute> {
+        let mut all = self.attributes();
+        all.retain(|one| omitted.iter().all(|field| field.as_str() != one.name));
+        all
+    }
+}
+
+/// A field with a map in it.
+pub type MapField = Field<BTreeMap<String, Value>>;
+
+impl MapField {
+    /// The path of one element.
+    pub fn entry(self, key: &str) -> Path {
+        self.to_path().key(key)
+    }
+}
+
+// A derive would demand these traits of `T` too.
+impl<T> Copy for Field<T> {}
+
+impl<T> Clone for Field<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T, U> PartialEq<Field<U>> for Field<T> {
+    fn eq(&self, other: &Field<U>) -> bool {
+        self.names == other.names
+    }
+}
+
+impl<T> fmt::Display for Field<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.to_path().fmt(f)
+    }
+}
+
+impl<T> fmt::Debug for Field<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")
+    }
+}
+
+impl<T> From<Field<T>> for Path {
+    fn from(field: Field<T>) -> Self {
+        field.to_path()
+    }
+}
+
+impl Path {
+    /// The path of a field of the object at this path.
+    #[must_use]
+    pub fn join<T>(&self, field: Field<T>) -> Self {
+        field
+            .names()
+            .iter()
+            .fold(self.clone(), |path, name| path.attribute(name))
+    }
+}
+
+/// Selects an attribute of a value. Outside of unit tests only a [`Field`] does.
+#[diagnostic::on_unimplemented(note = "use a declared field, or `entry` for the key of a map")]
+pub trait Key {
+    /// The attribute's type.
+    type Holds;
+    /// The names that lead to it, outermost first.
+    fn names(&self) -> &[&str];
+}
+
+impl<T> Key for Field<T> {
+    type Holds = T;
+    fn names(&self) -> &[&str] {
+        &self.names[..self.depth]
+    }
+}
+
+impl<K: Key> Key for &K {
+    type Holds = K::Holds;
+    fn names(&self) -> &[&str] {
+        K::names(self)
+    }
+}
+
+/// Tests spell names as users do. So they fail if a declaration renames an attribute.
+#[cfg(test)]
+impl Key for &str {
+    type Holds = Value;
+    fn names(&self) -> &[&str] {
+        std::slice::from_ref(self)
+    }
+}
+
+impl Value {
+    /// The attribute: known, null or unknown. It is null if an object around it is null or unknown.
+    pub fn get(&self, field: impl Key) -> &Value {
+        self.at(field.names())
+    }
+
+    /// The attribute's content. `None` if it is null or unknown. A list or map may still have unknown elements.
+    pub fn known<T: Read>(&self, field: impl Key<Holds = T>) -> Option<T::Known<'_>> {
+        T::read(self.get(field))
+    }
+
+    /// Sets the attribute. Does nothing if an object around it is null or unknown.
+    pub fn set<K: Key>(&mut self, field: K, value: impl Fits<K::Holds>) {
+        let Some((name, around)) = field.names().split_last() else {
+            return;
+        };
+        let object = around.iter().try_fold(self, |object, name| match object {
+            Value::Map(entries) => entries.get_mut(*name),
+            _ => None,
+        });
+        if let Some(object) = object {
+            object.set_entry(name, value);
+        }
+    }
+
+    /// An object of fields that code selects. `object!` is for fixed ones.
+    pub fn of_fields<T>(fields: impl IntoIterator<Item = (Field<T>, Value)>) -> Value {
+        let named = fields
+            .into_iter()
+            .map(|(field, value)| (field.as_str().to_owned(), value));
+        Value::Map(named.collect())
+    }
+}
+
+/// A type of field that [`Value::known`] reads.
+pub trait Read {
+    /// The content, borrowed from the value.
+    type Known<'a>;
+    /// `None` if the value is null, unknown or of another type.
+    fn read(value: &Value) -> Option<Self::Known<'_>>;
+}
+
+macro_rules! reads {
+    ($($holds:ty => $known:ty, $read:ident;)*) => {$(
+        impl Read for $holds {
+            type Known<'a> = $known;
+            fn read(value: &Value) -> Option<Self::Known<'_>> {
+                value.$read()
+            }
+        }
+    )*};
+}
+
+reads! {
+    String => &'a str, as_str;
+    bool => bool, as_bool;
+    i64 => i64, as_i64;
+    Vec<Value> => &'a [Value], as_list;
+    BTreeMap<String, Value> => &'a BTreeMap<String, Value>, as_map;
+}
+
+/// A type that [`Value::set`] writes to a `Field<T>`. A [`Value`] fits every field, since each may be null or unknown.
+pub trait Fits<T>: Into<Value> {}
+
+impl<T> Fits<T> for Value {}
+impl<T, V: Fits<T>> Fits<T> for Option<V> {}
+
+macro_rules! fits {
+    ($($given:ty => $holds:ty),*) => {$(
+        impl Fits<$holds> for $given {}
+        #[cfg(test)]
+        impl Fits<Value> for $given {}
+    )*};
+}
+
+fits!(&str => String, String => Self, bool => Self, i64 => Self, f64 => Self, Vec<Value> => Self, BTreeMap<String, Value> => Self);

@@ -1,0 +1,73 @@
+//! The attributes of `etcd_auth`, `etcd_user` and `etcd_role`.
+
+use std::collections::BTreeSet;
+
+use super::cluster::{ClusterModel, inputs_of_clients};
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+attributes! {
+    /// `etcd_auth`. Users and roles have these attributes too.
+    pub struct Auth as AUTH {
+        /// The cluster: `etcd_cluster.<name>`. Private keys are left out, and are in no state here.
+        cluster: ClusterModel [required, nested(inputs_of_clients())],
+        /// The cluster's name.
+        id: String [computed, use_state],
+    }
+
+    /// `etcd_user`.
+    pub struct User as USER {
+        cluster: ClusterModel [like(AUTH.cluster().attribute())],
+        /// Its name. A client with a certificate of this common name is this user.
+        name: String [required, requires_replace],
+        /// The names of its roles. `root` allows everything.
+        roles: BTreeSet<String>,
+        /// A password, for clients that have no certificate of this name. Never stored. Without it, only such a certificate identifies the user.
+        /// Needs `password_wo_version`.
+        password_wo: String [sensitive, write_only, check(password)],
+        /// Raise it to set another password.
+        password_wo_version: i64,
+        /// Cluster and name: `<cluster>/<name>`.
+        id: String [computed, use_state],
+    }
+
+    /// `etcd_role`.
+    pub struct Role as ROLE {
+        cluster: ClusterModel [like(AUTH.cluster().attribute())],
+        /// Its name.
+        name: String [required, requires_replace],
+        /// Its permissions. Everything else is forbidden.
+        permissions: BTreeSet<Permission>,
+        /// Cluster and name: `<cluster>/<name>`.
+        id: String [computed, use_state],
+    }
+
+    /// An element of `permissions`.
+    pub struct Permission as PERMISSION {
+        /// `read`, `write` or `readwrite`. Deleting is writing, and watching is reading.
+        access: String [required],
+        /// One key; with `range_end` the first one of a range.
+        key: String,
+        /// All keys that begin so; `""` for all keys.
+        prefix: String,
+        /// The first key that is no longer in the range from `key` on.
+        range_end: String,
+    }
+}
+
+fn password(value: &Value) -> Option<Diagnostic> {
+    (value.as_str() == Some("")).then(|| Diagnostic::error("An empty password", "Leave it out for a user without one."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_code_finds_these_attributes_in_each_block() {
+        assert_eq!(ROLE.name(), USER.name());
+        assert_eq!([USER.id(), ROLE.id()], [AUTH.id(); 2]);
+        assert_eq!([USER.cluster(), ROLE.cluster()], [AUTH.cluster(); 2]);
+    }
+}

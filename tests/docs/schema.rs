@@ -1,0 +1,210 @@
+//! The section "Schema" of each page. If it differs from the schema, `DOCS_UPDATE=1 cargo test --test docs` writes it again.
+
+use std::collections::BTreeMap;
+
+use terraform_provider_etcd::plugin::block::Provider;
+use terraform_provider_etcd::plugin::field::DEEPEST;
+use terraform_provider_etcd::plugin::schema::{Attribute, Kind, Presence, Type};
+use terraform_provider_etcd::provider;
+
+use super::{read, root};
+
+/// By the path of the nested object ("" at the top) and the attribute's name: the list that the attribute stands
+/// in, and its label.
+type Listing = BTreeMap<String, BTreeMap<String, (String, String)>>;
+
+pub(super) fn type_label(r#type: &Type) -> String {
+    match r#type {
+        Type::Bool => "Boolean".to_owned(),
+        Type::Number => "Number".to_owned(),
+        Type::String => "String".to_owned(),
+        Type::Dynamic => "Dynamic".to_owned(),
+        Type::List(of) => format!("List of {}", type_label(of)),
+        Type::Set(of) => format!("Set of {}", type_label(of)),
+        Type::Map(of) => format!("Map of {}", type_label(of)),
+        Type::Object(_) => "Object".to_owned(),
+        Type::Tuple(_) => "Tuple".to_owned(),
+    }
+}
+
+fn label(attribute: &Attribute) -> String {
+    let mut label = match &attribute.kind {
+        Kind::Plain(r#type) => type_label(r#type),
+        Kind::Single(_) => "Attributes".to_owned(),
+        Kind::List(_) => "Attributes List".to_owned(),
+        Kind::Set(_) => "Attributes Set".to_owned(),
+        Kind::Map(_) => "Attributes Map".to_owned(),
+    };
+    if attribute.sensitive {
+        label.push_str(", Sensitive");
+    }
+    if attribute.write_only || attribute.remembered.is_some() {
+        label.push_str(", Write-only");
+    }
+    label
+}
+
+fn section(attribute: &Attribute) -> &'static str {
+    match attribute.presence {
+        Presence::Required => "Required",
+        Presence::Optional | Presence::OptionalComputed => "Optional",
+        Presence::Computed => "Read-Only",
+    }
+}
+
+/// What the schema says.
+fn wanted(path: &str, attributes: &[Attribute], listing: &mut Listing) {
+    for attribute in attributes {
+        let entry = (section(attribute).to_owned(), label(attribute));
+        let here = listing.entry(path.to_owned()).or_default();
+        here.insert(attribute.name.to_owned(), entry);
+        if let Kind::Single(nested) | Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) = &attribute.kind {
+            let dot = if path.is_empty() { "" } else { "." };
+            wanted(&format!("{path}{dot}{}", attribute.name), nested, listing);
+        }
+    }
+}
+
+/// What the page's section "Schema" says.
+fn documented(page: &str) -> Listing {
+    let mut listing = Listing::new();
+    let Some((_, schema)) = page.split_once("\n## Schema\n") else {
+        return listing;
+    };
+    let schema = schema.split("\n## ").next().unwrap_or_default();
+    let (mut path, mut list) = (String::new(), String::new());
+    for line in schema.lines() {
+        if let Some(nested) = line.strip_prefix("### Nested Schema for `") {
+            path = nested.trim_end_matches('`').to_owned();
+        } else if let Some(name) = line.strip_prefix("### ") {
+            list = name.to_owned();
+        } else if let Some(name) = line.strip_suffix(':').filter(|name| !name.contains(' ')) {
+            list = name.to_owned();
+        } else if let Some((name, rest)) = line.strip_prefix("- `").and_then(|line| line.split_once("` (")) {
+            let label = rest.split(')').next().unwrap_or_default();
+            let here = listing.entry(path.clone()).or_default();
+            here.insert(name.to_owned(), (list.clone(), label.to_owned()));
+        }
+    }
+    listing
+}
+
+fn differences(wanted: &Listing, documented: &Listing) -> Vec<String> {
+    let flat = |listing: &Listing| {
+        let entries = listing.iter().flat_map(|(path, attributes)| {
+            attributes
+                .iter()
+                .map(move |(name, (section, label))| format!("{path}: {section}: `{name}` ({label})"))
+        });
+        entries.collect::<Vec<_>>()
+    };
+    let (wanted, documented) = (flat(wanted), flat(documented));
+    let missing = wanted.iter().filter(|entry| !documented.contains(entry));
+    let extra = documented.iter().filter(|entry| !wanted.contains(entry));
+    let missing = missing.map(|entry| format!("the page lacks   {entry}"));
+    missing
+        .chain(extra.map(|entry| format!("the schema lacks {entry}")))
+        .collect()
+}
+
+/// The lists of one object, then those of the objects in it. Pages say more than descriptions, so the texts of `old` stay.
+fn render(path: &[&str], attributes: &[Attribute], old: &str) -> String {
+    let anchor = |path: &[&str]| format!("nestedatt--{}", path.join("--"));
+    let mut text = match path {
+        [] => String::new(),
+        _ => format!(
+            "\n<a id=\"{}\"></a>\n### Nested Schema for `{}`\n",
+            anchor(path),
+            path.join(".")
+        ),
+    };
+    let own = old.split_once(&text).map_or("", |(_, rest)| rest);
+    let own = own.split("\n<a id=").next().unwrap_or_default();
+    let is_note = |part: &&str| !part.starts_with(['-', '#']) && part.contains(' ');
+    for note in own.split("\n\n").map(str::trim).filter(is_note) {
+        text += &format!("\n{note}\n");
+    }
+    let mut below = String::new();
+    for list in ["Required", "Optional", "Read-Only"] {
+        let mut heading = match path {
+            [] => format!("\n### {list}\n\n"),
+            _ => format!("\n{list}:\n\n"),
+        };
+        for attribute in attributes.iter().filter(|one| section(one) == list) {
+            let mut description = attribute.description.to_owned();
+            if let Kind::Single(nested) | Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) = &attribute.kind {
+                let path = [path, &[attribute.name]].concat();
+                description += &format!(" (see [below for nested schema](#{}))", anchor(&path));
+                below += &render(&path, nested, old);
+            }
+            let begin = format!("- `{}` (", attribute.name);
+            let kept = own.lines().find_map(|line| line.strip_prefix(&begin)?.split_once(") "));
+            let description = kept.map_or(description.as_str(), |(_, kept)| kept);
+            text += &std::mem::take(&mut heading);
+            text += &format!("{begin}{}) {description}\n", label(attribute));
+        }
+    }
+    text + &below
+}
+
+fn regenerated(page: &str, attributes: &[Attribute]) -> String {
+    let (before, rest) = page.split_once("\n## Schema\n").unwrap_or((page, ""));
+    let (old, after) = rest.split_at(rest.find("\n## ").unwrap_or(rest.len()));
+    format!("{before}\n## Schema\n{}{after}", render(&[], attributes, old))
+}
+
+/// The most names in a field. The elements of a collection begin their own fields.
+fn depth(attributes: &[Attribute], around: usize) -> usize {
+    let each = attributes.iter().map(|one| match &one.kind {
+        Kind::Plain(_) => 0,
+        Kind::Single(nested) => depth(nested, around + 1),
+        Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) => depth(nested, 0),
+    });
+    each.fold(around + 1, usize::max)
+}
+
+fn assert_documented(page: &str, attributes: &[Attribute]) {
+    assert!(depth(attributes, 0) <= DEEPEST, "{page}: raise DEEPEST");
+    let mut listing = Listing::new();
+    wanted("", attributes, &mut listing);
+    let updated = regenerated(&read(page), attributes);
+    if std::env::var_os("DOCS_UPDATE").is_some() && documented(&read(page)) != listing {
+        std::fs::write(root().join(page), &updated).unwrap();
+    }
+    let text = read(page);
+    let differences = differences(&listing, &documented(&text));
+    assert!(differences.is_empty(), "{page}:\n{}", differences.join("\n"));
+    assert_eq!(documented(&regenerated("", attributes)), listing, "{page}");
+    let lost: Vec<&str> = text.lines().filter(|line| !updated.contains(line)).collect();
+    assert!(lost.is_empty(), "{page}: an update would lose {lost:#?}");
+}
+
+#[test]
+fn pages_list_exactly_what_the_schemas_have() {
+    let provider = provider::provider();
+    assert_documented("docs/index.md", &provider.schema().attributes);
+    for resource in provider.resources() {
+        let name = resource.name().trim_start_matches("etcd_");
+        assert_documented(&format!("docs/resources/{name}.md"), &resource.schema().attributes);
+    }
+    for data_source in provider.data_sources() {
+        let name = data_source.name().trim_start_matches("etcd_");
+        assert_documented(
+            &format!("docs/data-sources/{name}.md"),
+            &data_source.schema().attributes,
+        );
+    }
+    let short = |name: &'static str| name.trim_start_matches("etcd_");
+    for one in provider.actions() {
+        let page = format!("docs/actions/{}.md", short(one.name()));
+        assert_documented(&page, &one.schema().attributes);
+    }
+    for one in provider.ephemerals() {
+        let page = format!("docs/ephemeral-resources/{}.md", short(one.name()));
+        assert_documented(&page, &one.schema().attributes);
+    }
+    for one in provider.lists() {
+        let page = format!("docs/list-resources/{}.md", short(one.name()));
+        assert_documented(&page, &one.schema().attributes);
+    }
+}
