@@ -2,10 +2,10 @@
 //!
 //! The code map, from the inside out:
 //!
-//! * [`topology`]: PURE. Servers, networks, addresses; who dials whom by which address.
-//! * [`membership`]: PURE. What was observed and what is wanted, to the next step.
+//! * [`topology`]: PURE. Servers, networks, and the addresses that each server uses for the others.
+//! * [`membership`]: PURE. Decides the next step from the observed and the desired state.
 //! * [`access`]: PURE. Users, roles and their keys: the calls from what there is to what is wanted.
-//! * [`platform`]: what differs between Linux, macOS and Windows.
+//! * [`platform`]: the differences between Linux, macOS and Windows.
 //! * [`plugin`]: Terraform's protocol. Knows nothing of etcd.
 //! * [`host`]: the only way to a machine (SSH).
 //! * [`etcd`]: etcd: its API, configuration, certificates, releases.

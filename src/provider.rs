@@ -177,7 +177,7 @@ impl Provider for Etcd {
     }
 }
 
-/// What `allow_unreachable` or its environment variable says.
+/// Reads `allow_unreachable`, or else its environment variable.
 fn allows_unreachable(config: &Value) -> bool {
     let variable = || std::env::var("ETCD_ALLOW_UNREACHABLE").is_ok_and(|text| text == "true");
     config.known(PROVIDER.allow_unreachable()).unwrap_or_else(variable)

@@ -1,4 +1,4 @@
-//! The arrows between the rooms of the crate: who may use whom. See the code map in `src/lib.rs`.
+//! Checks which modules of the crate may import which. See the code map in `src/lib.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -248,7 +248,7 @@ fn only_declarations_name_attributes() {
     assert!(wrong.into_iter().all(names_by_string), "the test sees no string");
 }
 
-/// What the product does with its own sentences that it may not: read them. Without white space, as lines may break anywhere.
+/// Patterns of code that reads the product's own messages, which is forbidden. Without white space, as lines may break anywhere.
 const READS_SENTENCES: &[&str] = &[
     ".to_string().contains(",
     ".to_string().starts_with(",

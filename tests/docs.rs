@@ -1,4 +1,4 @@
-//! The pages in `docs/` against the schemas, and the examples against the pages: what a user reads is what there is.
+//! Compares the pages in `docs/` with the schemas, and the examples with the pages.
 
 #[path = "docs/schema.rs"]
 mod schema;
@@ -167,7 +167,7 @@ fn links_between_files_lead_somewhere() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// What a link can lead to within a page: explicit anchors, and headings as GitHub and the registry name them.
+/// The link targets within a page: explicit anchors, and headings as GitHub and the registry name them.
 fn anchors(page: &str) -> Vec<String> {
     let explicit = page
         .split("<a id=\"")
@@ -192,7 +192,7 @@ fn pages_show_the_examples_as_they_are() {
     let provider = provider::provider();
     for resource in provider.resources() {
         let name = resource.name();
-        // What has no identity can't be imported.
+        // A resource without an identity can't be imported.
         let examples = match resource.identity().is_empty() {
             true => &["resource.tf"][..],
             false => &["resource.tf", "import-by-identity.tf", "import.sh"],
@@ -289,7 +289,7 @@ fn the_readme_shows_balanced_configuration() {
     }
 }
 
-/// Whether brackets and quotes match, comments left aside: what can be told without a parser.
+/// Whether brackets and quotes match outside comments. Checking more would need a parser.
 fn balanced(text: &str) -> Result<(), String> {
     let mut open = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {

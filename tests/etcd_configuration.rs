@@ -149,7 +149,7 @@ fn found_and_restart(version: &Version, binaries: &Path) {
     let folder = dir.path();
     let cluster = ClusterName::parse("main").unwrap();
     let domain = Domain::of_cluster(&cluster);
-    // Documentation addresses: the topology takes no loopback address, and the real listeners stand below.
+    // Documentation addresses: the topology takes no loopback address, and the real listeners are set below.
     let server = Server {
         name: ServerName::parse("no").unwrap(),
         network: NetworkName::parse("a").unwrap(),
@@ -176,7 +176,7 @@ fn found_and_restart(version: &Version, binaries: &Path) {
     let peer_client = issue(&peers, "peer-client", &LeafRequest::peer_client(&server.name));
     let client_facing = issue(&clients, "server", &LeafRequest::client_server(&server, &domain));
     issue(&clients, "operator", &LeafRequest::operator("terraform"));
-    // What was on another server, which was stolen.
+    // The certificates of a stolen server.
     issue(&clients, "stolen", &LeafRequest::operator("root"));
     issue(&peers, "stolen-peer", &LeafRequest::operator("stolen"));
     let serials = ["stolen", "stolen-peer"].map(|name| {
@@ -267,7 +267,7 @@ fn found_and_restart(version: &Version, binaries: &Path) {
     }
 }
 
-/// What etcd says of a file. Its port is none, so etcd ends before it does anything.
+/// etcd's output for a configuration file. The port is invalid, so etcd exits before it does anything.
 fn said_of(binaries: &Path, folder: &Path, options: &str) -> String {
     let file = folder.join("asked.yaml");
     std::fs::write(&file, format!("{options}listen-peer-urls: \"::\"\n")).unwrap();

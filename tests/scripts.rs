@@ -1,4 +1,4 @@
-//! What every script that runs as root keeps to, as far as its text tells. And what runs by name only is run by a script, each night.
+//! The rules for scripts that run as root, checked on their text. Also checks that a nightly script runs the tests that run only by name.
 
 use std::path::{Path, PathBuf};
 
@@ -80,7 +80,7 @@ fn answers_are_told() {
     };
     only_in(
         "an answer is printed without `tell`",
-        // What they print goes into a file of root's, or is a line of another protocol.
+        // Their output goes into a file of root's, or is a line of another protocol.
         &["resource/cluster/preflight/listen.sh", "resource/cluster/catch_up.sh"],
         |line| printed(line),
     );
@@ -155,7 +155,7 @@ fn locks_are_roots() {
     });
 }
 
-/// Without `-T` a folder, or a link to one, that stands where the file is to go takes the file in.
+/// Without `-T`, `mv` moves the file into a folder, or a link to one, at the destination.
 #[test]
 fn files_are_renamed_and_not_moved_into_folders() {
     only_in("mv without -T", &[], |line| {
@@ -169,8 +169,8 @@ fn files_are_renamed_and_not_moved_into_folders() {
     });
 }
 
-/// `rm -r` goes through whatever is mounted below. `delete_trees` does not; what stays here deletes folders that the same script made for itself, or that
-/// a release was unpacked into, or a folder of the member's own user as that user. The last two tell a user what to run by hand.
+/// `rm -r` goes through whatever is mounted below. `delete_trees` does not. The exceptions delete a script's own folders, an unpacked release, or a
+/// folder of the member's user as that user. The last two tell a user what to run by hand.
 #[test]
 fn nothing_is_deleted_through_mounts() {
     let others = [

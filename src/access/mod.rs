@@ -14,7 +14,7 @@ pub use range::{KeyRange, RangeError};
 /// The user, and the role, that may do everything. etcd does not switch access control on without them.
 pub const ROOT: &str = "root";
 
-/// What may be done with keys.
+/// The operations that a role may do on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
     /// Reading and watching.
@@ -45,7 +45,7 @@ impl Access {
     }
 }
 
-/// What a role allows. etcd has one access for each range.
+/// A role's permissions. etcd has one access for each range.
 pub type Permissions = BTreeMap<KeyRange, Access>;
 
 /// One request to etcd.
@@ -81,7 +81,7 @@ pub enum Call {
 /// Why nothing is changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessRefusal {
-    /// What is there is somebody else's.
+    /// The user or role exists, and this configuration did not make it.
     #[error(
         "the {0} {1:?} exists already, and was made by other means. Import it to change it, or give this one another name. If this run replaces the {0} \
          and changes it too, change it first, and replace it in another apply"
@@ -98,8 +98,8 @@ pub enum AccessRefusal {
     RootAllows,
 }
 
-/// What leads a role to these permissions. `ours`: it is known to be this configuration's; one that is only to be made may be there as an
-/// apply has left it that was cut off, with some of its permissions.
+/// The calls that give a role these permissions. `ours`: the role is known to belong to this configuration. A new role may exist with some of its
+/// permissions, after an interrupted apply.
 ///
 /// # Errors
 /// [`AccessRefusal`].
@@ -133,7 +133,7 @@ pub fn role(
     Ok(given.chain(taken).collect())
 }
 
-/// What takes a role away.
+/// The calls that remove a role.
 ///
 /// # Errors
 /// [`AccessRefusal::LocksOut`].
@@ -147,7 +147,7 @@ pub fn without_role(name: &str, observed: bool, enabled: bool) -> Result<Vec<Cal
         .collect())
 }
 
-/// What is wanted of a user.
+/// The desired state of a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     /// Its name.
@@ -162,7 +162,7 @@ pub struct User {
     pub old_data: bool,
 }
 
-/// What leads to this user. `ours` as in [`role`].
+/// The calls that create or update this user. `ours` as in [`role`].
 ///
 /// # Errors
 /// [`AccessRefusal`].
@@ -204,7 +204,7 @@ pub fn user(
     Ok([password.into_iter().collect(), grants(observed), taken].concat())
 }
 
-/// What takes a user away.
+/// The calls that remove a user.
 ///
 /// # Errors
 /// [`AccessRefusal::LocksOut`].
@@ -218,7 +218,7 @@ pub fn without_user(name: &str, observed: bool, enabled: bool) -> Result<Vec<Cal
         .collect())
 }
 
-/// What switches access control on, with the root that etcd wants for it. A root that is there keeps its password.
+/// The calls that enable access control, with the root user that etcd requires. A root that is there keeps its password.
 #[must_use]
 pub fn enabled(enabled: bool, root_role: bool, root_user: Option<&BTreeSet<String>>) -> Vec<Call> {
     if enabled {

@@ -109,7 +109,7 @@ fn nobody_is_locked_out() {
     assert!(user(&root, Some(&set(&[ROOT])), true, false).is_ok());
 }
 
-/// What etcd does with the calls.
+/// A model of etcd that performs the calls.
 #[derive(Default)]
 struct Etcd {
     roles: BTreeMap<String, Permissions>,

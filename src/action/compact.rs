@@ -1,4 +1,4 @@
-//! `etcd_compact`: what was superseded long ago is forgotten.
+//! `etcd_compact`: drops old revisions.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl Compact {
             Ok(()) => progress.say(format!(
                 "values that were replaced before revision {revision} are removed. The cluster is at {current}"
             )),
-            // Somebody has been there before, perhaps this very action.
+            // An earlier compaction did it, perhaps by this action.
             Err(error) if error.is_compacted() => {
                 progress.say(format!("revision {revision} was compacted already"));
             }

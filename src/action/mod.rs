@@ -1,4 +1,4 @@
-//! The actions, one file each: what is done to a running cluster when the user asks for it. They keep no state.
+//! The actions, one file each. They work on a running cluster at the user's request. They keep no state.
 
 pub mod compact;
 pub mod defragment;

@@ -115,7 +115,7 @@ async fn restart(
     }
 }
 
-/// What [`next_step`] says of a member whose files are as they are to be, and which is to be restarted all the same.
+/// The result of [`next_step`] for a member that must restart although its files are up to date.
 fn step(site: &Site<'_>, seen: &Survey, others_wait: bool, leader_moves: u8) -> Step {
     let own = seen.list.own().and_then(|own| own.minor);
     // One that does not answer is as its others are.

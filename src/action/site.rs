@@ -65,7 +65,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
 pub(super) struct Site<'a> {
     /// The connections to its servers.
     pub connections: &'a Connections,
-    /// What the configuration says of it.
+    /// The cluster's configuration.
     pub model: ClusterModel,
     /// Its servers.
     pub topology: Topology,
@@ -77,7 +77,7 @@ impl<'a> Site<'a> {
     /// The one of a configuration.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the configuration is invalid.
     pub(super) fn of(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology_in(config, SITE.cluster(), &mut diagnostics);
@@ -110,7 +110,7 @@ impl<'a> Site<'a> {
             .map_err(|why| self.trouble("can't be asked", format!("None of its servers helped: {why}.")))
     }
 
-    /// What its members say, all asked at once.
+    /// Asks all members at once.
     ///
     /// # Errors
     /// If there is no quorum.
@@ -121,7 +121,7 @@ impl<'a> Site<'a> {
         })
     }
 
-    /// What its members say, when it is this action's turn: nobody else restarts or removes a member until the turn ends.
+    /// Takes the turn and surveys the members. No other call restarts or removes a member until the turn ends.
     ///
     /// # Errors
     /// If there is no quorum, or the turn does not come in time.
@@ -147,7 +147,7 @@ impl<'a> Site<'a> {
             }
         };
         let locked = turn.lock(take_lock(&seen, self.deadline)).await;
-        // What was seen before the lock is old.
+        // A survey from before the lock is stale.
         let seen = match locked {
             Ok(true) => self.survey(etcd_client, own).await,
             Ok(false) => Ok(seen),

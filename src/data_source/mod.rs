@@ -1,4 +1,4 @@
-//! The data sources, one folder each: what is looked at and never changed.
+//! The data sources, one folder each. They change nothing.
 
 pub mod cluster_status;
 pub mod snapshots;

@@ -1,4 +1,4 @@
-//! `etcd_k3s_kubeconfig`: what `kubectl` and other providers need to reach a k3s cluster, read from a server and stored nowhere.
+//! `etcd_k3s_kubeconfig`: credentials of a k3s cluster for `kubectl` and other providers, read from a server and stored nowhere.
 
 use std::sync::Arc;
 use std::time::Duration;

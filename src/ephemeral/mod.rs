@@ -1,4 +1,4 @@
-//! The ephemeral resources, one file each: what is there for as long as a run lasts.
+//! The ephemeral resources, one file each. They exist only during a run.
 
 pub mod client_certificate;
 pub mod k3s_kubeconfig;

@@ -55,7 +55,7 @@ impl Member {
     }
 }
 
-/// What a member says of itself. It answers without a quorum.
+/// A member's own status. It answers without a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// Its ID.
@@ -78,7 +78,7 @@ pub struct Status {
     pub db_size_in_use: Option<u64>,
     /// Whether it has no vote.
     pub is_learner: bool,
-    /// What it complains about (no leader, alarms).
+    /// The errors that it reports (no leader, alarms).
     pub errors: Vec<String>,
 }
 
@@ -94,7 +94,7 @@ impl Status {
     }
 }
 
-/// What an alarm is about.
+/// The kind of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
     /// The backend's quota is used up: no writes.
@@ -186,7 +186,7 @@ impl Api {
         Ok(answer.members().iter().map(member_of).collect())
     }
 
-    /// What the member says of itself.
+    /// Asks the member for its status.
     ///
     /// # Errors
     /// [`ApiError`].

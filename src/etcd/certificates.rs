@@ -57,7 +57,7 @@ pub enum CertificateError {
     UnreadableKey {
         /// The authority's subject.
         subject: String,
-        /// What the parser says; nothing of the key.
+        /// The parser's message, which contains nothing of the key.
         why: String,
     },
     /// The key belongs to another certificate.
@@ -81,7 +81,7 @@ pub enum CertificateError {
     Generate {
         /// Its common name.
         subject: String,
-        /// What the library says.
+        /// The library's message.
         why: String,
     },
 }
@@ -119,7 +119,7 @@ impl fmt::Debug for PrivateKeyPem {
     }
 }
 
-/// What an authority is for. Each cluster has one of each.
+/// The purpose of an authority. Each cluster has one of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CaPurpose {
     /// Members among themselves.
@@ -259,7 +259,7 @@ pub struct Leaf {
     pub key_pem: PrivateKeyPem,
 }
 
-/// What a certificate is to say.
+/// The desired fields of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafRequest {
     /// The subject's common name.
@@ -277,8 +277,8 @@ pub struct LeafRequest {
 }
 
 impl LeafRequest {
-    /// What a member shows to peers that dial it: its stable name. On 3.4 it also shows this to peers that it dials,
-    /// so there it names every address that its connections may come from.
+    /// The certificate for incoming peer connections, with the member's stable name. etcd 3.4 uses it for outgoing connections too, so there it lists
+    /// every possible source address.
     #[must_use]
     pub fn peer_server(server: &Server, domain: &Domain, minor: Minor) -> Self {
         let both = minor < Minor::V3_5;
@@ -299,14 +299,13 @@ impl LeafRequest {
         .sorted()
     }
 
-    /// What a member shows to peers that it dials, from 3.5 on: no names, so that its source address doesn't matter.
+    /// The certificate for outgoing peer connections, from 3.5 on. It has no names, so the source address doesn't matter.
     #[must_use]
     pub fn peer_client(member: &ServerName) -> Self {
         Self::operator(member.as_str())
     }
 
-    /// What a member shows to its clients. It dials itself too (etcd's gateway from HTTP to gRPC), so it is for both
-    /// directions.
+    /// The certificate that a member shows to its clients. It dials itself too (etcd's gateway from HTTP to gRPC), so it is for both directions.
     #[must_use]
     pub fn client_server(server: &Server, domain: &Domain) -> Self {
         let mut ip_addresses = vec![
@@ -328,7 +327,7 @@ impl LeafRequest {
         .sorted()
     }
 
-    /// What a client of etcd shows: a common name (etcd's user, where authentication is on) and nothing else.
+    /// A client's certificate. It has only a common name, which is etcd's user if authentication is on.
     #[must_use]
     pub fn operator(common_name: &str) -> Self {
         Self {
@@ -385,7 +384,7 @@ pub enum RenewalReason {
         /// From when.
         not_after: OffsetDateTime,
     },
-    /// It was signed by somebody else.
+    /// Another authority signed it.
     OtherCa {
         /// By whom.
         issuer: String,

@@ -20,7 +20,7 @@ pub use read_back::{extra_options, written_option};
 
 use super::version::{Minor, Version};
 
-/// What peers show each other, and whom they trust. Paths on the server.
+/// The certificates and the trusted authority for peer connections. Paths on the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerTls {
     /// The certificate that the member shows to peers who dial it.
@@ -32,11 +32,11 @@ pub struct PeerTls {
     pub client_cert_file: PathBuf,
     /// Its key.
     pub client_key_file: PathBuf,
-    /// The certificate authority of the peers, and of nobody else.
+    /// The certificate authority for peers only.
     pub trusted_ca_file: PathBuf,
 }
 
-/// What the member shows to its clients, and whom it trusts. Paths on the server.
+/// The certificate and the trusted authority for client connections. Paths on the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
     /// The certificate that the member shows to clients.
@@ -76,7 +76,7 @@ pub struct MemberConfig {
     pub revoked_file: Option<PathBuf>,
     /// Milliseconds between the leader's heartbeats.
     pub heartbeat_interval_ms: u32,
-    /// Milliseconds without a heartbeat after which a follower stands for election.
+    /// Milliseconds without a heartbeat after which a follower starts an election.
     pub election_timeout_ms: u32,
     /// Further options by etcd's name, as the user wrote them.
     pub extra: BTreeMap<String, String>,
@@ -241,7 +241,7 @@ impl File {
     }
 }
 
-/// What JSON makes of texts, numbers and truths means the same in YAML 1.1.
+/// JSON's strings, numbers and booleans mean the same in YAML 1.1.
 fn line(key: &str, value: &Value) -> String {
     match value {
         Value::Array(entries) => {
@@ -254,7 +254,7 @@ fn line(key: &str, value: &Value) -> String {
 
 const FEATURE_GATES: &str = "feature-gates";
 
-/// What we want otherwise than etcd's defaults; the user's options win.
+/// Our defaults that differ from etcd's. The user's options win.
 fn defaults(minor: Minor) -> Vec<(&'static str, Value)> {
     match minor {
         // Off by default there: without pre-vote a member that comes back from a partition makes the leader step down.
@@ -272,7 +272,7 @@ fn defaults(minor: Minor) -> Vec<(&'static str, Value)> {
     }
 }
 
-/// What an option has in files of ours where the user gives none.
+/// The value that the provider writes for an option that the user leaves out.
 #[must_use]
 pub fn default_option(key: &str, version: &Version) -> Option<Value> {
     let ours = defaults(version.minor());

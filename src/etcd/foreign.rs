@@ -1,4 +1,4 @@
-//! A member that runs under a service which is not this provider's: what it is, and what stands in the way of taking it over.
+//! A member whose service this provider did not install: its settings, and the obstacles to adopting it.
 
 mod started_with;
 
@@ -38,7 +38,7 @@ pub struct CertificateFiles {
     pub peer_authority: String,
     /// The authority of the clients.
     pub client_authority: String,
-    /// What it shows to clients.
+    /// The certificate that it shows to clients.
     pub certificate: String,
     /// The key of that.
     pub key: String,
@@ -88,7 +88,7 @@ impl Endpoint {
     }
 }
 
-/// What stands in the way of taking a member over.
+/// A reason why a member can't be adopted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     /// It is not said, or not said well, where it listens.
@@ -96,7 +96,7 @@ pub enum Obstacle {
     Urls {
         /// The option.
         option: &'static str,
-        /// What it is.
+        /// The option's value.
         value: String,
     },
     /// One with TLS, the other one without.
@@ -118,7 +118,7 @@ pub enum Obstacle {
     Tls {
         /// The option.
         option: &'static str,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: &'static str,
     },
     /// A number that is none.
@@ -126,7 +126,7 @@ pub enum Obstacle {
     Milliseconds {
         /// The option.
         option: &'static str,
-        /// What it is.
+        /// The option's value.
         value: String,
     },
     /// An option of which nothing could be taken over.
@@ -134,14 +134,14 @@ pub enum Obstacle {
     Option {
         /// The option.
         option: String,
-        /// What it is.
+        /// The option's value.
         value: String,
         /// Why.
         why: String,
     },
 }
 
-/// What is taken over in another form, or said by the provider itself. `strict-reconfig-check` comes on.
+/// Options that the provider adopts in another form, or sets itself. `strict-reconfig-check` comes on.
 const TAKEN: &[&str] = &[
     "name",
     "data-dir",
@@ -175,10 +175,10 @@ const TAKEN: &[&str] = &[
 ];
 
 impl Former {
-    /// What the member is that was started so, with etcd's own defaults (`embed/config.go`, `NewConfig`).
+    /// Describes the member that runs with these options and etcd's defaults (`embed/config.go`, `NewConfig`).
     ///
     /// # Errors
-    /// All that stands in the way.
+    /// All obstacles to adopting it.
     pub fn of(options: &Options, version: &Version) -> Result<Self, Vec<Obstacle>> {
         let mut obstacles = Vec::new();
         let option = |key: &str, default: &str| options.get(key).cloned().unwrap_or_else(|| default.to_owned());

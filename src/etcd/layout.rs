@@ -1,4 +1,4 @@
-//! Where a member's files stand on its server, and under which names.
+//! The paths and names of a member's files on its server.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub fn unit_name(cluster: &ClusterName) -> String {
 pub struct PathError {
     /// The path.
     pub path: String,
-    /// What is wrong with it, in words.
+    /// The reason why it is invalid.
     pub why: &'static str,
 }
 
@@ -142,7 +142,7 @@ const SHARED: &[&str] = &[
     "/var/lib/etcd",
 ];
 
-/// Where one cluster's member stands on a server.
+/// The paths of one cluster's member on a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
     cluster: ClusterName,
@@ -191,7 +191,7 @@ impl Layout {
         unit_name(&self.cluster)
     }
 
-    /// Where the service unit stands.
+    /// The path of the service unit.
     #[must_use]
     pub fn unit_file(&self) -> ServerPath {
         ServerPath(unit_path(&self.unit_name()))
@@ -233,13 +233,13 @@ impl Layout {
         self.etc.join("etcd.yaml")
     }
 
-    /// What a founding member starts with once: the name form, `new`. `root:<group>`, 0640.
+    /// The configuration for a founder's first start: peers by name, and the state `new`. `root:<group>`, 0640.
     #[must_use]
     pub fn founding_file(&self) -> ServerPath {
         self.etc.join("founding.yaml")
     }
 
-    /// What a joining member starts with once: the members that there are, `existing`. `root:<group>`, 0640.
+    /// The configuration for a joining member's first start: the current members, and the state `existing`. `root:<group>`, 0640.
     #[must_use]
     pub fn joining_file(&self) -> ServerPath {
         self.etc.join("joining.yaml")
@@ -257,7 +257,7 @@ impl Layout {
         path == self.revoked_file().as_str() || path.starts_with(&format!("{}/", self.pki_dir()))
     }
 
-    /// What etcd is asked about before a member is stopped for it ([`super::config::check`]). Gone when it has answered.
+    /// The new configuration that etcd checks before the member is stopped ([`super::config::check`]). The check removes it.
     #[must_use]
     pub fn asked_file(&self) -> ServerPath {
         self.etc.join("asked.yaml")
@@ -324,7 +324,7 @@ impl Layout {
         self.pki_dir().join("revoked.crl")
     }
 
-    /// Where the peers' certificates stand.
+    /// The paths of the peer certificates.
     #[must_use]
     pub fn peer_tls(&self) -> PeerTls {
         let pki = |name: &str| PathBuf::from(&self.pki_dir().join(name));
@@ -337,7 +337,7 @@ impl Layout {
         }
     }
 
-    /// Where the certificates that clients see stand.
+    /// The paths of the certificates that clients see.
     #[must_use]
     pub fn client_tls(&self) -> ClientTls {
         let pki = |name: &str| PathBuf::from(&self.pki_dir().join(name));

@@ -1,5 +1,5 @@
-//! The lock of a cluster: a key with a lease, kept alive through whichever member is up, gone by itself when its holder
-//! dies. It keeps two processes from changing one cluster at the same time, wherever they run.
+//! The lock of a cluster: a key with a lease, renewed through any running member. It expires if its holder dies. It keeps two processes from changing
+//! one cluster at the same time, wherever they run.
 
 mod on_servers;
 
@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// Why there is no lock.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Somebody else has it.
+    /// Another run holds the lock.
     #[error(
         "{holder} is changing this cluster, and did not finish in time. If that run has died, its lock expires {} later. Then apply again",
         humantime::format_duration(OUTLIVES)
@@ -42,7 +42,7 @@ pub enum LockError {
          and reached too few of them"
     )]
     TooFew,
-    /// There is nobody to ask.
+    /// There is no member to ask.
     #[error("the cluster's lock could not be taken: no member answers")]
     Nobody,
 }
@@ -65,8 +65,7 @@ enum Held {
 }
 
 impl Lock {
-    /// Takes the lock, or waits for it until the deadline. What was known of the cluster before is old then: another holder may
-    /// just have given it back.
+    /// Takes the lock, or waits for it until the deadline. Earlier observations are stale afterwards: another holder may just have released the lock.
     ///
     /// While an alarm is raised etcd takes no key, and what heals it must go on: then the lock is one of the servers.
     ///
@@ -226,7 +225,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// Keeps it. Once etcd writes again, somebody may have the key: then this is a lock no longer.
+    /// Renews the lock. Once etcd accepts writes again, another run may hold the key. Then this lock is lost.
     async fn keep(self, lost: Arc<AtomicBool>) {
         let key = self.key.as_str();
         let mut alive = Instant::now();

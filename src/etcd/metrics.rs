@@ -1,4 +1,4 @@
-//! What a member's `/metrics` says. PURE.
+//! Parses a member's `/metrics`. PURE.
 //!
 //! A member may say anything. A number that makes no sense is unknown, of this member and nothing else: no NaN, no infinity, nothing negative.
 //!
@@ -171,14 +171,14 @@ pub fn active_peers(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSe
         .collect()
 }
 
-/// Whom each of several members has lost.
+/// The IDs of the peers that each member has lost.
 pub fn lost_peers(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
     { all.iter() }
         .map(|(name, metrics)| (name.clone(), metrics.lost_ids()))
         .collect()
 }
 
-/// What no counter reaches, and is too large for Terraform's whole numbers here: 2^63.
+/// 2^63: no real counter reaches it, and our integers for Terraform can't hold it.
 const LARGEST: f64 = 9_223_372_036_854_775_808.0;
 
 /// One line of the text format: `name{label="value",…} number`. The number is one that a counter, a size or a time can have.

@@ -69,7 +69,7 @@ mod tests {
         assert!(!ran.exists(), "it was run");
     }
 
-    /// A copy of sleep that runs as this user, and whose file was taken away: what is run of it is never root's.
+    /// The process runs as this user, and its file was deleted. Its program must never run as root.
     #[test]
     fn a_process_is_asked_as_its_own_user() {
         let Some((folder, _)) = program("process") else { return };
@@ -93,7 +93,7 @@ mod tests {
         }
     }
 
-    /// What it leaves behind holds nobody up, and what it writes is bounded.
+    /// The program's leftover processes don't block the script, and its output is bounded.
     #[test]
     fn a_program_is_waited_for_so_long() {
         let Some((_folder, program)) = program("slow") else {

@@ -64,7 +64,7 @@ pub fn official_url(version: &Version, arch: Arch) -> String {
 /// The sums that travel with the provider.
 const CARRIED: &str = include_str!("release/sums.txt");
 
-/// What the official archive of this version is for this processor, if the provider carries its sum.
+/// The checksum of the official archive for this version and processor, if the provider knows it.
 #[must_use]
 pub fn carried_sum(version: &Version, arch: Arch) -> Option<Sha256Sum> {
     let (version, arch) = (version.to_string(), arch.to_string());
@@ -98,7 +98,7 @@ impl Sha256Sum {
     }
 }
 
-/// What is wrong with a source of binaries.
+/// An invalid source of binaries.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReleaseError {
     /// Not a SHA-256 sum.

@@ -3,7 +3,7 @@
 use super::version::{Minor, Version};
 use crate::topology::ClusterName;
 
-/// What a server is told of the snapshot that its member is to start with: the lines of the layout's `restore_file`.
+/// Describes the snapshot that a member starts from: the lines of the layout's `restore_file`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
     /// The token of the cluster that is founded with it.
@@ -30,7 +30,7 @@ impl Order {
         )
     }
 
-    /// What [`Self::render`] wrote; `line` gives the text behind a key.
+    /// Parses the output of [`Self::render`]; `line` gives the value of a key.
     #[must_use]
     pub fn read(line: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let number = |key| line(key).and_then(|text| text.parse().ok());
@@ -59,8 +59,7 @@ pub fn tool(version: &Version) -> &'static str {
     }
 }
 
-/// The shell function `restore_data`, which makes a member's data in the folder `restoring` of its data directory. What it needs
-/// is said in it.
+/// The shell function `restore_data`, which makes a member's data in the folder `restoring` of its data directory. The script documents its inputs.
 #[must_use]
 pub fn script() -> &'static str {
     include_str!("restoring/restore_data.sh")

@@ -28,7 +28,7 @@ const OURS: [&str; 5] = [
     "/var/lib/etcd-restore",
 ];
 
-/// What a server takes snapshots with.
+/// The settings of a server's scheduled snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scheduled {
     /// When, as systemd's calendar expression.
@@ -105,19 +105,19 @@ pub fn service_name(cluster: &ClusterName) -> String {
     format!("etcd-snapshot@{cluster}.service")
 }
 
-/// Where the timer stands.
+/// The path of the timer unit.
 #[must_use]
 pub fn timer_file(cluster: &ClusterName) -> String {
     unit_path(&timer_name(cluster))
 }
 
-/// Where the service stands.
+/// The path of the service unit.
 #[must_use]
 pub fn service_file(cluster: &ClusterName) -> String {
     unit_path(&service_name(cluster))
 }
 
-/// Where the script stands: `root`, 0755.
+/// The path of the script: `root`, 0755.
 #[must_use]
 pub fn script_file(layout: &Layout) -> String {
     format!("{}/scheduled-snapshot", layout.etc_dir())

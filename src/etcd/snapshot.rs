@@ -20,12 +20,12 @@ const SECTOR: u64 = 512;
 /// Bytes that are read at once.
 const PIECE: usize = 256 * 1024;
 
-/// What a snapshot file is.
+/// The properties of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// Bytes of the file.
     pub size: u64,
-    /// SHA-256 of the file, checksum included, in hexadecimal: what `sha256sum` says.
+    /// SHA-256 of the file, checksum included, in hexadecimal, as `sha256sum` prints it.
     pub sha256: String,
     /// The revision of the newest change in it.
     pub revision: i64,
@@ -59,7 +59,7 @@ pub enum SnapshotError {
     Foreign {
         /// The file.
         path: String,
-        /// What is wrong.
+        /// The reason.
         why: &'static str,
     },
     /// It is a database without the checksum, or not all of it.
@@ -80,9 +80,9 @@ pub enum SnapshotError {
     Damaged {
         /// The file.
         path: String,
-        /// What it should be.
+        /// The expected checksum.
         wanted: String,
-        /// What it is.
+        /// The actual checksum.
         found: String,
     },
 }
@@ -100,7 +100,7 @@ impl SnapshotError {
     }
 }
 
-/// Takes the checksums of a snapshot as it goes by, in flat memory.
+/// Computes the checksums of a streamed snapshot, in constant memory.
 pub struct Checking {
     whole: Context,
     database: Context,
@@ -124,7 +124,7 @@ impl Checking {
     pub fn update(&mut self, bytes: &[u8]) {
         self.whole.update(bytes);
         self.size += bytes.len() as u64;
-        // What may be the checksum itself is held back.
+        // The last bytes may be the checksum itself, so they are held back.
         if bytes.len() >= CHECKSUM {
             self.database.update(&self.tail);
             let (body, tail) = bytes.split_at(bytes.len() - CHECKSUM);
@@ -141,7 +141,7 @@ impl Checking {
     /// Size and SHA-256 of all of it, if it is whole.
     ///
     /// # Errors
-    /// [`SnapshotError::Cut`], [`SnapshotError::Damaged`]; `path` stands in them.
+    /// [`SnapshotError::Cut`], [`SnapshotError::Damaged`]; both name `path`.
     pub fn finish(self, path: &str) -> Result<(u64, String), SnapshotError> {
         let size = self.size;
         if size % SECTOR != CHECKSUM as u64 {
@@ -162,7 +162,7 @@ impl Checking {
     }
 }
 
-/// What is written down in a snapshot's database.
+/// The metadata in a snapshot's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inside {
     /// The revision of the newest change in it.
@@ -184,7 +184,7 @@ pub fn read(path: &Path) -> Result<Facts, SnapshotError> {
         source,
     };
     let mut file = open(path)?;
-    // What it is comes first: of a photograph nobody wants to hear that it is cut.
+    // Check the format first, so that a file of another kind is not reported as truncated.
     database::Database::open(&mut file).map_err(|error| foreign(&name, error))?;
     let mut checking = Checking::default();
     file.seek(SeekFrom::Start(0)).map_err(unreadable)?;

@@ -4,10 +4,9 @@
 //! Without one it may start only with a permit, and only once: the guard removes the permit durably before etcd is
 //! executed. A founded member whose data directory is gone would otherwise found a second cluster, or vote twice.
 //!
-//! The guard runs twice at each start: as root, to decide and to remove permits (`prepare`), and as the member's main
-//! process, which becomes etcd (`run`). So a refusal is the main process's own exit status, 78, and systemd can be told
-//! not to restart on that one (it looks at nobody else's). As root it also sees to the cluster's names in `/etc/hosts`:
-//! see [`hosts_file::watcher`].
+//! The guard runs twice at each start: as root, to decide and to remove permits (`prepare`), and as the member's main process, which becomes etcd
+//! (`run`). So a refusal is the main process's exit status, 78. Only that process's status can tell systemd not to restart. As root it also sees to
+//! the cluster's names in `/etc/hosts`: see [`hosts_file::watcher`].
 
 use super::layout::{Layout, ServerPath};
 use super::release::Arch;
@@ -19,7 +18,7 @@ use crate::host::{PRIVILEGE, hosts_file};
 /// The exit status of a refused start (`EX_CONFIG`).
 pub const REFUSED_STATUS: u8 = 78;
 
-/// What goes into a service unit beside the layout.
+/// The inputs of a service unit, apart from the layout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitSpec {
     /// The etcd binary.

@@ -95,7 +95,7 @@ impl fmt::Display for VersionWarning {
     }
 }
 
-/// What a change of a member's version is.
+/// The kind of a change of a member's version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionChange {
     /// The same version.
@@ -115,29 +115,29 @@ pub enum VersionRefusal {
          apply"
     )]
     Downgrade {
-        /// What runs.
+        /// The running version.
         from: Version,
-        /// What is wanted.
+        /// The desired version.
         to: Version,
     },
     /// More than one minor version at once.
     #[error("etcd upgrades one minor version at a time: go from {from} to the latest {next} first, then on to {to}")]
     SkipsMinor {
-        /// What runs.
+        /// The running version.
         from: Version,
-        /// What is wanted.
+        /// The desired version.
         to: Version,
         /// The minor version to go to first, like "3.6".
         next: String,
     },
-    /// What runs is too old for the next minor version.
+    /// The running patch level is too old for the next minor version.
     #[error(
         "etcd {from} is too old to be upgraded to {to}. Set `version` to {floor} or a later patch level first, and apply. Then go on to {to}"
     )]
     SourceTooOld {
-        /// What runs.
+        /// The running version.
         from: Version,
-        /// What is wanted.
+        /// The desired version.
         to: Version,
         /// The oldest patch level that may be upgraded.
         floor: Version,
@@ -191,7 +191,7 @@ impl Version {
         (self.0.major, self.0.minor) > (3, Minor::NEWEST.number())
     }
 
-    /// What is to be said about this version, if anything.
+    /// The warning about this version, if any.
     #[must_use]
     pub fn warning(&self) -> Option<VersionWarning> {
         let version = self.clone();
@@ -210,10 +210,10 @@ impl Version {
         Some(VersionWarning::BelowFloor { version, floor })
     }
 
-    /// What going from this version to `to` is.
+    /// Classifies the change from this version to `to`.
     ///
     /// # Errors
-    /// [`VersionRefusal`] if etcd doesn't stand it.
+    /// [`VersionRefusal`] if etcd doesn't support the change.
     pub fn change_to(&self, to: &Self) -> Result<VersionChange, VersionRefusal> {
         if self == to {
             return Ok(VersionChange::None);

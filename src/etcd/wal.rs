@@ -92,7 +92,7 @@ mod tests {
         assert!(head.len() <= HEAD);
         assert_eq!(member_id(&head), Some(0x8e9e_05c5_2164_694d));
         for cut in 0..head.len() {
-            // What is cut off says nothing, or the same; it never panics.
+            // A truncated file gives the same ID or none, and never panics.
             assert!(member_id(&head[..cut]).is_none_or(|id| id == 0x8e9e_05c5_2164_694d));
         }
         assert_eq!(member_id(&[0xff; HEAD]), None);

@@ -1,7 +1,7 @@
 //! Configuration files as servers have them. PURE.
 //!
-//! A server may send any file, so all that one can cost is bounded: its length, how deep it nests, and how much its aliases repeat. An alias stands
-//! for all that its anchor stands for, so a file of ten kilobytes can be one of gigabytes. No file for etcd or k3s was ever written in this way.
+//! A server may send any file, so all that one can cost is bounded: its length, how deep it nests, and how much its aliases repeat. An alias repeats
+//! all of its anchor, so a file of ten kilobytes can expand to gigabytes. No file for etcd or k3s was ever written in this way.
 //!
 //! etcd turns its file into JSON and reads that. So do we: [`Options`] are an object of JSON.
 
@@ -32,7 +32,7 @@ pub enum YamlError {
     /// It nests too deep.
     #[error("its lists and sections nest deeper than {DEEPEST} levels")]
     TooDeep,
-    /// Its aliases stand for too much.
+    /// Its aliases expand to too much data.
     #[error("its aliases repeat too much of it")]
     Repeats,
     /// It has two values for one option.
@@ -74,7 +74,7 @@ pub fn options(text: &str) -> Result<Options, YamlError> {
 struct Open {
     holds: Holds,
     anchor: usize,
-    /// What had been left of the budget when it began.
+    /// The remaining budget when it began.
     left: usize,
 }
 
@@ -84,7 +84,7 @@ enum Holds {
     Section(Options, Option<String>),
 }
 
-/// A value that aliases may stand for, and what it took of the budget.
+/// A value that aliases can repeat, and its cost in the budget.
 struct Anchored {
     value: Value,
     size: usize,
@@ -142,7 +142,7 @@ impl Reader {
                 }
                 Event::SequenceEnd | Event::MappingEnd => self.end(),
                 Event::Alias(anchor) => {
-                    // An alias inside its own anchor stands for something without end.
+                    // An alias inside its own anchor would expand forever.
                     let Some(Anchored { value, size }) = self.anchors.get(&anchor) else {
                         return Err(YamlError::Repeats);
                     };

@@ -162,7 +162,7 @@ fn of_servers(arguments: &[Value], services: &[Service]) -> Result<Value, Functi
     }
 }
 
-/// The servers by name, if their networks are known. What else is known of them is checked as a cluster's servers are.
+/// The servers by name, if their networks are known. Their other known attributes get the same checks as a cluster's servers.
 fn checked(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, FunctionError> {
     if servers.is_unknown() {
         return Ok(None);

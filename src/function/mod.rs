@@ -162,7 +162,7 @@ fn parameters() -> Vec<Parameter> {
     ]
 }
 
-/// What the viewer sees; `None` while an address is unknown.
+/// The viewer's addresses for all servers; `None` while an address is unknown.
 fn view(arguments: &[Value]) -> Result<Option<View>, FunctionError> {
     let [servers, viewer] = arguments else {
         return Err(FunctionError {

@@ -1,4 +1,4 @@
-//! What a script answers: values by key. PURE.
+//! A script's answers: values by key. PURE.
 //!
 //! A script answers by the functions of `answers.sh` alone. Each answer is a line that begins with the frame's nonce, which no other program on
 //! the server knows. So neither a value nor a stray line of another program can make or change an answer. This is the one place where answers
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(answers(&said(MOST_KEYS + 1)), Err(AnswerFault::TooMany));
     }
 
-    /// What a shell tells when it is given these values by `call`.
+    /// Runs `call` with these values in a shell, and decodes the answers.
     fn told(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> Answers {
         let script = format!("LC_ALL=C; export LC_ALL; set -eu\n{FUNCTIONS}tell_mark=mark-\n{call}");
         let mut command = Command::new(shell[0]);

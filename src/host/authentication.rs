@@ -13,7 +13,7 @@ use crate::platform::Socket;
 
 const PINNED: &str = "the pinned host key";
 
-/// What a machine showed in the handshake.
+/// The host key that a machine showed in the handshake.
 #[derive(Clone, Debug)]
 pub(super) struct Shown {
     pub(super) key: HostKey,
@@ -78,7 +78,7 @@ pub(super) fn establish(
     Ok((session, Shown { key, unused }))
 }
 
-/// What is known of the machine's keys. The known_hosts files are read for a pinned key too: they may revoke it.
+/// Collects the machine's known host keys. The known_hosts files are read for a pinned key too: they may revoke it.
 fn known_keys(target: &Target, seen_before: Option<&HostKey>) -> Result<Known, ConnectError> {
     let unusable = |detail: String| ConnectError::HostKeySource {
         server: target.to_string(),
@@ -201,7 +201,7 @@ fn judge_with_authorities(
     })
 }
 
-/// Tries the credentials in order. What the server accepts is only asked for when all failed: it costs a round trip.
+/// Tries the credentials in order. Asks for the server's methods only after all have failed, since that costs a round trip.
 fn authenticate(
     session: &impl Transport,
     target: &Target,

@@ -1,4 +1,4 @@
-//! What a machine's clock says, from a script that prints `date_first=$(date +%s.%N)` at its begin and `date_last=…` at its end. PURE.
+//! Reads a machine's clock from a script that prints `date_first=$(date +%s.%N)` first and `date_last=…` last. PURE.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -19,7 +19,7 @@ pub struct ClockOffset {
 impl ClockOffset {
     /// From what the script printed and when the answer was there by our clock. `None` if there are no dates in it.
     ///
-    /// What the answer took besides the script's own run was spent on the way, half of it in each direction.
+    /// Counts the time outside the script as network delay, half in each direction.
     pub fn of(output: &Output, received: SystemTime) -> Option<Self> {
         let (first, _) = output.value("date_first").and_then(milliseconds)?;
         let (last, exact) = output.value("date_last").and_then(milliseconds)?;

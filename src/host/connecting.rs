@@ -206,7 +206,7 @@ pub(super) async fn log_in(
             step: "shaking hands",
             detail: error.to_string(),
         })?
-        // What libssh2 makes of an end that is our doing says nothing.
+        // If we ended the connection, our reason says more than libssh2's error.
         .map_err(|error| match fate.ended() {
             Some(reason) => LoginFailure::from(ConnectError::Broken {
                 server: server.clone(),

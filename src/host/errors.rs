@@ -1,4 +1,4 @@
-//! What can go wrong on the way to a machine.
+//! Errors of connections, scripts, tunnels and uploads.
 //!
 //! Every message names the machine, says what was seen, and what to do where that isn't plain.
 
@@ -17,7 +17,7 @@ pub enum ConnectError {
         server: String,
         /// The name that was looked up.
         host: String,
-        /// What the resolver said.
+        /// The resolver's message.
         detail: String,
     },
     /// Nothing listens there, or there is no way there.
@@ -27,7 +27,7 @@ pub enum ConnectError {
     Unreachable {
         /// `user@host:port`.
         server: String,
-        /// What the system said.
+        /// The operating system's error.
         detail: String,
     },
     /// No answer within the time given.
@@ -35,7 +35,7 @@ pub enum ConnectError {
     TimedOut {
         /// `user@host:port`.
         server: String,
-        /// What was being waited for.
+        /// The step that timed out.
         step: &'static str,
         /// How long.
         waited: Duration,
@@ -45,9 +45,9 @@ pub enum ConnectError {
     Broken {
         /// `user@host:port`.
         server: String,
-        /// What was being done.
+        /// The step that failed.
         step: &'static str,
-        /// What libssh2 said.
+        /// libssh2's message.
         detail: String,
     },
     /// A machine of which no key is known.
@@ -110,7 +110,7 @@ pub enum ConnectError {
         /// The key that it showed.
         seen: Box<HostKey>,
     },
-    /// What should say which host key is right can't be read.
+    /// The source of the known host keys can't be read.
     #[error("{server}: {detail}")]
     HostKeySource {
         /// `user@host:port`.
@@ -136,7 +136,7 @@ pub enum ConnectError {
         /// The methods that the server names.
         offered: String,
     },
-    /// None of the credentials could be tried: what is wrong with them is wrong here, and waiting changes nothing.
+    /// None of the credentials could be tried. The fault is local, so a retry won't help.
     #[error(
         "{server}: nothing to log in with: {}. The server accepts: {offered}. Nothing was sent. Set the credentials right in `ssh`",
         if .tried.is_empty() { "no credentials were given".to_owned() } else { .tried.join("; ") }
@@ -154,7 +154,7 @@ pub enum ConnectError {
     Bastion {
         /// `user@host:port`.
         server: String,
-        /// What went wrong there.
+        /// The error of that connection.
         #[source]
         source: Box<ConnectError>,
     },
@@ -165,7 +165,7 @@ pub enum ConnectError {
         server: String,
         /// The bastion.
         bastion: String,
-        /// What it said.
+        /// The error message.
         detail: String,
     },
     /// Patience ran out.
@@ -309,7 +309,7 @@ pub enum RunError {
         server: String,
         /// The script's title.
         title: String,
-        /// What was too much, and how much is allowed.
+        /// Names the limit that was exceeded, and its size.
         excess: String,
     },
     /// No result within the script's time. It may still be running over there.
@@ -334,7 +334,7 @@ pub enum RunError {
         /// The last lines of its standard error (or output, where that is empty).
         last_lines: String,
     },
-    /// What the script answered can't be used. What it did is done.
+    /// The script ran, but its answer can't be used.
     #[error(
         "{server}: the answer of \"{title}\" can't be used: {fault}. Either the server is damaged, or it is not the server that you think"
     )]
@@ -357,7 +357,7 @@ pub enum RunError {
 }
 
 impl RunError {
-    /// Whether the server is not reached, or no longer: what was sent may have run there all the same.
+    /// Whether the connection failed or was lost. The script may still have run.
     pub fn is_of_the_connection(&self) -> bool {
         matches!(
             self,
@@ -372,14 +372,14 @@ pub enum TunnelError {
     /// There is no connection.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The machine refused to open it, or nobody listens there.
+    /// The machine refused to open it, or no process listens there.
     #[error("{server}: no tunnel to {address} there: {detail}")]
     Refused {
         /// `user@host:port`.
         server: String,
         /// `address:port` on the machine.
         address: String,
-        /// What it said.
+        /// The error message.
         detail: String,
     },
     /// The user asked to stop.
@@ -412,9 +412,9 @@ pub enum UploadError {
         server: String,
         /// Remote path.
         path: String,
-        /// What it should be, in hex.
+        /// The expected checksum, in hex.
         expected: String,
-        /// What it is, in hex.
+        /// The actual checksum, in hex.
         seen: String,
     },
     /// The connection ended, or the user asked to stop, in the middle; nothing was put in place.

@@ -1,4 +1,4 @@
-//! What a machine says about itself. PURE but for [`Host::facts`].
+//! Collects facts about a machine. PURE but for [`Host::facts`].
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -11,7 +11,7 @@ use super::output::Output;
 use super::said;
 use super::script::Script;
 
-/// What a machine says about itself.
+/// The facts that a machine reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// `ID` of `/etc/os-release`: `debian`, `rhel`, `alpine`, … Empty where there is none.
@@ -24,7 +24,7 @@ pub struct Facts {
     pub arch: String,
     /// `uname -r`.
     pub kernel: String,
-    /// What starts services.
+    /// The machine's service manager.
     pub init_system: InitSystem,
     /// The settings of the sandbox that the machine can't apply. `None` if it could not be tried.
     pub sandbox_omits: Option<Vec<String>>,
@@ -40,11 +40,11 @@ pub struct Facts {
     pub clock_offset_ms: i64,
     /// `clock_offset_ms` may be wrong by as much: half of what the answer took on its way, and a second where the machine's `date` knows no parts of one.
     pub clock_uncertainty_ms: i64,
-    /// What cloud-init is doing; `None` where there is none.
+    /// The state of cloud-init; `None` if the machine has none.
     pub cloud_init: Option<CloudInit>,
 }
 
-/// What starts services.
+/// The machine's service manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitSystem {
     /// systemd, with its version.
@@ -61,7 +61,7 @@ pub enum InitSystem {
     Other(String),
 }
 
-/// What cloud-init is doing.
+/// The state of cloud-init.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudInit {
     /// It still works on this boot: wait.

@@ -22,7 +22,7 @@ pub struct FileSpec {
     pub mode: u32,
     /// `user:group`, names or numbers.
     pub owner: String,
-    /// What it holds. Any bytes.
+    /// The contents, which may be any bytes.
     pub contents: Contents,
 }
 
@@ -38,7 +38,7 @@ impl FileSpec {
     }
 }
 
-/// What a file holds. `Debug` shows its length only.
+/// The bytes of a file. `Debug` shows its length only.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Contents(Vec<u8>);
 
@@ -62,8 +62,8 @@ impl Contents {
     }
 }
 
-/// How every script writes files: `write_text` for one of its own, and what [`put`] needs. A shell whose `printf` is a program of its own would show the
-/// text in its argument list; and a temporary file is never one that somebody else has put there (`set -C`).
+/// The shell functions that write files: `write_text`, and those that [`put`] needs. An external `printf` would show the text in its argument list.
+/// `set -C` refuses a temporary file that another user has put there.
 pub(super) const FUNCTIONS: &str = include_str!("files.sh");
 
 /// The text that writes these files, whose paths differ. On a failure none of the temporary files stays, and the script ends.

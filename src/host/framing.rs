@@ -43,7 +43,7 @@ const LOOP: &str = concat!(
     "exec 3>&1 4>&2; ",
     "code=$( { { framed <&6 | drained >&3; } 2>&1 | drained >&4; } 5>&1 ); ",
     "printf \"\\n%s>%s\\n\" \"$nonce\" \"$code\"; printf \"\\n%s>\\n\" \"$nonce\" >&2; ",
-    // What the script left of its input is no frame.
+    // Input that the script left unread must not be parsed as a frame.
     "[ \"$mode\" = input ] && exit 0; ",
     "done"
 );
@@ -148,7 +148,7 @@ impl Frame {
         Marked::new(start.into_bytes(), end.into_bytes(), most)
     }
 
-    /// What the script's answers begin with.
+    /// The prefix of the script's answers.
     pub fn mark(&self) -> &str {
         &self.nonce
     }
@@ -215,7 +215,7 @@ mod tests {
     use proptest::prelude::*;
     use std::process::{Command, Stdio};
 
-    /// What a shell answers to some frames, without SSH.
+    /// Sends frames to a local shell, and returns its output.
     fn converse(shell: &[&str], input: &[u8]) -> (Vec<u8>, Vec<u8>) {
         let mut child = Command::new(shell[0])
             .args(&shell[1..])
@@ -234,7 +234,7 @@ mod tests {
         (output.stdout, output.stderr)
     }
 
-    /// What both streams come to.
+    /// Decodes both streams.
     fn answer(frame: &Frame, stdout: &[u8], stderr: &[u8]) -> Option<Output> {
         let [mut out, mut err] = [frame.stream(1 << 20), frame.stream(1 << 20)];
         out.take(stdout).expect("not too much");

@@ -30,8 +30,8 @@ pub type Tunnel = Near;
 pub struct ConnectOptions {
     /// All of it, bastions included, must be done within this time.
     pub timeout: Duration,
-    /// Whether to keep trying until then, as with a machine that is only being created: nothing listens yet, no key is written yet.
-    /// Whatever a wrong host key says is never retried.
+    /// Whether to keep trying until then, as with a machine that is only being created: nothing listens yet, no key is written yet. A wrong host key
+    /// is never retried.
     pub retry: bool,
 }
 
@@ -69,7 +69,7 @@ pub struct Host {
 #[derive(Default)]
 struct Slot {
     connection: tokio::sync::Mutex<Option<Connection>>,
-    /// What the machine showed at first: within one run its key may not change.
+    /// The first host key that the machine showed. It must not change within one run.
     shown: OnceLock<Shown>,
 }
 
@@ -252,7 +252,7 @@ impl Hosts {
     }
 }
 
-/// What a connection is first used for.
+/// The first use of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Destination,
@@ -291,7 +291,7 @@ impl Host {
             return Err(self.explain(script.title(), ShellError::Cancelled));
         }
         let connection = self.connection().await?;
-        // One line a step: what a user waits for, and where.
+        // One line for each step, so users see which server and step they wait for.
         tracing::info!(server = %self.target, "{}", script.title());
         #[cfg(feature = "acceptance")]
         super::recorded::keep(&self.target, script);

@@ -30,7 +30,7 @@ pub fn hosts_age(said: &Output) -> Duration {
     Duration::from_secs(seconds.unwrap_or(0))
 }
 
-/// What comes before the cluster's name in the first line of any cluster's block.
+/// The text before the cluster's name in the first line of a block.
 const BEGIN_PREFIX: &str = "# BEGIN etcd cluster ";
 
 /// The first line of the cluster's block, without line end.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::known_hosts::HostKey;
 
-/// What an OpenSSH private key starts with, once decoded.
+/// The first bytes of a decoded OpenSSH private key.
 const MAGIC: &[u8] = b"openssh-key-v1\0";
 
 /// A key to log in with, by its public part.

@@ -52,7 +52,7 @@ impl HostKey {
         &self.blob
     }
 
-    /// The OpenSSH line, `ssh-ed25519 AAAA…`: what is pinned.
+    /// The OpenSSH line, `ssh-ed25519 AAAA…`. Keys are pinned in this form.
     pub fn line(&self) -> String {
         format!("{} {}", self.algorithm, STANDARD.encode(&self.blob))
     }
@@ -166,7 +166,7 @@ impl Names {
     }
 }
 
-/// The name under which a machine stands in known_hosts: the host, or `[host]:port` for another port than 22.
+/// The name under which a machine appears in known_hosts: the host, or `[host]:port` for another port than 22.
 pub fn lookup_name(host: &str, port: u16) -> String {
     let host = host.to_ascii_lowercase();
     if port == 22 { host } else { format!("[{host}]:{port}") }
@@ -200,7 +200,7 @@ fn matches(pattern: &str, name: &str) -> bool {
     pattern[at_pattern..].iter().all(|&byte| byte == b'*')
 }
 
-/// What is known of one machine's keys.
+/// The trusted and revoked keys of one machine.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
     right: Vec<(HostKey, String)>,
@@ -209,7 +209,7 @@ pub struct Known {
     unused: Vec<String>,
 }
 
-/// What to think of the key that a machine showed.
+/// The result of checking a machine's host key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It is known.
@@ -244,7 +244,7 @@ pub struct UnreadableRevocation {
 }
 
 impl Known {
-    /// What `entries` say of the machine.
+    /// Collects the `entries` that apply to the machine.
     ///
     /// # Errors
     /// If a line may revoke a key and can't be read, whichever machine it is about.

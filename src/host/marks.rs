@@ -1,4 +1,4 @@
-//! One stream of a shell, taken in piece by piece: what stands between a frame's marks, and no more of it than is allowed. PURE.
+//! Reads one stream of a shell in pieces, and keeps the text between a frame's marks, up to a limit. PURE.
 //!
 //! The search goes on where it stopped, so each byte is looked at once, however small the pieces are.
 
@@ -6,14 +6,14 @@ use std::fmt;
 
 use memchr::memmem::find;
 
-/// What may come before the start mark: what login scripts print. A long greeting has some 10 kB.
+/// The limit on output before the start mark, which comes from login scripts. A long greeting has some 10 kB.
 pub const MOST_BEFORE: usize = 256 << 10;
 /// The most on standard output. The longest answer is that of a status where 10,000 connections are held to a member's port for peers and
 /// the server keeps 5,000 snapshots: 1 MB.
 pub const MOST_OUTPUT: usize = 2 << 20;
 /// The most on standard error: some hundred lines, from scripts that fail.
 pub const MOST_ERRORS: usize = 1 << 20;
-/// What is kept of what came before the start mark: where there is none, sudo's words are in it.
+/// How many bytes before the start mark are kept. If the mark never comes, they have sudo's error.
 const KEPT: usize = 16 << 10;
 /// An exit code and the end of its line.
 const LONGEST_WORD: usize = 16;
@@ -78,7 +78,7 @@ impl Marked {
         }
     }
 
-    /// Takes in what came next. What follows the line of the end mark is dropped.
+    /// Takes the next piece. Drops everything after the line of the end mark.
     ///
     /// # Errors
     /// [`Excess`]; nothing more may be taken in then.
@@ -163,12 +163,12 @@ impl Marked {
         self.stage != Stage::Before
     }
 
-    /// What there is of it so far: before the start mark the last of what came, after that everything since.
+    /// The bytes after the start mark. Until that mark comes, the most recent bytes.
     pub fn so_far(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// What stands between the marks, and what follows the end mark on its line. `None` while the end mark is not there yet.
+    /// The text between the marks, and the rest of the end mark's line. `None` while the end mark is not there yet.
     pub fn text(&self) -> Option<(&[u8], &[u8])> {
         let Stage::Ended(at, length) = self.stage else {
             return None;
@@ -200,7 +200,7 @@ mod tests {
         Ok((marked.has_begun(), text))
     }
 
-    /// What a stream comes to, read as a whole and without any of the above.
+    /// A reference implementation that reads the whole stream at once.
     fn expected(stream: &[u8]) -> Outcome {
         let at = |bytes: &[u8], mark: &[u8]| bytes.windows(mark.len()).position(|window| window == mark);
         let Some(start) = at(stream, b"ab<\n") else {

@@ -61,7 +61,7 @@ const LONGEST: usize = 35_000;
 const PASSED_OVER: [u8; 2] = [2, 4];
 const KEXINIT: u8 = 20;
 
-/// What a server offers (`SSH_MSG_KEXINIT`; RFC 4253, 7.1).
+/// The algorithms that a server offers (`SSH_MSG_KEXINIT`; RFC 4253, 7.1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
     key_exchanges: Vec<String>,
@@ -71,7 +71,7 @@ pub struct Offer {
     macs: [Vec<String>; 2],
 }
 
-/// What the first bytes of a server came to.
+/// The result of parsing a server's first bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reading {
     /// More has to come.
@@ -87,9 +87,9 @@ pub enum Reading {
 pub struct Gap {
     /// The kind.
     pub kind: &'static str,
-    /// What the server offers.
+    /// The algorithms that the server offers.
     pub offered: Vec<String>,
-    /// What this side takes.
+    /// The algorithms that the provider accepts.
     pub taken: &'static [&'static str],
 }
 

@@ -1,4 +1,4 @@
-//! What is mounted below folders, and deleting without going through it. PURE.
+//! Finds mounts below folders, and deletes without crossing them. PURE.
 
 /// Shell functions: `mounts`, `decode`, `nothing_mounted_below`, `delete_trees`. They need [`super::ANSWERS`], which every script has.
 pub const MOUNTS: &str = include_str!("mounts.sh");

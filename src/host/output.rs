@@ -1,11 +1,11 @@
-//! What came of a script. PURE.
+//! The result of a script. PURE.
 
 use std::time::Duration;
 
 use super::answers::{AnswerFault, Answers};
 use super::errors::last_lines;
 
-/// What came of a script.
+/// The result of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
     /// Standard output, without the script's answers.
@@ -32,7 +32,7 @@ impl Output {
         }
     }
 
-    /// What a script says that writes nothing but these answers, a line each.
+    /// The output of a script that prints only these answers, one on each line.
     #[cfg(test)]
     pub(crate) fn of_answers(answers: &str) -> Self {
         Self::new(answers, String::new(), 0, "")

@@ -1,4 +1,4 @@
-//! What keeps root from running or touching what other users could have put there. PURE.
+//! Keeps root from running or touching files that other users could have planted. PURE.
 
 /// Shell functions: `without_root`, `as_owner`, `others_write`, `alone_on`.
 pub const PRIVILEGE: &str = include_str!("privilege.sh");
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(loose(&rooted.at("a//./b/../b/program")), "");
         symlink("b\n/program", rooted.at("a/line")).expect("made");
         assert_ne!(loose(&rooted.at("a/line")), "");
-        // What is not there yet is what its folders are.
+        // A path that does not exist yet is judged by its parent folders.
         assert_eq!(loose(&rooted.at("a/none/at/all")), "");
         mode("a", 0o777);
         assert_eq!(

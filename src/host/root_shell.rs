@@ -19,7 +19,7 @@ use super::said::{last_lines, text};
 use super::script::Script;
 use super::target::Sudo;
 
-/// What is read at once.
+/// The size of one read.
 const PIECE: usize = 16 * 1024;
 
 /// Why a script has no output, before anybody's names are put to it.
@@ -149,7 +149,7 @@ pub(super) struct Open {
     answered: bool,
 }
 
-/// What has come of a script's answer.
+/// The part of a script's answer that has arrived.
 pub(super) struct Answer {
     mark: String,
     stdout: Marked,
@@ -219,7 +219,7 @@ impl Open {
             tokio::select! {
                 result = &mut sending, if !sent => match result {
                     Ok(()) => sent = true,
-                    // What it said before it ended is worth reading.
+                    // The shell's last output may explain why it ended.
                     Err(_) => {
                         let said = drain(&mut self.command.stderr, &mut answer.stderr, &mut err);
                         let _ = timeout(Duration::from_secs(2), said).await;

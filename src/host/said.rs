@@ -1,10 +1,10 @@
-//! What a server or a program on it said, as it stands in our messages: of bounded length, and never on a line of its own making. PURE.
+//! Quotes a server's output in our messages. The length is bounded, and further lines are indented. PURE.
 //!
-//! What a terminal could take for more than text is not taken out here but where messages leave for Terraform, for all of them.
+//! Control characters stay here. `plugin/text.rs` removes them from all messages to Terraform.
 
 /// The most of one line that is shown.
 const LONGEST: usize = 400;
-/// What begins every further line, so that none of them looks like one of Terraform's own. Terraform leaves such lines as they are.
+/// The prefix of each further line, so that none looks like Terraform's own output. Terraform leaves such lines as they are.
 const INDENT: &str = "\n  ";
 
 /// The text of bytes, of no more bytes than they are: where they are no UTF-8 there are question marks.
@@ -40,7 +40,7 @@ pub fn names(texts: &[String]) -> Vec<String> {
     texts.iter().map(|text| name(text)).collect()
 }
 
-/// The last `count` lines that hold anything, the first of them where it stands, the others indented.
+/// The last `count` lines that are not blank. All but the first are indented.
 pub(super) fn last_lines(text: &str, count: usize) -> String {
     let filled = |line: &&str| !line.trim().is_empty();
     let mut lines: Vec<String> = text.lines().rev().filter(filled).take(count).map(one_line).collect();

@@ -13,8 +13,8 @@ use super::shell::{is_variable_name, quote, without_comments};
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A script for a POSIX shell (dash and busybox too), run by root with `set -eu`, `LC_ALL=C`, `umask 077`, in `/`, with nothing on its standard
-/// input. It travels over standard input and so is in no argument list. What it leaves running must have its output redirected, or
-/// the script doesn't end. It answers by `tell` and its like, see `answers`.
+/// input. It travels over standard input and so is in no argument list. Background processes must redirect their output, or the script doesn't end.
+/// It answers by `tell` and its like, see `answers`.
 ///
 /// `Debug` shows the title only.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// An empty script. The title stands in logs and errors, as in "`title` failed with exit code 1".
+    /// An empty script. The title appears in logs and errors, as in "`title` failed with exit code 1".
     pub fn new(title: impl Into<String>) -> Self {
         Self {
             title: title.into(),
@@ -37,7 +37,7 @@ impl Script {
         }
     }
 
-    /// What it is called.
+    /// The script's name in logs and errors.
     pub fn title(&self) -> &str {
         &self.title
     }
@@ -240,7 +240,7 @@ mod tests {
                 std::fs::read(path("text")).expect("there").starts_with(b"it's"),
                 "{shell:?}"
             );
-            // The same one twice: the last one stands.
+            // If a file is written twice, the last write wins.
             let (_, stdout, _) = run(shell, &Script::new("write").write_file(&other).write_file(&files[0]));
             assert_eq!(stdout.matches("changed-file[]=").count(), 2, "{shell:?}: {stdout}");
             assert!(

@@ -100,9 +100,9 @@ pub enum Credential {
     PrivateKey {
         /// The key's text.
         key: Secret,
-        /// What it is encrypted with.
+        /// The passphrase of an encrypted key.
         passphrase: Option<Secret>,
-        /// What an authority has signed for this key: the text of a file such as `id_ed25519-cert.pub`.
+        /// The key's certificate: the text of a file such as `id_ed25519-cert.pub`.
         certificate: Option<String>,
     },
     /// A password; given to `keyboard-interactive` too.

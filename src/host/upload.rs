@@ -17,7 +17,7 @@ use super::shell::quote;
 
 /// Bytes that are read and sent at once.
 const PIECE: usize = 256 * 1024;
-/// How long the machine may take to take one piece: a disk that stands still for so long has failed.
+/// How long the machine may take to accept one piece. A disk that stalls longer has failed.
 const STALL: Duration = Duration::from_secs(60);
 
 /// A local file and where it goes.
@@ -29,13 +29,13 @@ pub struct Upload {
     pub to: String,
     /// Permission bits, `0o755` for example.
     pub mode: u32,
-    /// What the file's sha256 must be over there, in lower-case hex.
+    /// The expected SHA-256 of the file on the server, in lower-case hex.
     pub sha256: String,
     /// Whether to look first if the machine has it already: a round trip. A caller who knows says `false`.
     pub look_first: bool,
 }
 
-/// What came of an upload.
+/// The result of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadOutcome {
     /// The machine had it.
@@ -64,7 +64,7 @@ impl Host {
         self.upload_from(file, upload).await
     }
 
-    /// As [`Self::upload`], from any reader; `upload.from` only stands in messages, and nothing is looked for first.
+    /// As [`Self::upload`], from any reader; `upload.from` only appears in messages, and nothing is looked for first.
     ///
     /// # Errors
     /// [`UploadError`]; nothing is in place then.

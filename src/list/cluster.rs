@@ -58,7 +58,7 @@ impl Clusters {
     }
 }
 
-/// Plain JSON of a value; what is null is left out.
+/// Plain JSON of a value, without null attributes.
 fn json(value: &Value) -> serde_json::Value {
     match value {
         Value::Null | Value::Unknown => serde_json::Value::Null,
@@ -133,7 +133,7 @@ impl List for Clusters {
             if request.with_resource {
                 let import = ImportRequest { id: None, identity };
                 let imported = self.resource.import(context, import).await;
-                // What can't be read back now may be in another run: it is listed all the same.
+                // List it even if reading it back failed: a later run may succeed.
                 found.resource = Some(imported.state).filter(|state| !state.is_null());
                 found.diagnostics = imported.diagnostics.into_iter().map(as_warning).collect();
             }

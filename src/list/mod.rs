@@ -1,3 +1,3 @@
-//! The list resources, one file each: what could be imported.
+//! The list resources, one file each. They find things to import.
 
 pub mod cluster;

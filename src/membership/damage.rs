@@ -1,11 +1,11 @@
-//! What is wrong with the data of one member, and what can be done about it without harm to its cluster. PURE.
+//! Damage to one member's data, and the repairs that are safe for its cluster. PURE.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::quorum;
 
-/// What is wrong with a member's data.
+/// A kind of damage to a member's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Damage {
     /// bbolt, or the reader of the write-ahead log, gave up on a file.
@@ -74,12 +74,12 @@ impl Damage {
         }
     }
 
-    /// What a member's log says of itself.
+    /// The damage that this code from the member's log means.
     pub fn of_log(code: &str) -> Option<Self> {
         [Self::Files, Self::SetBack].into_iter().find(|one| one.code() == code)
     }
 
-    /// What can be done about it, and whether that is safe now: `healthy` of the `others` take part in the cluster.
+    /// How to repair it, and whether that is safe now: `healthy` of the `others` take part in the cluster.
     pub fn advice(&self, remedy: &Remedy<'_>, others: usize, healthy: usize) -> String {
         let needed = quorum(others);
         if let Self::Doubled { at } = self {
@@ -124,8 +124,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Whose data a server's member has, if it is another server's: `id` is what its etcd answers, or what its data says; `names` has the
-/// servers by the IDs of their members.
+/// Detects data that was copied from another server. `id` comes from the server's etcd or its data; `names` maps member IDs to servers.
 pub fn copied(server: &str, id: u64, names: &BTreeMap<u64, String>) -> Option<Damage> {
     let from = names.get(&id).filter(|name| *name != server)?.clone();
     Some(Damage::Copied { from })

@@ -10,7 +10,7 @@ pub(super) use refusal::port_taken;
 
 use super::quorum;
 
-/// What one founding server was found to hold, before anything was changed.
+/// The observed state of one founding server, before any change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
     /// It could not be observed; the text says why.
@@ -28,7 +28,7 @@ impl Seen {
     }
 }
 
-/// What a server that was reached holds of a cluster of this name.
+/// A reachable server's files of a cluster with this name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
     /// The token that is written down on the server, by an earlier run or by another cluster of this name.
@@ -45,7 +45,7 @@ pub struct Holding {
     pub ports_taken: Vec<(u16, String)>,
 }
 
-/// What to do about founding.
+/// The decision on founding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Founding {
     /// Every server was reached and none holds data: leave a permit on each of these.

@@ -1,4 +1,4 @@
-//! What a look at all members amounts to: whether there is a quorum, what it stands, and what is wrong, in words.
+//! Judges a cluster's health: its quorum, the failures that it tolerates, and its problems.
 
 mod words;
 
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::preflight::{WRITE_REFUSED_MS, percent};
 use super::{SeenVoters, quorum};
 
-/// etcd itself warns from here on (`rafthttp/probing_status.go`): leases and certificates go by clocks.
+/// etcd itself warns from here on (`rafthttp/probing_status.go`): leases and certificates depend on clocks.
 const CLOCKS_APART_MS: i64 = 1000;
 /// At the quota etcd refuses writes.
 const NEARLY_FULL_PERCENT: u64 = 80;
@@ -24,7 +24,7 @@ const LOSSY_PERCENT: f64 = 1.0;
 /// Fewer packets than this say nothing: one that was lost in a short outage was sent again many times.
 const SOME_PACKETS: u64 = 500;
 
-/// What was seen of one member.
+/// The observed state of one member.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Look {
     /// The network of its server.
@@ -33,11 +33,11 @@ pub struct Look {
     pub outbound_only: bool,
     /// Whether the server was reached; if not, why.
     pub unreached: Option<String>,
-    /// What its service does where it does not run, `failed` for example.
+    /// The state of its service if that does not run, such as `failed`.
     pub service: Option<String>,
     /// Why etcd does not answer, or takes part in no quorum.
     pub unhealthy: Option<String>,
-    /// Whether the member list has it as a voter, as a learner, or not at all; `None` as long as nobody could be asked.
+    /// Its role in the member list; `None` if no member could be asked.
     pub standing: Option<Standing>,
     /// The ID of the leader that it knows.
     pub leader: Option<u64>,
@@ -83,7 +83,7 @@ impl From<(u64, f64, u64)> for Fsyncs {
     }
 }
 
-/// What a member is to its cluster.
+/// A member's role in the member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It votes.
@@ -94,7 +94,7 @@ pub enum Standing {
     Stranger,
 }
 
-/// What was seen of one directed pair.
+/// The observed state of one directed pair.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Pair {
     /// The server that connects.
@@ -127,16 +127,16 @@ impl Pair {
     }
 }
 
-/// What the cluster has of members that are on none of the servers.
+/// The members that are on none of the servers, and their alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Elsewhere {
     /// The members that its list has, with their addresses.
     pub members: Vec<String>,
-    /// The alarms of members that it has, or had: a member's alarm stays when the member has left. (Who, which.)
+    /// The alarms of members that it has, or had: a member's alarm stays when the member has left. Each entry is (member, alarm).
     pub alarms: Vec<(String, String)>,
 }
 
-/// What it amounts to.
+/// The health of the whole cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Health {
     /// How many members vote. Before the member list is known: how many servers there are.
@@ -387,7 +387,7 @@ fn is_too_far(round_trip: f64, election: u32) -> bool {
     round_trip * ROUND_TRIPS_IN_ELECTION > f64::from(election)
 }
 
-/// What is remarkable about a member that has been verified, though it is up.
+/// A warning about a member that passed verification.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Remark {
     /// Its disk is slow: ms for a synchronous write.
@@ -398,8 +398,7 @@ pub enum Remark {
     Far(String, f64, u32),
 }
 
-/// What is remarkable, of the disk (see [`slow_disk`]), of the clock (the difference and how much of that may be wrong, in ms), and of the round trips
-/// to its peers, in ms.
+/// Warnings about the disk (see [`slow_disk`]), the clock and the round trips to peers. `clock` is the offset and its uncertainty. Times are in ms.
 pub fn remarks(
     fsyncs: Option<Fsyncs>,
     clock: Option<(i64, i64)>,
@@ -419,7 +418,7 @@ pub fn remarks(
     remarks
 }
 
-/// A disk that is slow: how many ms a synchronous write takes. A moment in which it stood still does not make it one.
+/// The time of a synchronous write in ms, if the disk is slow. A single stall does not count.
 pub fn slow_disk(fsyncs: Option<Fsyncs>) -> Option<f64> {
     let slow = fsyncs.filter(|all| all.tell() && all.mean_ms > WRITE_REFUSED_MS && all.slow * 2 > all.writes)?;
     Some(slow.mean_ms)

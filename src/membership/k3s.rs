@@ -1,5 +1,5 @@
-//! k3s servers with etcd in them: who founds, who joins, and when one may be restarted. k3s adds itself to its etcd and founds a cluster
-//! whenever it is told to, so what is decided here is what it is told.
+//! Decides which k3s server founds, which ones join, and when one may restart. k3s changes its embedded etcd itself, and founds whenever it is told
+//! to. So these decisions only choose its instructions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ pub mod step;
 pub mod tokens;
 pub mod versions;
 
-/// What a server has of etcd's data.
+/// The state of etcd's data on a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Data {
     /// None.
@@ -42,7 +42,7 @@ pub struct Holding {
     pub runs: bool,
     /// There is a k3s that this provider did not install.
     pub foreign: Option<String>,
-    /// What it lacks for translating addresses.
+    /// A missing requirement for translating addresses.
     pub lacks: Option<String>,
 }
 
@@ -71,13 +71,13 @@ pub enum K3sRefusal {
     Data,
     /// It holds data of another datastore.
     OtherData(String),
-    /// Somebody else's k3s is there.
+    /// The server has a k3s that was installed by other means.
     Foreign(String),
     /// It can't translate addresses.
     Lacks(String),
     /// Its member was removed from the cluster, and no other server holds data.
     Removed,
-    /// Nobody holds the right to found the cluster, nor data.
+    /// No server has data or the founding permit.
     NoPermit,
 }
 
@@ -153,7 +153,7 @@ pub fn misfits(id: &str, servers: &BTreeMap<String, Seen>, is_new: bool) -> BTre
         .collect()
 }
 
-/// Whether a cluster that is not founded yet lost its permit: nobody holds data, nobody runs, and everybody was asked.
+/// Whether an unfounded cluster lost its permit: all servers answered, and none runs or has data or a permit.
 pub fn is_stranded(servers: &BTreeMap<String, Seen>) -> bool {
     servers.values().all(|seen| match seen {
         Seen::Reached(holding) => holding.data == Data::Empty && !holding.permit && !holding.runs && !holding.founded,
@@ -178,7 +178,7 @@ pub fn known(servers: &BTreeMap<String, Seen>) -> Option<bool> {
     servers.values().all(reached).then_some(false)
 }
 
-/// What no server of a cluster may have, new or old.
+/// The refusals that apply to both new and existing servers.
 fn misfit(id: &str, holding: &Holding) -> Option<K3sRefusal> {
     if let Some(other) = holding.id.as_ref().filter(|other| *other != id) {
         return Some(K3sRefusal::OtherCluster {
@@ -215,7 +215,7 @@ pub enum Start {
     Refuse(String, K3sRefusal),
 }
 
-/// How the server `name` is to be started. To found is only decided where everybody was seen, and nobody has data.
+/// How the server `name` is to be started. It founds only if all servers answered and none has data.
 pub fn start(id: &str, name: &str, servers: &BTreeMap<String, Seen>) -> Start {
     let own = match servers.get(name) {
         Some(Seen::Reached(own)) => own,

@@ -38,7 +38,7 @@ pub enum ClusterPlan {
     Unknown,
 }
 
-/// What is known of the cluster's servers in this run.
+/// This run's plans for the cluster's servers.
 #[derive(Clone, Copy, Debug)]
 pub struct InThisRun<'a> {
     /// Whether the plan says that the cluster stays; `false` where that is not known.
@@ -54,11 +54,11 @@ pub struct InThisRun<'a> {
     pub ending: bool,
 }
 
-/// What to do about a member that is to leave.
+/// The decision about a member that is to leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Leaving {
-    /// The cluster rests with it: stop it, without membership changes, and leave its data where it is. Only the delete of the cluster
-    /// knows that nobody comes back to it.
+    /// The cluster rests with it: stop it, without membership changes, and leave its data where it is. Only the cluster's delete knows that the data
+    /// is no longer needed.
     Rest,
     /// The reconciler says this in place of [`Self::Rest`] if the cluster may stay: leave the member running. The delete of the cluster stops it.
     LeaveRunning,
@@ -82,7 +82,7 @@ pub enum LeavingRefusal {
         /// How many of them are healthy.
         healthy: usize,
     },
-    /// Nobody answers, and others may still run.
+    /// No member answers, and others may still run.
     NoQuorum,
     /// It is the last one, and its cluster is to stay: a new member would find nothing to join.
     LastOne,
@@ -143,8 +143,8 @@ impl fmt::Display for LeavingRefusal {
     }
 }
 
-/// Decides how `name` leaves. `members` is the member list as a quorum confirms it, `None` if nobody could give one; `others_run` whether any server of a
-/// member that is to stay runs it, or could not be asked.
+/// Decides how `name` leaves. `members` is the member list that a quorum confirmed, if any. `others_run`: a member that stays is running, or its
+/// server is unreachable.
 ///
 /// No cluster ends here. Terraform says which members stay member by member, in any order, and that the cluster is to end is not
 /// said to its members at all.
@@ -164,7 +164,7 @@ pub fn decide(name: &str, fate: Fate, run: &InThisRun<'_>, members: Option<&[Pee
     if others.is_empty() {
         return rest(name, fate, run);
     }
-    // Nobody is left who would need a quorum.
+    // No remaining member would need a quorum.
     let goes = |peer: &&Peer| run.leaving.contains(&peer.name) || run.gone.contains(&peer.name);
     let ends = fate == Fate::Gone && run.coming.is_empty() && !run.stays;
     if ends && others.iter().all(goes) {
@@ -185,7 +185,7 @@ pub fn decide(name: &str, fate: Fate, run: &InThisRun<'_>, members: Option<&[Pee
     Leaving::Remove
 }
 
-/// Nobody would be left of the cluster.
+/// Decides for the case that no member of the cluster would remain.
 fn rest(name: &str, fate: Fate, run: &InThisRun<'_>) -> Leaving {
     let coming: Vec<String> = run.coming.iter().filter(|other| *other != name).cloned().collect();
     if !coming.is_empty() {
@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(decided(&names(&["s0"]), Some(&members)), Leaving::Remove);
         // That another one has lost its data makes up for nothing.
         assert_eq!(decided(&names(&["s2"]), Some(&members)), refused);
-        // And without a list nobody has confirmed anything.
+        // Without a member list, nothing is confirmed.
         assert_eq!(
             decided(&names(&["s0"]), None),
             Leaving::Refuse(LeavingRefusal::NoQuorum)

@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What one member says about its connections: the names of the members that it reaches.
+/// The names of the members that one member reports as connected.
 pub type Reached = BTreeSet<String>;
 
-/// What the members say, with names for the IDs of those they reach. An ID without a name is left out.
+/// Replaces the IDs of each member's connected peers with their names. An ID without a name is left out.
 pub fn by_name(active: &BTreeMap<String, BTreeSet<u64>>, names: &BTreeMap<u64, String>) -> BTreeMap<String, Reached> {
     let named = |ids: &BTreeSet<u64>| ids.iter().filter_map(|id| names.get(id).cloned()).collect();
     active.iter().map(|(from, ids)| (from.clone(), named(ids))).collect()
 }
 
-/// The directed pairs (from, to) that are not connected, of those among `members`. A member that could not be
-/// asked (not in `seen`) counts as reaching nobody.
+/// The directed pairs (from, to) that are not connected, of those among `members`. A member that could not be asked (not in `seen`) counts as
+/// reaching no peer.
 pub fn missing(members: &[String], seen: &BTreeMap<String, Reached>) -> Vec<(String, String)> {
     let nobody = Reached::new();
     members

@@ -15,18 +15,18 @@ pub use step::{Operation, Start, Step};
 
 use super::{may_pause, quorum};
 
-/// What the data directory holds.
+/// The contents of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Data {
     /// Nothing, or it is not there.
     Empty,
     /// The data of an etcd member.
     Member,
-    /// Files that are none of etcd's.
+    /// Files that don't belong to etcd.
     Other,
 }
 
-/// What the service manager says of the member's service.
+/// The state of the member's service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
     /// It is not running.
@@ -37,7 +37,7 @@ pub enum Service {
     Failed,
 }
 
-/// What was seen on the member's server, compared with what is wanted there.
+/// The observed state of the member's server, compared with the desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observed {
     /// The token of the founding permit that the server holds.
@@ -52,7 +52,7 @@ pub struct Observed {
     pub data: Data,
     /// Another directory that its files are for, if that has a member's data.
     pub elsewhere: Option<String>,
-    /// Whether that was made of a snapshot for this cluster, so that it may stand beside a permit.
+    /// Whether the data was restored from a snapshot for this cluster. Such data may exist together with a permit.
     pub restored: bool,
     /// Its service.
     pub service: Service,
@@ -98,7 +98,7 @@ impl Observed {
     }
 }
 
-/// What a member says of itself once it answers as one of a cluster with a leader.
+/// A member's own role, reported once it knows a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// It votes.
@@ -110,7 +110,7 @@ pub enum Answer {
 /// The cluster as the other members see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cluster {
-    /// Nobody answers as one of a cluster with a leader.
+    /// No member reports a leader.
     NoQuorum,
     /// It has a leader.
     Lives(Lives),
@@ -119,7 +119,7 @@ pub enum Cluster {
 /// A cluster that has a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lives {
-    /// How this member stands in the member list.
+    /// This member's entry in the member list.
     pub own: Listed,
     /// The other voters.
     pub others: usize,
@@ -147,7 +147,7 @@ pub enum OtherLearner {
     Down,
 }
 
-/// How a member stands in etcd's member list.
+/// A member's status in etcd's member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listed {
     /// Not at all.
@@ -160,7 +160,7 @@ pub enum Listed {
     Learner,
 }
 
-/// What the configuration wants.
+/// The desired state of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Desired {
     /// The cluster's token.
@@ -272,7 +272,7 @@ fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
         (Some(Cluster::Lives(lives)), _) if lives.own == Listed::Not => Step::SetAside,
         (Some(_), Some(last)) => Step::Refuse(MemberRefusal::Version { minor, last }),
         (Some(Cluster::Lives(lives)), None) if lives.peer_url == PeerUrl::Other => Step::Perform(Operation::AddUrl),
-        // The others know it by its former peer URL only, and nobody can tell them another one before a quorum runs.
+        // The others know only its old peer URL, and changing that needs a quorum.
         (Some(Cluster::NoQuorum), None) if observed.other_peer_url => Step::Install(Start::AsItIs),
         (Some(_), None) if memory.old_entries == Some(true) => Step::Install(Start::AsItIs),
         // One that is listed as never started may have been cut off before it said its name: the data is its own.
@@ -280,8 +280,8 @@ fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
     }
 }
 
-/// Whether a member with data that does not run may be started by what was seen of the cluster while somebody else had the turn. It changes
-/// nothing of the cluster's, and who has the turn may well wait for the quorum that it would make.
+/// Whether a stopped member with data may start while another call has the turn. Starting does not change the member list, and the other call may be
+/// waiting for this member's vote.
 pub fn goes_on_out_of_turn(observed: &Observed, memory: &Memory, desired: &Desired, cluster: Cluster) -> bool {
     let stopped = observed.data == Data::Member && observed.service != Service::Running;
     let looked = Memory {
@@ -302,7 +302,7 @@ fn restart(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
     first.unwrap_or_else(|| Step::Install(anew(memory)))
 }
 
-/// What has to be done or waited for before a member that runs may be stopped for a moment; `None` when it may be.
+/// The step that must come before a running member is restarted; `None` if it may restart now.
 pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<Step<O>> {
     let Lives {
         own,
@@ -400,7 +400,7 @@ pub(super) fn join<O>(memory: &Memory, desired: &Desired, add: Step<O>) -> Step<
             None => add,
         },
         Listed::Unstarted if peer_url == PeerUrl::Wanted => Step::Install(Start::Join),
-        // What has no data any more must not come back under its old ID: it may have voted.
+        // A member that lost its data must not come back under its old ID: it may have voted.
         Listed::Learner => Step::RemoveOld,
         // etcd does not start with another peer URL than the list has (`advertiseMatchesCluster` in its `embed/config.go`). It never ran, so it is
         // added again.

@@ -117,7 +117,7 @@ impl MemberList {
         }
     }
 
-    /// What the decision on leaving depends on.
+    /// The members in the form that the decision on leaving takes.
     pub fn peers(&self) -> Vec<Peer> {
         let peer = |one: &Entry| Peer {
             name: one.server.clone().unwrap_or_else(|| format!("{:x}", one.id)),
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(list.never_voted().map(|one| one.id), Some(3));
         assert_eq!(list.other_learner().map(|one| one.id), Some(2));
         assert!(list.peers()[2].given_up);
-        // A member whose peer URL is not of the cluster's domain is nobody's to remove.
+        // The provider never removes a member whose peer URL is outside the cluster's domain.
         list.entries[2].server = None;
         assert_eq!(list.never_voted().map(|one| one.id), Some(2));
     }

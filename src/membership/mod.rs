@@ -1,21 +1,21 @@
-//! PURE. What was observed and what is wanted, to the next step. No I/O and no clock: a property test can
-//! drive every decision through thousands of clusters.
+//! PURE. Decides the next step from the observed and the desired state. No I/O and no clock: a property test can drive every decision through
+//! thousands of clusters.
 //!
-//! * [`damage`]: what is wrong with one member's data, and what can be done about it.
+//! * [`damage`]: damage to one member's data, and its repair.
 //! * [`founding`]: whether a cluster may be founded, decided once for all its servers.
 //! * [`member`]: the next step of one member.
 //! * [`identity`]: the IDs that etcd will compute, before it does.
 //! * [`incarnation`]: which of several objects of Terraform's a thing belongs to.
 //! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
 //! * [`leaving`]: how a member leaves.
-//! * [`health`]: what a look at all members amounts to.
+//! * [`health`]: the health of a whole cluster.
 //! * [`sockets`]: by which address a peer is seen to come.
 //! * [`links`]: which directed pairs of members are connected.
 //! * [`recovery`]: whether a cluster that lost its quorum may go on from one member's data.
 //! * [`refounding`]: whether a plan makes a cluster in a founded one's place.
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
 //! * [`upkeep`]: defragmentation, who is to lead, how much history is kept.
-//! * [`preflight`]: what stands in the way of a cluster, seen before anything is changed.
+//! * [`preflight`]: the checks before the first change.
 //! * [`whereabouts`]: which machine answers for which server.
 //! * [`vacating`]: whether a server may leave the map of servers.
 
@@ -71,8 +71,8 @@ impl SeenVoters {
     }
 }
 
-/// Whether a voter may stand still for a moment, with so many of the others healthy: those have to be a quorum. One or two
-/// voters have none without each of them, so a pause is the only way, and all have to be well before.
+/// Whether a voter may pause: the healthy others must be a quorum. With one or two voters, every pause interrupts the quorum. Then all must be
+/// healthy before it.
 pub fn may_pause(voters: usize, others_healthy: usize) -> bool {
     others_healthy >= quorum(voters) || (voters <= 2 && others_healthy + 1 == voters)
 }

@@ -66,7 +66,7 @@ enum Judge {
     Cluster(fn(&Findings, &mut Verdict)),
 }
 
-/// What was found, as far as it was looked for.
+/// The results of the checks that ran.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// By the names of the servers.
@@ -79,7 +79,7 @@ pub struct Findings {
     pub switched_off: BTreeSet<&'static str>,
 }
 
-/// What was found on one server.
+/// The results for one server.
 #[derive(Clone, Debug, Default)]
 pub struct Server {
     /// Its network.
@@ -109,11 +109,11 @@ pub struct Pair {
     pub linked: bool,
     /// The addresses that it may come from, the likeliest first.
     pub expected_sources: Vec<IpAddr>,
-    /// What came of it.
+    /// The result of the attempt.
     pub outcome: Outcome,
 }
 
-/// What came of dialling.
+/// The result of an attempt to connect.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// It could not be tried, for this reason.
@@ -141,7 +141,7 @@ pub enum Outcome {
     Open(Trip),
 }
 
-/// What a connection showed.
+/// The measurements of one connection.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Trip {
     /// A round trip, in ms.

@@ -1,12 +1,12 @@
-//! Whether a cluster that lost its quorum may go on from what one of its members has. It would be a second cluster beside the first one,
-//! if that one lived: so whatever could still make a quorum stands in the way.
+//! Whether a cluster without a quorum may recover from one member's data. If the old cluster still lived, there would be two. So recovery is refused
+//! while other members could form a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::quorum;
 
-/// What one of the cluster's servers was found to be.
+/// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
     /// It could not be observed; the text says why.
@@ -15,7 +15,7 @@ pub enum Seen {
     Reached(Holding),
 }
 
-/// What a server that was reached holds.
+/// The cluster's state on a reachable server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
     /// The token that is written down on the server.
@@ -28,7 +28,7 @@ pub struct Holding {
     pub leader: bool,
 }
 
-/// What is wanted.
+/// The recovery that the user asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// The token of the cluster that lost its quorum.
@@ -41,7 +41,7 @@ pub struct Wanted {
     pub lost: BTreeSet<String>,
 }
 
-/// What to do.
+/// The decision on recovering.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recovery {
     /// Stop the members on these servers for good, then make the survivor's data that of a cluster of its own.
@@ -50,7 +50,7 @@ pub enum Recovery {
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
 }
 
-/// Why a server stands in the way.
+/// Why a server prevents the recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryRefusal {
     /// It is said to be lost, and answers.
@@ -128,7 +128,7 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
         if holding.data && !holding.recovered {
             with_data.insert(name.clone());
         }
-        // What an earlier run has made of the survivor leads itself.
+        // A survivor that an earlier run has recovered is its own leader.
         if holding.leader && !holding.recovered {
             refuse(name, RecoveryRefusal::Leader);
         }
@@ -157,7 +157,7 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
     Recovery::Go(others.cloned().collect())
 }
 
-/// How far a member that was started again has come with its log. What a crash left in the log alone is in its database once it has read that.
+/// How far a restarted member has applied its log. After a crash, some entries reach the database only by this replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Log {
     /// Up to which index its log says that entries are committed.
@@ -186,7 +186,7 @@ impl fmt::Display for Log {
     }
 }
 
-/// What a user has to write to have it done: the cluster, and what may be lost.
+/// The text that a user must write to confirm a recovery. It names the cluster and the possible loss.
 pub fn acknowledgement(cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> String {
     let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
     let whose = if lost.is_empty() {
@@ -333,7 +333,7 @@ mod tests {
             let lost = servers.keys().zip(&seen).filter(|(name, (_, lost))| *lost && *name != "a").map(|(name, _)| name.clone()).collect();
             let wanted = Wanted { lost, ..wanted(&[]) };
             if let Recovery::Go(fenced) = recover(&wanted, &servers) {
-                // Nobody that has a leader, nobody unknown, and fewer that have data than a quorum.
+                // No server has a leader, none is unknown, and fewer than a quorum have data.
                 let reached = servers.values().filter_map(|seen| match seen { Seen::Reached(one) => Some(one), Seen::Unreached(_) => None });
                 prop_assert!(reached.clone().all(|one| !one.leader));
                 prop_assert!(reached.filter(|one| one.data).count() < quorum(servers.len()));

@@ -22,7 +22,7 @@ impl Planned {
     }
 }
 
-/// The clusters of one plan. What is planned later learns of what was planned before.
+/// The clusters of one plan. Each cluster is checked against those that were planned before it.
 #[derive(Debug, Default)]
 pub struct Clusters {
     going: Vec<(String, Planned)>,

@@ -26,9 +26,9 @@ pub struct Candidate {
 /// Why there is no snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotRefusal {
-    /// Nobody answers.
+    /// No member answers.
     Nobody,
-    /// Nobody who answers knows a leader: what they have may be old.
+    /// No member that answers knows a leader, so their data may be stale.
     NoQuorum(Vec<String>),
     /// All that answer have corrupt data.
     Corrupt(Vec<String>),
@@ -63,10 +63,11 @@ impl fmt::Display for SnapshotRefusal {
     }
 }
 
-/// Chooses: a voter that has caught up and does not lead, since the leader has most to do. Whom the user names is taken as it is.
+/// Chooses: a voter that has caught up and does not lead, since the leader has most to do. A member that the user names is taken without these
+/// checks.
 ///
 /// # Errors
-/// If there is nobody whose data could be trusted to be the cluster's.
+/// If no member's data can be trusted to be current.
 pub fn choose<'c>(candidates: &'c [Candidate], wanted: Option<&str>) -> Result<&'c Candidate, SnapshotRefusal> {
     if let Some(wanted) = wanted {
         let found = candidates.iter().find(|one| one.name == wanted);

@@ -1,5 +1,4 @@
-//! What keeps a running cluster well: in which order members are defragmented, who may lead, up to where history may go,
-//! when an alarm may be taken back.
+//! Decisions on maintenance: the order of defragmentation, leader transfer, compaction, and disarming alarms.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,11 +18,11 @@ pub struct Member {
     pub name: String,
     /// Whether it votes.
     pub voter: bool,
-    /// What it says; `None` if it does not answer, or knows no leader.
+    /// Its status; `None` if it does not answer, or knows no leader.
     pub says: Option<Says>,
 }
 
-/// What a member says.
+/// A member's version and raft progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Says {
     /// Major, minor and patch version.
@@ -104,8 +103,8 @@ fn is_delicate(version: (u64, u64, u64)) -> bool {
     }
 }
 
-/// Which member is defragmented next: of those that are `wanted` and not `done`, in the order of their names, the leader last. While it works a
-/// member serves nobody, so the others have to be a quorum, as for a restart. `moved`: it was tried already to have another one lead.
+/// Which member is defragmented next: of those that are `wanted` and not `done`, in the order of their names, the leader last. A member serves no
+/// requests meanwhile, so the others must be a quorum, as for a restart. `moved`: it was tried already to have another one lead.
 pub fn defragment(
     members: &[Member],
     leader: u64,
@@ -151,7 +150,7 @@ pub fn defragment(
 /// The next leader: the one that is asked for, or else the healthy voter that has applied most and does not lead yet.
 ///
 /// # Errors
-/// Why nobody can, in words.
+/// A message that says why no member can lead.
 pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Result<Option<u64>, String> {
     if let Some(name) = wanted {
         let Some(one) = members.iter().find(|one| one.name == name) else {
@@ -174,7 +173,7 @@ pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Resul
     }
 }
 
-/// What is to be left of the history.
+/// The history that a compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum History {
     /// Everything from this revision on.
@@ -200,7 +199,7 @@ pub fn compaction(current: i64, wish: History) -> Result<Option<i64>, String> {
 /// Whether the alarm of a database that was full may be taken back.
 ///
 /// # Errors
-/// If it is as large as it may be still; in words.
+/// If the database still fills its quota.
 pub fn has_room(name: &str, size: u64, quota: u64) -> Result<(), String> {
     if quota > 0 && size >= quota {
         return Err(format!(

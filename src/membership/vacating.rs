@@ -6,13 +6,13 @@ use std::fmt;
 /// A server that is to leave the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaving {
-    /// What is on it; `None` if it was not reached.
+    /// Its observed state; `None` if it is unreachable.
     pub there: Option<There>,
     /// Whether the cluster lists its member.
     pub listed: Listed,
 }
 
-/// What is on a server that was reached.
+/// The observed state of a reachable server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct There {
     /// Its member runs.
@@ -23,7 +23,7 @@ pub struct There {
     pub stays_as: Option<String>,
 }
 
-/// What a member list that a quorum confirmed says of a member.
+/// Whether a member is in a member list that a quorum confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listed {
     /// It has the member, with this ID.
@@ -34,13 +34,13 @@ pub enum Listed {
     Unknown,
 }
 
-/// What becomes of the server.
+/// The decision about the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Vacating {
-    /// What is left of a member there is stopped and kept aside: by the member list it is no longer the cluster's. Only under the cluster's
-    /// lock, after another look at the list: another run may add the member again.
+    /// Stop the leftover member and set its data aside: it is no longer in the member list. Only under the cluster's lock, after another look at the
+    /// list: another run may add the member again.
     Take,
-    /// What the cluster has there is taken away, unless a member turns up there after all.
+    /// Remove the cluster's files, unless a member appears there after all.
     TakeIfEmpty,
     /// The machine stays in the map under another name: nothing is taken away.
     Stays(String),
@@ -79,7 +79,7 @@ impl fmt::Display for VacatingRefusal {
     }
 }
 
-/// What becomes of a server that is to leave the map of a cluster that was founded.
+/// Decides about a server that is to leave the map of a founded cluster.
 pub fn decide(leaving: &Leaving) -> Vacating {
     let there = leaving.there.as_ref();
     if let Listed::Yes(id) = leaving.listed {
@@ -132,7 +132,7 @@ mod tests {
             if leaving.listed == Listed::Unknown && holds && !stays {
                 prop_assert!(matches!(decision, Vacating::Refuse(_)), "{decision:?}");
             }
-            // What stays under another name is never taken.
+            // A machine that stays under another name is never cleared.
             if stays {
                 prop_assert!(matches!(decision, Vacating::Stays(_) | Vacating::Refuse(_)), "{decision:?}");
             }

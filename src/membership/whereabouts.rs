@@ -20,10 +20,10 @@ pub struct Server {
     pub machine: Option<Machine>,
 }
 
-/// What a machine says of itself.
+/// The identity that a machine reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
-    /// What no other running machine has. `None` if it could not be read.
+    /// An ID that is unique among running machines. `None` if it could not be read.
     pub system: Option<String>,
     /// The name of the member of this cluster that its files are of.
     pub member: Option<String>,
@@ -89,7 +89,7 @@ impl fmt::Display for Misplaced {
     }
 }
 
-/// What is wrong, by the names of the servers. Servers that did not answer are not judged.
+/// The problems, by server name. Servers that did not answer are not judged.
 pub fn misplaced(servers: &BTreeMap<String, Server>) -> BTreeMap<String, Vec<Misplaced>> {
     let judged = servers.iter().map(|(name, server)| {
         let wrong = server

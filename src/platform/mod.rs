@@ -1,4 +1,4 @@
-//! What differs between the systems that the provider runs on: local sockets, private files, and where SSH keeps its things.
+//! Differences between the systems that the provider runs on: local sockets, private files, and the paths of SSH's files.
 //!
 //! `unix` is for Linux and macOS, `windows` for Windows. Both offer the same names, and nothing else asks which system it is but Terraform's own
 //! socket in `plugin`.

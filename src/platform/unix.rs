@@ -33,7 +33,7 @@ pub fn socket_pair() -> io::Result<(Socket, Socket)> {
     Ok((one, other))
 }
 
-/// What a pair of sockets holds where the system's own measure is too little.
+/// The buffer size of a socket pair, if the system's default is too small.
 #[cfg(not(target_os = "linux"))]
 const BUFFER: usize = 256 * 1024;
 
@@ -144,7 +144,7 @@ pub fn parent() -> Option<String> {
     Some(format!("{number}-{begun}"))
 }
 
-/// Makes a file that only this user can read. It is locked as long as it is open: what a killed run left can be told from what another run writes.
+/// Makes a file that only this user can read. It is locked while open, which tells a file in use from the leftover of a killed run.
 ///
 /// # Errors
 /// [`ErrorKind::AlreadyExists`] if there is one, and whatever the system says.

@@ -13,7 +13,7 @@ pub type Socket = TcpStream;
 /// One end of a pair of local sockets, for tokio.
 pub type Stream = tokio::net::TcpStream;
 
-/// What a pair of sockets holds.
+/// The buffer size of a socket pair.
 const BUFFER: usize = 1024 * 1024;
 /// `FILE_SHARE_READ | FILE_SHARE_DELETE`: others may read and rename a file meanwhile, and not write to it.
 const SHARED: u32 = 0x1 | 0x4;

@@ -1,4 +1,4 @@
-//! What a provider and its blocks are to the protocol: the traits that blocks implement.
+//! The traits that a provider and its blocks implement.
 
 mod action;
 mod ephemeral;
@@ -16,7 +16,7 @@ pub use action::{Action, Progress};
 pub use ephemeral::{Ephemeral, Opened, Renewed};
 pub use list::{Findings, Found, List, ListRequest};
 
-/// What every request carries.
+/// The context of every request.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
     /// Cancelled when Terraform asks to stop: end at the next safe point and return the state reached.
@@ -31,21 +31,21 @@ pub enum Deferral {
     ConfigurationUnknown,
     /// Something in the provider's configuration is not known yet.
     ProviderUnknown,
-    /// What it needs is not there yet.
+    /// A prerequisite does not exist yet.
     PrerequisiteAbsent,
 }
 
 /// A refresh of one resource.
 pub struct ReadRequest {
-    /// What the state holds.
+    /// The recorded state.
     pub state: Value,
-    /// What the block kept beside it.
+    /// The block's private state.
     pub private: Vec<u8>,
 }
 
 /// The answer to a refresh.
 pub struct ReadResponse {
-    /// What is there now; null if it is gone.
+    /// The current state; null if the resource is gone.
     pub state: Value,
     /// To be kept beside it.
     pub private: Vec<u8>,
@@ -61,11 +61,11 @@ pub struct PlanRequest {
     pub planned: Value,
     /// The configuration, with write-only values.
     pub config: Value,
-    /// What the block kept beside the state.
+    /// The block's private state.
     pub private: Vec<u8>,
 }
 
-/// What a block makes of a plan.
+/// A block's answer to a plan request.
 pub struct PlanResponse {
     /// The state after, with unknowns.
     pub planned: Value,
@@ -85,11 +85,11 @@ pub struct ApplyRequest {
     pub planned: Value,
     /// The configuration, with write-only values; null for a delete.
     pub config: Value,
-    /// What plan gave.
+    /// The private state from the plan.
     pub private: Vec<u8>,
 }
 
-/// What a change led to. State is kept even where there are errors.
+/// The result of a change. State is kept even where there are errors.
 pub struct ApplyResponse {
     /// The state reached; null if the resource does not exist (any more).
     pub state: Value,
@@ -109,7 +109,7 @@ impl ApplyResponse {
         }
     }
 
-    /// What a delete led to: nothing is left where there are no errors, and all of it where there are.
+    /// The result of a delete: a null state, or the prior state if there are errors.
     pub fn deleted(prior: Value, private: Vec<u8>, diagnostics: Diagnostics) -> Self {
         let state = if diagnostics.has_errors() { prior } else { Value::Null };
         Self {
@@ -128,7 +128,7 @@ pub struct ImportRequest {
     pub identity: Value,
 }
 
-/// What was found for an import.
+/// The result of an import.
 pub struct ImportResponse {
     /// A state that the read after it completes.
     pub state: Value,
@@ -158,8 +158,8 @@ pub trait Resource: Send + Sync {
     /// Its schema.
     fn schema(&self) -> Schema;
 
-    /// What of it identifies the thing that it stands for (Terraform 1.12 and later); empty where it has none.
-    /// Required ones are in every identity; optional ones may be null, and may be for the import only.
+    /// The attributes of the resource's identity (Terraform 1.12 and later); empty if it has none. Required ones are in every identity; optional ones
+    /// may be null, and may be for the import only.
     fn identity(&self) -> Vec<Attribute> {
         Vec::new()
     }
@@ -239,7 +239,7 @@ pub trait Resource: Send + Sync {
     }
 }
 
-/// What a data source read.
+/// The result of reading a data source.
 pub struct DataResponse {
     /// The configuration with everything that was computed. Nothing in it may be unknown.
     pub state: Value,
@@ -272,7 +272,7 @@ pub struct Parameter {
     pub name: &'static str,
     /// Its type.
     pub r#type: Type,
-    /// What it means, in Markdown.
+    /// Its description, in Markdown.
     pub description: &'static str,
     /// Whether it takes values with unknown parts. Otherwise Terraform does not call the function before all of it is known.
     pub may_be_unknown: bool,
@@ -281,7 +281,7 @@ pub struct Parameter {
 /// Why a function call failed.
 #[derive(Debug)]
 pub struct FunctionError {
-    /// What is wrong.
+    /// The error message.
     pub message: String,
     /// The argument that it is about, counted from 0.
     pub argument: Option<i64>,
@@ -293,7 +293,7 @@ pub trait Function: Send + Sync {
     fn name(&self) -> &'static str;
     /// One line.
     fn summary(&self) -> &'static str;
-    /// What it does, in Markdown.
+    /// Its description, in Markdown.
     fn description(&self) -> &'static str;
     /// Its parameters.
     fn parameters(&self) -> Vec<Parameter>;

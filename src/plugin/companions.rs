@@ -67,7 +67,7 @@ impl GrpcStdio for Companions {
 impl GrpcBroker for Companions {
     type StartStreamStream = Events<ConnInfo>;
 
-    /// Nothing is brokered: what the client sends is read and dropped.
+    /// Nothing is brokered: the client's messages are read and dropped.
     async fn start_stream(
         &self,
         request: Request<Streaming<ConnInfo>>,

@@ -1,4 +1,4 @@
-//! Diagnostics: what Terraform shows a user, and on which attribute.
+//! Diagnostics: the errors and warnings that Terraform shows, each with its attribute.
 
 use super::path::Path;
 
@@ -18,7 +18,7 @@ pub struct Diagnostic {
     pub severity: Severity,
     /// One line.
     pub summary: String,
-    /// What was seen and what to do, in sentences.
+    /// The observation and the advice, in sentences.
     pub detail: String,
     /// The attribute it is about.
     pub path: Option<Path>,
@@ -51,7 +51,7 @@ impl Diagnostic {
     }
 }
 
-/// What an operation has to say.
+/// The errors and warnings of an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnostics(Vec<Diagnostic>);
 

@@ -16,7 +16,7 @@ const CORE_PROTOCOL_VERSION: u32 = 1;
 const COOKIE_NAME: &str = "TF_PLUGIN_MAGIC_COOKIE";
 const COOKIE: &str = "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca9872b2";
 
-/// What Terraform asks of the process, read from its environment.
+/// Terraform's settings for the process, read from the environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Handshake {
     /// Where to listen.
@@ -61,13 +61,13 @@ pub enum HandshakeError {
     BadPort {
         /// Name of the environment variable.
         variable: &'static str,
-        /// What it held.
+        /// The variable's value.
         value: String,
     },
 }
 
 impl Listen {
-    /// Where to listen when nobody says.
+    /// The default place to listen.
     #[must_use]
     pub fn here() -> Self {
         if cfg!(unix) {

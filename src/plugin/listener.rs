@@ -35,7 +35,7 @@ pub enum ListenError {
     Unix {
         /// The socket file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -44,7 +44,7 @@ pub enum ListenError {
     Group {
         /// Name or number of the group.
         group: String,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -84,7 +84,7 @@ struct SocketFile(PathBuf);
 #[cfg(unix)]
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // Somebody may have tidied the folder already.
+        // Another process may have removed the file already.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -244,7 +244,7 @@ async fn bind_tcp(ports: &RangeInclusive<u16>) -> Result<Listener, ListenError> 
     })
 }
 
-/// What a connection can do, whichever kind it is.
+/// A connection of either kind.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 type Duplex = Box<dyn Stream>;

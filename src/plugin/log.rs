@@ -70,7 +70,7 @@ impl<W> HclogLayer<W> {
     }
 }
 
-/// What the name of our own modules starts with.
+/// The prefix of our own modules' names.
 fn own_crate() -> &'static str {
     env!("CARGO_CRATE_NAME")
 }

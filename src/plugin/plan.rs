@@ -1,5 +1,4 @@
-//! What the framework owes to every block: defaults, what becomes unknown, what makes a new resource, and that
-//! write-only values stay out of plan and state. Pure.
+//! The planning that all blocks share: defaults, unknown values, replacement, and keeping write-only values out of plan and state. Pure.
 
 use super::codec::attributes_type;
 use super::diagnostics::{Diagnostic, Diagnostics};
@@ -9,9 +8,8 @@ use super::value::Value;
 
 /// The plan as far as the schema tells.
 ///
-/// `proposed` is Terraform's merge of configuration and prior state. Defaults stand where the configuration has
-/// null; if that leaves any difference to `prior`, what the provider computes becomes unknown (unless it keeps its
-/// state). Without a difference the plan *is* the prior state.
+/// `proposed` is Terraform's merge of configuration and prior state. Defaults replace nulls of the configuration. If the result differs from `prior`,
+/// computed attributes become unknown, unless they keep their state. Without a difference the plan *is* the prior state.
 #[must_use]
 pub fn propose(schema: &Schema, prior: &Value, proposed: Value, config: &Value) -> Value {
     let mut planned = proposed;
@@ -78,7 +76,7 @@ fn mark_unknown(attributes: &[Attribute], planned: &mut Value, config: &Value, p
     }
 }
 
-/// What is done to one nested object: its attributes, its plan, its configuration, its prior state.
+/// A callback for one nested object: its attributes, its plan, its configuration, its prior state.
 type OnNested<'a> = dyn FnMut(&[Attribute], &mut Value, &Value, &Value) + 'a;
 
 /// Calls `act` with each nested object of `planned` and those that belong to it in `config` and `prior`. Objects

@@ -7,7 +7,7 @@ pub mod tfplugin6 {
     tonic::include_proto!("tfplugin6");
 }
 
-/// What go-plugin expects beside the provider.
+/// The services that go-plugin expects in addition to the provider.
 pub mod go_plugin {
     tonic::include_proto!("plugin");
 }

@@ -31,9 +31,9 @@ pub type Kept = BTreeMap<String, Json>;
 pub struct Recalled {
     /// With all values.
     pub state: Value,
-    /// What of private state is the block's own.
+    /// The block's own part of the private state.
     pub own: Vec<u8>,
-    /// What was kept there of the values.
+    /// The remembered values from the private state.
     pub kept: Kept,
     /// An attribute whose value is nowhere.
     pub missing: Option<&'static str>,

@@ -29,7 +29,7 @@ pub enum Type {
     Tuple(Vec<Type>),
 }
 
-/// What an attribute holds.
+/// The type of an attribute: plain or nested.
 #[derive(Clone, Debug)]
 pub enum Kind {
     /// A value of a type.
@@ -64,7 +64,7 @@ pub struct Remembered {
     pub title: &'static str,
     /// The text that represents the value in plans.
     pub revision: &'static str,
-    /// What an older version of the provider had in the state, until it is in private state.
+    /// The attribute that holds an older provider's value until it moves to private state.
     pub carried: &'static str,
 }
 
@@ -76,11 +76,11 @@ pub type Check = fn(&Value) -> Option<Diagnostic>;
 pub struct Attribute {
     /// Its name.
     pub name: &'static str,
-    /// What it holds.
+    /// Its type.
     pub kind: Kind,
     /// Whether the user or the provider sets it.
     pub presence: Presence,
-    /// What it means, in Markdown.
+    /// Its description, in Markdown.
     pub description: &'static str,
     /// Terraform hides its value.
     pub sensitive: bool,
@@ -90,7 +90,7 @@ pub struct Attribute {
     pub remembered: Option<Remembered>,
     /// Why not to use it any more.
     pub deprecation: Option<&'static str>,
-    /// What stands where the configuration has null.
+    /// The value to use if the configuration has null.
     pub default: Option<Value>,
     /// A change makes a new resource.
     pub requires_replace: bool,
@@ -277,7 +277,7 @@ impl Attribute {
 pub struct Schema {
     /// Raised when older state needs an upgrade.
     pub version: i64,
-    /// What the block is, in Markdown.
+    /// Its description, in Markdown.
     pub description: &'static str,
     /// Its attributes.
     pub attributes: Vec<Attribute>,

@@ -16,7 +16,7 @@ use super::service::Service;
 use super::tls::ServerTls;
 use super::{log, server};
 
-/// What the process is called on the outside.
+/// The provider's source address and version.
 #[derive(Debug, Clone, Copy)]
 pub struct About {
     /// Source address as in `required_providers`: `namespace/name`.
@@ -74,7 +74,7 @@ fn run(about: About, arguments: &Arguments, provider: impl Provider + 'static) -
     // A panic becomes a diagnostic where it is caught; on standard error it would only garble the log.
     std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        // Futures of changes are deep, and a stack that overflows ends the provider in the middle of one. What is not used takes no memory.
+        // Futures of changes are deep, and a stack that overflows ends the provider in the middle of one. Unused stack takes no memory.
         .thread_stack_size(8 << 20)
         .worker_threads(4)
         .enable_all()

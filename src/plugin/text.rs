@@ -8,13 +8,13 @@ use serde_json::Value as Json;
 use super::schema::{Attribute, Kind, Presence};
 use super::value::Value;
 
-/// The most characters of a line that stands for itself: a summary, or what an action says.
+/// The most characters of a single line: a summary, or an action's progress.
 const LONGEST_LINE: usize = 1000;
 /// The most bytes of a detail. A table of all pairs of seven servers has 6 kB.
 const LONGEST_DETAIL: usize = 32 * 1024;
-/// What stands in the place of what is no text.
+/// Replaces characters that are not printable.
 const NO_TEXT: char = '\u{fffd}';
-/// How lines of Terraform's begin that stand at the begin of a line.
+/// The prefixes of Terraform's own output lines.
 const TERRAFORMS_OWN: [&str; 14] = [
     "Error:",
     "Warning:",
@@ -50,7 +50,7 @@ pub fn line(text: &str) -> String {
     line
 }
 
-/// Lines: what looks like a line of Terraform's own is indented, and what is too long is cut, and says so.
+/// Cleans several lines. Indents those that look like Terraform's own, and truncates long text with a note.
 #[must_use]
 pub fn lines(text: &str) -> String {
     let end = (0..=LONGEST_DETAIL.min(text.len()))
@@ -100,8 +100,8 @@ fn has_a_shape(character: char) -> bool {
     pair.escape_debug().nth(1) == Some(character)
 }
 
-/// Cleans what the provider computed of a state, and leaves what the user wrote as it is: Terraform compares that. What Terraform shows of a state it
-/// escapes, but for texts of several lines.
+/// Cleans the computed values of a state. The user's values stay, because Terraform compares them. Terraform escapes the state that it shows, except
+/// for texts of several lines.
 pub fn clean_computed(attributes: &[Attribute], state: &mut Value) {
     let Value::Map(object) = state else { return };
     for one in attributes {
@@ -127,7 +127,7 @@ pub fn clean_computed(attributes: &[Attribute], state: &mut Value) {
     }
 }
 
-/// Cleans what a refresh or an import found: all that is not as it was `before`. What the user wrote is the same there.
+/// Cleans the values that a refresh or an import changed since `before`. The user's values are unchanged, so they stay.
 pub fn clean_found(found: &mut Value, before: &Value) {
     if found == before {
         return;
@@ -189,7 +189,7 @@ mod tests {
     use crate::plugin::schema::Type;
     use proptest::prelude::*;
 
-    /// What no terminal is to get: by Unicode's categories and ranges, apart from how it is found above.
+    /// Whether a terminal acts on the character. Uses Unicode's ranges, independently of the code under test.
     fn acts(character: char) -> bool {
         let ranges = [
             '\u{0}'..='\u{1f}',

@@ -31,7 +31,7 @@ pub enum TlsError {
     Setup(#[from] rustls::Error),
 }
 
-/// What the server needs to speak TLS.
+/// The TLS configuration and certificate of the gRPC server.
 #[derive(Debug)]
 pub struct ServerTls {
     /// Configuration for the acceptor.
@@ -41,8 +41,7 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// Makes this run's certificate and a configuration that lets in the holder of `client_certificate` (PEM) and
-    /// nobody else.
+    /// Makes this run's certificate, and a configuration that accepts only `client_certificate` (PEM).
     ///
     /// # Errors
     /// When the PEM holds no certificate, or a certificate can't be made.

@@ -44,17 +44,17 @@ pub const MOST_INSTALLS: u8 = 3;
 pub struct DesiredState {
     /// Its server.
     pub server: String,
-    /// What the configuration wants of it.
+    /// The member's desired state.
     pub desired: Desired,
 }
 
 /// A member that is up.
 pub struct Up<B: Backend> {
-    /// What was last seen on its server.
+    /// The last observed state of its server.
     pub seen: B::Seen,
-    /// What it says of itself, if it was asked.
+    /// Its own status, if it was asked.
     pub status: Option<B::Status>,
-    /// What its verification found, if this run verified it.
+    /// The result of its verification, if this run verified it.
     pub verified: Option<B::Verified>,
 }
 
@@ -163,7 +163,7 @@ struct Run<'a, B: Backend> {
     seen: B::Seen,
     memory: Memory,
     status: Option<B::Status>,
-    /// What the members said when this member had its turn. A change of the member list rests on it, once.
+    /// The survey from this member's turn. It is valid for one change of the member list.
     survey: Option<B::Survey>,
     /// The servers whose members answered before: those are to be connected afterwards.
     scope: Option<BTreeSet<String>>,
@@ -265,7 +265,7 @@ impl<B: Backend> Run<'_, B> {
             Start::Snapshot => memory.old_entries = Some(false),
             _ => {}
         }
-        // What the state says of it was said of another start, and perhaps of another machine.
+        // The state records the verification of an earlier start, perhaps on another machine.
         memory.to_be_verified |= start != Start::No;
         memory.has_cluster |= matches!(start, Start::Restart | Start::Snapshot | Start::Join);
         (memory.cluster, memory.answers) = (None, None);

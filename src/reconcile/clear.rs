@@ -6,7 +6,7 @@ use async_trait::async_trait;
 
 use super::turn::Late;
 
-/// What asks the servers of a cluster as the state has it, and clears them.
+/// Observes and clears the servers that the state lists for a cluster.
 #[async_trait]
 pub trait Clear: Sync {
     /// Whether the cluster was founded. `None` if the servers that were reached don't say.
@@ -20,7 +20,7 @@ pub trait Clear: Sync {
 pub struct Failure {
     /// How far it came.
     pub cause: Cause,
-    /// What was seen, for the user.
+    /// The reason, for the user.
     pub why: String,
 }
 
@@ -42,7 +42,7 @@ impl Cause {
     }
 }
 
-/// What becomes of a member on a server which is cleared.
+/// How to treat a member on a server that is cleared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Members {
     /// The server is left as it is if its member runs or holds data: it is a member of a cluster that was founded, and that stays.
@@ -53,7 +53,7 @@ pub enum Members {
     Take,
 }
 
-/// What clearing a server found.
+/// The findings from clearing a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cleared {
     /// A member of the cluster runs, and was to be left as it is.
@@ -66,7 +66,7 @@ pub struct Cleared {
     pub anothers: Option<String>,
     /// Where data was kept.
     pub kept: Option<String>,
-    /// What is mounted in what was to be deleted. Nothing was changed then.
+    /// The mounts below the folders to delete. If there are any, nothing was changed.
     pub mounted: Vec<String>,
 }
 
@@ -82,7 +82,7 @@ impl Cleared {
     }
 }
 
-/// What became of a server that was to be cleared.
+/// The outcome for a server that was to be cleared.
 #[derive(Clone, Debug)]
 pub enum Left {
     /// It was cleared, as far as this says.
@@ -91,7 +91,7 @@ pub enum Left {
     Behind(String),
     /// Clearing failed there.
     Failed(String),
-    /// What is left of a member there was not touched.
+    /// The leftover member there was not touched.
     Untouched(Untouched),
 }
 

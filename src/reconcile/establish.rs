@@ -19,14 +19,14 @@ use crate::membership::preflight::{Findings, Verdict};
 use crate::membership::vacating::{self, Vacating};
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
 
-/// What performs the steps, on all servers at once.
+/// Performs the steps, on all servers at once.
 #[async_trait]
 pub trait Backend: Clear {
-    /// What all servers said, with what it takes to ask the members for more.
+    /// The answers of all servers, with the means to ask the members.
     type Look: Send + Sync;
     /// A snapshot that a cluster is founded from.
     type Snapshot: Send + Sync;
-    /// What the members say.
+    /// The members' answers.
     type Survey: Send + Sync;
     /// The cluster's lock.
     type Lock: Lock;
@@ -35,7 +35,7 @@ pub trait Backend: Clear {
     async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, String>;
     /// Observes all servers, also those that leave. The servers of [`Change::fresh`] and [`Change::moved`] listen for the preflight from now on.
     async fn observe(&self, leave: &BTreeSet<String>) -> Self::Look;
-    /// What the decisions need of that.
+    /// Extracts the facts that the decisions need.
     fn fleet(&self, look: &Self::Look) -> Fleet;
     /// Asks whether the member of another server answers at the new public address of one that moved.
     async fn answered_by_others(&self, look: &Self::Look, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
@@ -80,7 +80,7 @@ impl<S> Clone for Permit<'_, S> {
 
 impl<S> Copy for Permit<'_, S> {}
 
-/// What was seen of one server.
+/// The observed state of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// For the decision on founding.
@@ -104,10 +104,10 @@ impl Observed {
     }
 }
 
-/// What was seen of each server, or why it could not be observed.
+/// The observed state of each server, or why it could not be observed.
 pub type Each = BTreeMap<String, Result<Observed, String>>;
 
-/// What was seen of all servers.
+/// The observed state of all servers.
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
     /// The servers that the cluster is to have.
@@ -137,7 +137,7 @@ pub enum Kind {
 pub struct Change {
     /// Which rules of founding hold.
     pub kind: Kind,
-    /// What sets it apart from every other cluster.
+    /// The cluster's unique token.
     pub token: String,
     /// The servers that it is to have. Their machines are not known yet.
     pub servers: BTreeMap<String, Server>,
@@ -175,7 +175,7 @@ pub enum Obstacle {
     Preflight,
 }
 
-/// What was done.
+/// The outcome of creating or changing a cluster.
 pub struct Established<S> {
     /// Why nothing was changed.
     pub obstacle: Option<Obstacle>,
@@ -187,9 +187,9 @@ pub struct Established<S> {
     pub founders: Option<BTreeSet<String>>,
     /// Data of a former cluster of this name, which the empty one that is founded now does not have.
     pub aside: BTreeMap<String, Vec<String>>,
-    /// What the preflight found.
+    /// The preflight's findings.
     pub findings: Findings,
-    /// What that amounts to.
+    /// The verdict on these findings.
     pub verdict: Verdict,
     /// The snapshot that it is founded from, if it was brought to the servers.
     pub restored: Option<S>,
@@ -199,7 +199,7 @@ pub struct Established<S> {
     pub unwritten: BTreeMap<String, Failure>,
     /// Servers on which writing failed.
     pub failed: BTreeMap<String, Failure>,
-    /// What became of the servers that leave.
+    /// The outcome for each server that leaves.
     pub left: Vec<(String, Left)>,
 }
 
@@ -251,7 +251,7 @@ struct Establishing<'a, B> {
     within: Duration,
 }
 
-/// What is to be done on the servers.
+/// The kind of change to make on the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DesiredState {
     /// Found a new cluster.
@@ -262,7 +262,7 @@ enum DesiredState {
     Views,
 }
 
-/// What was decided.
+/// The decisions that the writing steps follow.
 struct Decided<S> {
     permits: bool,
     snapshot: Option<S>,
@@ -332,7 +332,7 @@ impl<B: Backend> Establishing<'_, B> {
         Ok(())
     }
 
-    /// What the decisions need of the servers.
+    /// Extracts the facts that the decisions need.
     fn fleet(&self, look: &B::Look) -> Fleet {
         let mut fleet = self.backend.fleet(look);
         for observed in fleet.staying.values_mut().chain(fleet.leaving.values_mut()).flatten() {

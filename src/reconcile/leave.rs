@@ -11,9 +11,8 @@ use super::turn::{Late, Lock, Turn};
 use crate::membership::leaving::{ClusterPlan, Fate, InThisRun, Leaving, LeavingRefusal, decide};
 use crate::membership::member_list::MemberList;
 
-/// How long to wait for other members of the cluster that are to be destroyed in the same run, before this one begins to leave alone.
-/// Terraform asks for them at the same time unless it may do only one thing at once. What Terraform says later is heeded too: this saves
-/// changes of the member list, and decides nothing.
+/// How long to wait for other members of the cluster that are to be destroyed in the same run, before this one begins to leave alone. Terraform asks
+/// for them at the same time unless it may do only one thing at once. Later deletes count too: the wait only saves changes of the member list.
 const TOGETHER: Duration = Duration::from_millis(300);
 /// How long creates may come after the deletes of all members. It is less than [`TOGETHER`], after which a member leaves alone.
 const CREATES: Duration = Duration::from_millis(200);
@@ -24,10 +23,10 @@ const REPLACING: Duration = Duration::from_secs(60);
 /// How often to look again.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// What performs the steps, for one member.
+/// Performs the steps for one member.
 #[async_trait]
 pub trait Backend: Sync {
-    /// What the members say, with what it takes to ask them for more.
+    /// The members' answers, with a client for further requests.
     type Survey: Send + Sync;
     /// The cluster's lock.
     type Lock: Lock;
@@ -72,7 +71,7 @@ pub struct WithoutMember {
     pub rests: bool,
 }
 
-/// What is to happen to which member.
+/// The member that leaves, and the plans for it and its cluster.
 #[derive(Clone, Debug)]
 pub struct DesiredState {
     /// The member's server.

@@ -1,5 +1,5 @@
-//! What this process knows of one cluster between calls of Terraform. Terraform creates, changes and deletes members by separate
-//! calls, in any order, and at the same time.
+//! This process's memory of one cluster between calls of Terraform. Terraform creates, changes and deletes members by separate calls, in any order,
+//! and at the same time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ impl Sessions {
         Arc::clone(all.entry(token.to_owned()).or_default())
     }
 
-    /// Another run of Terraform begins in this process. What the last run announced is no longer true. What was measured is.
+    /// Begins another run of Terraform in this process. Forgets the last run's announcements, and keeps its measurements.
     pub fn new_run(&self) {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.values().for_each(|session| session.new_run());

@@ -1,4 +1,4 @@
-//! Updates that fail on every server, in process: what each block gives back as its state.
+//! Tests the state that each block returns after an update fails on every server.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ fn some() -> impl Strategy<Value = BTreeSet<String>> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// Views that were not written are the former ones, and a server of which nobody knows whether its member has a vote stays.
+    /// Unwritten views keep their prior value. A server stays if its member may have a vote.
     #[test]
     fn a_cluster_of_which_nothing_was_changed_is_as_it_was(before in some(), after in some(), k3s in any::<bool>()) {
         let connections = Arc::new(Connections::default());

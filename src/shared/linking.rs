@@ -22,7 +22,7 @@ use crate::topology::links::{Links, Traffic, links, relays};
 use crate::topology::{Endpoint, ServerName, Topology};
 use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units};
 
-/// What takes links away from a server.
+/// The script that removes links from a server.
 const FORGET: &str = include_str!("linking/forget.sh");
 const KEYS_DUE: &str = include_str!("linking/keys_due.sh");
 /// How long waiting for links may take, beside the connection to the server.
@@ -400,7 +400,7 @@ impl Linking<'_> {
         }
     }
 
-    /// What ssh said last of links, by the server that keeps them and the unit.
+    /// The last message of ssh for each link, by the server that keeps it and its unit.
     async fn said(&self, missing: &[Down]) -> BTreeMap<(String, String), String> {
         let mut units: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for one in missing {

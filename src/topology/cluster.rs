@@ -38,7 +38,7 @@ pub struct Topology {
     servers: BTreeMap<ServerName, Server>,
 }
 
-/// What one server sees: the address by which it dials each server, itself included.
+/// The addresses that one server uses for all servers, itself included.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     /// The address of every server, by name.
@@ -129,7 +129,7 @@ impl Topology {
         self.servers.values().map(|server| server.peer_port).collect()
     }
 
-    /// What the server named `viewer` sees.
+    /// The view of the server named `viewer`.
     ///
     /// # Errors
     /// [`ViewError::UnknownServer`] if there is no such server.
@@ -180,8 +180,7 @@ impl Topology {
         Ok(self.stable_url(self.server(server)?, |s| s.client_port))
     }
 
-    /// The symmetric `initial-cluster`, with stable names: what founding members start with once, the same text
-    /// on all of them.
+    /// The `initial-cluster` with stable names, which is the same on all founders. They use it for their first start.
     #[must_use]
     pub fn name_form(&self) -> String {
         let entries: Vec<String> = self
@@ -315,7 +314,7 @@ fn check_reachable(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     }
 }
 
-/// What nobody can dial keeps links, which need somebody to take them, and a port of their own.
+/// An outbound-only server needs a relay for its links, and links need a port of their own.
 fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     let relays = sorted.iter().any(|server| server.is_relay());
     let ports = |server: &Server| [server.peer_port, server.client_port];

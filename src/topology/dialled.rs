@@ -1,17 +1,17 @@
-//! What comes of dialling a server's port from another server.
+//! The results of connecting from one server to another server's port.
 
 use std::fmt;
 
 use super::measured::milliseconds;
 
-/// What came of it.
+/// The result of one connection attempt.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Dialled {
     /// The connection was opened; how long each handshake took, in ms: a round trip and very little more.
     Open(Vec<f64>),
     /// The machine at the address refused it: nothing listens there.
     Refused,
-    /// Nobody answered within so many seconds.
+    /// No answer came within so many seconds.
     Silent(u64),
     /// A router said that there is no way.
     NoRoute,

@@ -9,7 +9,7 @@ use super::names::{HostName, ServerName};
 /// Why a server can't be dialled from another one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ViewError {
-    /// The peer stands in another network and has no public address.
+    /// The peer is in another network and has no public address.
     #[error(
         "{peer} has no public address, but {viewer} is in another network and has to reach it. Give {peer} a public_address. If they reach each \
          other by private address, put both in the same network"
@@ -86,7 +86,7 @@ pub enum TopologyError {
         /// How many servers have it.
         count: usize,
     },
-    /// Nobody can dial such an address, or not the same machine from everywhere.
+    /// The address can't be connected to, or does not lead to the same machine from everywhere.
     #[error("{} of {server} is {address}: {why}", ServerField::Address(*.field).attribute())]
     UnusableAddress {
         /// The server.
@@ -95,7 +95,7 @@ pub enum TopologyError {
         field: AddressField,
         /// The address.
         address: IpAddr,
-        /// What is wrong with it, in words.
+        /// The reason why it is invalid.
         why: &'static str,
     },
     /// A name whose address this cluster itself writes into hosts files.
@@ -124,7 +124,7 @@ pub enum TopologyError {
         /// The port.
         port: u16,
     },
-    /// A server has no public address, and somebody outside its network has to dial it.
+    /// A server has no public address, but a server in another network must connect to it.
     #[error(
         "{server} has no public address, but {viewer} is in another network and has to reach it. Give {server} a public_address. If they reach each \
          other by private address, put both in the same network. If {server} accepts no connections from outside, set outbound_only = true, and a \
@@ -157,7 +157,7 @@ pub enum TopologyError {
         server: ServerName,
         /// Its port.
         port: u16,
-        /// What has the port too.
+        /// The other user of the port.
         other: String,
         /// A port that nothing in the cluster has.
         free: u16,

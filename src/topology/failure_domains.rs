@@ -24,14 +24,14 @@ pub struct FailureDomains {
     pub expendable: Vec<NetworkName>,
     /// The networks without which there is no quorum.
     pub critical: Vec<NetworkName>,
-    /// What is worth a word to the user.
+    /// The warnings for the user.
     pub warnings: Vec<FailureDomainWarning>,
 }
 
 /// A layout that works, and is weaker than it looks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FailureDomainWarning {
-    /// An even number of voters stands no more failures than one fewer would.
+    /// An even number of voters tolerates no more failures than one fewer would.
     EvenVoters {
         /// How many.
         voters: usize,
@@ -40,7 +40,7 @@ pub enum FailureDomainWarning {
     CriticalNetwork {
         /// The network.
         network: NetworkName,
-        /// How many voters stand in it.
+        /// How many voters are in it.
         holds: usize,
         /// How many voters there are.
         voters: usize,
@@ -82,7 +82,7 @@ impl fmt::Display for FailureDomainWarning {
 /// A voting member, as far as it matters here.
 #[derive(Debug, Clone)]
 pub struct Voter {
-    /// The network that it stands in.
+    /// The network that it is in.
     pub network: NetworkName,
     /// Whether others reach it through links alone, which need a server that is not so.
     pub outbound_only: bool,
@@ -103,7 +103,7 @@ fn together<'a>(voters: impl Iterator<Item = &'a Voter>) -> usize {
 }
 
 impl FailureDomains {
-    /// What a cluster with these voting members stands.
+    /// Computes the losses that a cluster with these voters tolerates.
     pub fn new(voters: impl IntoIterator<Item = Voter>) -> Self {
         let all: Vec<Voter> = voters.into_iter().collect();
         let mut by_network: BTreeMap<&NetworkName, usize> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Links: how members are reached that stand behind carrier-grade NAT, or behind a firewall that lets nothing in.
+//! Links: how to reach members behind carrier-grade NAT, or behind a firewall that lets nothing in.
 //!
 //! Such a server is `outbound_only`. It keeps an SSH connection to each *relay*, a server of another network that can be reached. The relay then
 //! listens for the member at its own loopback. Two such servers of different networks reach each other through a relay.
@@ -29,7 +29,7 @@ pub enum Traffic<'a> {
     K3s(&'a BTreeMap<ServerName, Ipv4Addr>),
 }
 
-/// What one server does for links.
+/// One server's part in the links.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Links {
     /// It is a relay: the servers that keep a link to it, with what they may do there.
@@ -42,7 +42,7 @@ pub struct Links {
     pub near_ends: BTreeMap<ServerName, SocketAddr>,
 }
 
-/// What a server may do at a relay.
+/// A server's permissions at a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rights {
     /// The ports of the relay's loopback at which it may listen.
@@ -110,7 +110,7 @@ impl Traffic<'_> {
     }
 }
 
-/// What every server does for links. Empty if all members can be reached.
+/// Each server's part in the links. Empty if all members can be reached.
 #[must_use]
 pub fn links(topology: &Topology, traffic: Traffic<'_>) -> BTreeMap<ServerName, Links> {
     let servers = || topology.servers().values();

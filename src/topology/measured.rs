@@ -1,4 +1,4 @@
-//! What servers say that they measured. A server may say anything: what makes no sense was not measured.
+//! Checks the measurements that servers report. A server may send anything, so an implausible value counts as unknown.
 
 /// The longest time that anything here may have taken: a day, in ms.
 const LONGEST_MS: f64 = 86_400_000.0;

@@ -1,4 +1,4 @@
-//! Servers, networks and addresses: who dials whom by which address.
+//! Servers, networks, and the addresses that each server uses for the others.
 //!
 //! Pure: nothing here reads a file, a clock or a socket, and nothing here knows Terraform.
 //!
@@ -7,9 +7,9 @@
 //! * [`server`]: one server as the user describes it.
 //! * [`cluster`]: a set of servers that was checked as a whole ([`Topology`]), and every server's [`View`] of it.
 //! * [`diagram`]: a picture of it, as Mermaid and SVG.
-//! * [`dialled`]: what comes of dialling a server from another one.
+//! * [`dialled`]: the results of connecting to a server from another one.
 //! * [`failure_domains`]: which networks a cluster can lose.
-//! * [`links`]: how members are reached that nobody can connect to.
+//! * [`links`]: how to reach members that accept no connections.
 //! * [`translation`]: addresses for an etcd that knows no names, and the rules that give it a view all the same.
 //! * [`measured`]: numbers that servers say.
 //! * [`timing`]: heartbeat and election timeout, from round trips.

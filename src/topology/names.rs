@@ -7,11 +7,11 @@ use std::str::FromStr;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{value:?} is not a {what}: {why}")]
 pub struct NameError {
-    /// What was wanted, in words ("server name").
+    /// The kind of name, such as "server name".
     pub what: &'static str,
-    /// What was given.
+    /// The invalid text.
     pub value: String,
-    /// What is wrong with it.
+    /// The reason why it is invalid.
     pub why: &'static str,
 }
 

@@ -11,7 +11,7 @@ use super::names::{HostName, NetworkName, ServerName};
 pub struct Server {
     /// Its name, and that of the member on it.
     pub name: ServerName,
-    /// The network it stands in. Servers of one network reach each other by private address.
+    /// The network it is in. Servers of one network reach each other by private address.
     pub network: NetworkName,
     /// Its address in its own network; on one of its interfaces.
     pub private_address: IpAddr,
@@ -117,7 +117,7 @@ impl Server {
 /// everybody else by public address.
 ///
 /// # Errors
-/// [`ViewError::NoPublicAddress`] if `peer` stands in another network and has no public address.
+/// [`ViewError::NoPublicAddress`] if `peer` is in another network and has no public address.
 pub fn address(viewer: &Server, peer: &Server) -> Result<Address, ViewError> {
     peer.address_from(&viewer.network)
         .ok_or_else(|| ViewError::NoPublicAddress {

@@ -1,8 +1,8 @@
 //! Addresses for an etcd that knows its peers by IP address alone, as the one in k3s does: names can't give it a view, so what it dials is
 //! translated underneath.
 //!
-//! Every member has an address that is the same text everywhere: its server's private one where nobody else has that, else a virtual one
-//! from a pool. On each server, connections to a member's address are sent to the address by which this server reaches it.
+//! Every member has one address that all servers use. It is the private one if that is unique, or else a virtual one from a pool. On each server,
+//! connections to a member's address are sent to the address by which this server reaches it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -76,13 +76,13 @@ impl Pool {
     }
 }
 
-/// What is wrong with a set of servers whose addresses are to be translated.
+/// Why the addresses of a set of servers can't be translated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TranslationError {
     /// The pool is no range.
     #[error("{text:?} can't be the pool: {why}. Write a range such as \"100.64.77.0/24\"")]
     BadPool {
-        /// What was given.
+        /// The invalid text.
         text: String,
         /// Why it is none.
         why: &'static str,
@@ -181,8 +181,8 @@ struct Place {
 }
 
 impl Translation {
-    /// Gives every server's member its address. `kept` are those that were given before, of whatever server: etcd has stored them, so they
-    /// stay, and one that has just become free is not given to somebody else.
+    /// Gives every server's member its address. `kept` has all earlier assignments, which stay because etcd has stored them. An address that has just
+    /// become free is not reused.
     ///
     /// # Errors
     /// All problems that there are.
@@ -275,7 +275,7 @@ impl Translation {
             .collect()
     }
 
-    /// The address that a server is to have beside its own, where its member's is none of them.
+    /// The extra address that a server needs, if its member's address is not its private one.
     #[must_use]
     pub fn own_address(&self, server: &ServerName) -> Option<Ipv4Addr> {
         let place = place(self.servers.get(server)?)?;
@@ -298,8 +298,7 @@ impl Translation {
         self.servers.iter().filter_map(target).collect()
     }
 
-    /// What the certificates of a server have to hold beside its member's address: the addresses that its connections are seen to come from
-    /// and go to.
+    /// The extra addresses in a server's certificates: the visible sources and destinations of its connections.
     #[must_use]
     pub fn subject_alternative_names(&self, server: &ServerName) -> Vec<IpAddr> {
         let Some(one) = self.servers.get(server) else {
@@ -333,7 +332,7 @@ impl Translation {
             if rules.is_empty() {
                 continue;
             }
-            // Before whatever else translates: what is for a member is nobody else's.
+            // Run before other NAT rules, so that they can't redirect a member's traffic.
             let priority = if hook == "postrouting" { 90 } else { -110 };
             let _ = writeln!(
                 text,
@@ -392,7 +391,7 @@ impl Translation {
         rules
     }
 
-    /// What comes in for the server is for its member.
+    /// The rules that send the server's incoming connections to its member's address.
     fn incoming(&self, viewer: &ServerName) -> Vec<String> {
         let Some((own, place)) = self.own_address(viewer).zip(self.servers.get(viewer).and_then(place)) else {
             return Vec::new();

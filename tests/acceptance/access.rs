@@ -139,7 +139,7 @@ fn everything_goes_on(name: &str, version: &str) -> Result<()> {
     ctl(&lab, "a1", "put secret 42")?;
     apply(&scene, &of(&THREE)?, "roles, users and access control")?;
 
-    // Who may what.
+    // The permissions are enforced.
     let (client, own) = ("/etc/plain-client/client", "/etc/etcd/main/pki/server");
     let writer_says = |arguments: &str| as_client(&lab, "b1", version, client, arguments);
     ensure!(writer_says("get motd")?.1.contains("hello"));
@@ -157,7 +157,7 @@ fn everything_goes_on(name: &str, version: &str) -> Result<()> {
     let state = std::fs::read_to_string(scene.terraform.work().join("terraform.tfstate"))?;
     ensure!(!state.contains("correct horse"), "the password is in the state");
 
-    // What others change of it is shown and mended; what they made stays.
+    // Manual changes show as drift and are repaired. Users that others made stay.
     ctl(&lab, "a1", "role grant-permission writer read secret")?;
     ctl(&lab, "a1", "user revoke-role writer writer")?;
     ctl(&lab, "a1", "user add theirs --no-password")?;
@@ -231,7 +231,7 @@ fn everything_goes_on(name: &str, version: &str) -> Result<()> {
     }
     eventually("the cluster is whole", || Ok(scene.is_whole().is_ok()))?;
 
-    // Nobody locks himself out.
+    // A configuration can't lock root out.
     let root = "resource \"etcd_user\" \"root\" {\n  cluster = etcd_cluster.main\n  name = \"root\"\n  roles = []\n}\n";
     let rotated = option(&scene.hosts)?.cluster("tls", "{ ca_rotation = \"once\" }");
     scene.terraform.write("main.tf", &(rotated.render() + ACCESS + root))?;

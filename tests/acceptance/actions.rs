@@ -1,4 +1,4 @@
-//! Actions on a running cluster, while a client writes: what they say, and what is seen of them from outside.
+//! Actions on a running cluster, while a client writes: their output, and their effects as seen from outside.
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +45,7 @@ action "etcd_restart" "all" {
 }
 "#;
 
-/// Invokes an action; what it says.
+/// Invokes an action, and returns its output.
 pub(crate) fn invoke(terraform: &Terraform<'_>, action: &str, more: &[&str]) -> Result<String> {
     let invoked = format!("-invoke=action.{action}");
     let mut arguments = vec!["apply", "-auto-approve", "-input=false", "-no-color", &invoked];
@@ -55,7 +55,7 @@ pub(crate) fn invoke(terraform: &Terraform<'_>, action: &str, more: &[&str]) -> 
     Ok(said)
 }
 
-/// What an action complains of, on one line.
+/// The error of an action, on one line.
 fn refused(terraform: &Terraform<'_>, action: &str, more: &[&str]) -> Result<String> {
     let invoked = format!("-invoke=action.{action}");
     let mut arguments = vec!["apply", "-auto-approve", "-input=false", "-no-color", &invoked];

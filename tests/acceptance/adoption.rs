@@ -146,7 +146,7 @@ fn a_cluster_whose_state_is_gone_is_taken_over() -> Result<()> {
     Ok(())
 }
 
-/// Without the keys, which were in the lost state alone, nothing is made anew behind anybody's back.
+/// The keys were only in the lost state. The provider must not silently make new authorities.
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn without_the_keys_of_its_authorities_a_cluster_keeps_them() -> Result<()> {
@@ -170,7 +170,7 @@ fn without_the_keys_of_its_authorities_a_cluster_keeps_them() -> Result<()> {
     terraform.nothing_to_do()?;
     before.unchanged(&lab)?;
 
-    // What needs a certificate says so; with the keys it goes on.
+    // A change that needs a new certificate fails until the keys are given.
     lab.exec("a1", "rm /etc/etcd/main/pki/server.crt")?.ok()?;
     let said = terraform.apply_fails()?;
     ensure!(
@@ -183,7 +183,7 @@ fn without_the_keys_of_its_authorities_a_cluster_keeps_them() -> Result<()> {
     terraform.nothing_to_do()?;
     one_cluster(&lab, &HOSTS)?;
 
-    // What is not there, or not this cluster's, can't be taken over.
+    // Importing a missing or different cluster fails.
     terraform.forget()?;
     let stranger = imports.replace("\"main\"", "\"other\"");
     terraform.write("main.tf", &(with_keys.render() + &stranger))?;

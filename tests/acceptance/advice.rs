@@ -205,7 +205,7 @@ fn of_refusals_without_a_quorum() -> Result<()> {
         })
     };
 
-    // One of three is gone for good: nobody is restarted, and nobody leaves, before it is taken out.
+    // One of three is gone for good. No member restarts or leaves until it is removed.
     lab.power_off("c1")?;
     night.refused(
         &count(&THREE, 20001)?,

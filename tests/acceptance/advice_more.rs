@@ -104,7 +104,7 @@ fn of_refusals_to_recover_a_cluster() -> Result<()> {
     night.leads_out(&two, &["a1", "c1"]).context("without `recovery`")
 }
 
-/// What an action complains of, on one line.
+/// Invokes an action that must fail with these words.
 fn invoked(night: &Night<'_>, action: &str, words: &[&str]) -> Result<()> {
     let invoked = format!("-invoke=action.{action}");
     let output = night
@@ -265,7 +265,7 @@ fn of_refusals_about_members() -> Result<()> {
     night.leads_out(&changed, &four).context("it was removed")?;
     night.leads_out(&usual, &four)?;
 
-    // What another cluster of this name left on a server.
+    // A server has the leftovers of another cluster with this name.
     on(&lab, "b1", "systemctl stop etcd-main; echo other >/etc/etcd/main/token")?;
     let (said, _) = night.refused(
         &usual,

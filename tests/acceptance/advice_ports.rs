@@ -17,7 +17,7 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;
 
-    // The others are down, so nobody can tell them the new port of b1, which is stopped.
+    // The others are down, so they can't learn the new port of b1, which is stopped.
     let moved = usual.clone().server("b1", "peer_port", "2390");
     on(&lab, "b1", "systemctl stop etcd-main")?;
     lab.power_off("a1")?;

@@ -99,7 +99,7 @@ fn of_refusals_after_another_members_failure() -> Result<()> {
     );
     night.leads_out(&usual, &THREE).context("without the option")?;
 
-    // Two can't be started. The first of them fails, and nobody else is restarted.
+    // Two can't be started. The first of them fails, and no other member is restarted.
     to_lead(&lab, &THREE, "a1")?;
     for host in ["b1", "c1"] {
         let fails = "mkdir -p /etc/systemd/system/etcd-main.service.d

@@ -148,7 +148,7 @@ fn an_archive_that_the_server_fetches_and_a_folder_that_is_uploaded() -> Result<
     before.unchanged(&lab)
 }
 
-/// What a mirror has for a known version is nothing but that, and a version that is not known takes a checksum of the user's.
+/// A mirror's archive of a known version must match the known checksum. An unknown version needs the user's checksum.
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_known_release_is_told_from_another_archive() -> Result<()> {
@@ -177,7 +177,7 @@ fn a_known_release_is_told_from_another_archive() -> Result<()> {
         &["carries no checksum of this version"],
     )?;
 
-    // What the user says of a file on the server holds too.
+    // The user's checksum also applies to a file on the server.
     let host_path = |sum: &str| format!("{{ host_path = \"/opt/etcd/{KNOWN}\", sha256 = {} }}", quoted(sum));
     let own = lab.exec("a1", &format!("sha256sum </opt/etcd/{KNOWN}/etcd"))?.ok()?;
     let own = own.split_whitespace().next().context("no sum")?;
@@ -255,7 +255,7 @@ fn a_changed_program_is_put_back() -> Result<()> {
         Ok(())
     };
 
-    // The file alone: what runs is right, and goes on.
+    // Only the file changes. The running process is right, and is not restarted.
     let before = processes()?;
     lab.exec("b1", &change)?.ok()?;
     is_drift(
@@ -320,7 +320,7 @@ fn a_changed_program_is_put_back() -> Result<()> {
     Ok(())
 }
 
-/// Private state as earlier providers wrote it; `None` if there is no object in it. What precedes the last line is the same in both forms.
+/// Private state as earlier providers wrote it; `None` if there is no object in it. The text before the last line is the same in both forms.
 fn in_words(private: &str) -> Result<Option<String>> {
     let private = String::from_utf8(STANDARD.decode(private)?)?;
     let start = private.rfind('\n').map_or(0, |end| end + 1);

@@ -1,4 +1,4 @@
-//! Certificates are issued anew, and authorities replaced, while a client writes: no link is cut.
+//! Certificates are issued again, and authorities replaced, while a client writes: no link is cut.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -178,7 +178,7 @@ fn certificates_are_issued_anew_before_they_end() -> Result<()> {
             "openssl s_client -connect 127.0.0.1:2380 </dev/null 2>/dev/null | openssl x509 -noout -checkend 2592000";
         Ok(lab.exec("a1", shown)?.success())
     })?;
-    // All have ended, and an option is another one: what needs no restart comes first, in the same apply.
+    // All have expired, and an option changes too. The same apply renews them first, since that needs no restart.
     for (file, authority) in LEAVES {
         with_days(&scene, file, authority, -1)?;
     }

@@ -19,7 +19,7 @@ impl Chance {
         Self { seed, number: seed }
     }
 
-    /// What repeats it.
+    /// The seed that reproduces this sequence.
     pub(crate) fn seed(&self) -> u64 {
         self.seed
     }

@@ -1,4 +1,4 @@
-//! What Terraform complains of, and where: its diagnostics in JSON.
+//! Terraform's diagnostics and their places, read from its JSON output.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;

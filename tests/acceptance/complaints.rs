@@ -1,4 +1,4 @@
-//! What is wrong with a cluster shows in every plan, once, with names and with what to do.
+//! Every plan shows each problem of a cluster once, with names and advice.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::terraform::Terraform;
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const ETCD: &str = "3.6.16";
 
-/// What Terraform said, on one line: it breaks lines where it likes.
+/// Terraform's output on one line, since its line breaks vary.
 pub(crate) fn said(terraform: &Terraform, arguments: &[&str]) -> Result<(String, i32)> {
     let output = terraform.run(&[arguments, &["-no-color", "-input=false"]].concat())?;
     let text = format!("{} {}", output.stdout, output.stderr);

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use anyhow::Result;
 use etcd_lab::{Lab, private_key_file};
 
-/// What `main.tf` says. The values are HCL expressions.
+/// The contents of `main.tf`. The values are HCL expressions.
 #[derive(Clone)]
 pub(crate) struct Configuration {
     /// Arguments of the provider beside `ssh`.

@@ -16,7 +16,7 @@ use crate::writer::Writer;
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const FIVE: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
 const APPLY: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
-/// What a refresh may take longer for a server that does not answer.
+/// The extra time that a refresh may take for an unreachable server.
 const WAIT: Duration = Duration::from_secs(15);
 
 /// Applies the configuration of these servers, and wants it to succeed; how long it took, and what Terraform said.
@@ -149,7 +149,7 @@ fn a_dead_server_is_replaced(name: &str, hosts: &[&'static str], one_way: f64) -
     let configuration = Configuration::new(&lab, hosts, VERSION)?;
     scene.terraform.write("main.tf", &configuration.render())?;
 
-    // A key that nobody vouches for is refused, as for any new server, and nothing is changed.
+    // An unknown host key is refused, as for any new server, and nothing is changed.
     let complaints = scene.terraform.complaints()?;
     Complaint::expect(&complaints, "etcd_server.b1", "resource", &["host key is not known"])?;
     ensure!(
@@ -174,7 +174,7 @@ fn a_dead_server_is_replaced(name: &str, hosts: &[&'static str], one_way: f64) -
     eprintln!("a dead server {what} replaced: applied in {took:.1?}; {written}");
     written.nothing_lost()?;
 
-    // Installed anew at the same address: what was pinned holds, until the user says that it is another one.
+    // Reinstalled at the same address. The pinned key applies until the user says that the machine is new.
     let writer = Writer::start(&lab, hosts)?;
     lab.power_off("b1")?;
     lab.replace_machine("b1")?;

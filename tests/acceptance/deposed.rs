@@ -26,7 +26,7 @@ fn with_lifecycle(lab: &Lab, lifecycle: &str, more: &str) -> Result<String> {
     Ok(text.replace(server, &format!("{server}  lifecycle {{\n{lifecycle}\n  }}\n")) + more)
 }
 
-/// What depends on the members, and comes before what it replaces: so do they then, though they don't say so.
+/// A resource with `create_before_destroy` that depends on the members. They inherit that setting.
 pub(crate) const DEPENDS: &str = r#"
 variable "round" { default = 1 }
 resource "terraform_data" "trigger" { input = var.round }
@@ -313,7 +313,7 @@ fn access_control_that_is_created_before_it_is_destroyed() -> Result<()> {
         terraform.nothing_to_do()?;
         eprintln!("killed in between; {arguments}");
     }
-    // What is really taken away goes.
+    // Resources that leave the configuration are still deleted.
     terraform.write("main.tf", &base)?;
     terraform.apply()?;
     ctl(&lab, "a1", "get motd")?;

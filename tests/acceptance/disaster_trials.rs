@@ -32,11 +32,11 @@ struct Trials<'a> {
     /// A snapshot with these keys, of this revision.
     file: PathBuf,
     keys: BTreeSet<String>,
-    /// How long an apply takes that nobody kills: a restore, a recovery, a snapshot.
+    /// How long an uninterrupted apply takes: a restore, a recovery, a snapshot.
     usual: [Duration; 3],
 }
 
-/// What the first apply said, and when it was killed; `None` if it was done before.
+/// The first apply's output, and when it was killed; `None` if it finished first.
 type Killed = Option<(Output, Duration)>;
 
 impl<'a> Trials<'a> {

@@ -1,4 +1,4 @@
-//! Somebody changes things on the servers: the plan shows exactly that, and one apply mends it.
+//! After manual changes on the servers, the plan shows exactly those, and one apply repairs them.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::writer::Writer;
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const ETCD: &str = "3.6.16";
 
-/// What a plan changes: attributes by resource, with what they are and what they are to be.
+/// The changes of a plan: old and new values, by resource and attribute.
 type Changes = BTreeMap<String, BTreeMap<String, (Value, Value)>>;
 
-/// A cluster that somebody plays with.
+/// A cluster that the test changes by hand.
 struct Toy<'a> {
     lab: &'a Lab,
     terraform: Terraform<'a>,
@@ -37,7 +37,6 @@ impl<'a> Toy<'a> {
         self.lab.exec(host, script)?.ok().context(script.to_owned())
     }
 
-    /// What a plan would change.
     fn changes(&self) -> Result<Changes> {
         self.terraform
             .run(&["plan", "-input=false", "-out=the.plan"])?
@@ -101,7 +100,7 @@ fn member(server: &str) -> String {
     format!("etcd_member.this[{server:?}]")
 }
 
-/// What a service that is stopped, disabled or without certificates needs is no restart of the others.
+/// Repairing a service that is stopped, disabled or without certificates restarts no other member.
 #[test]
 fn services_files_and_hosts_are_mended() -> Result<()> {
     let lab = Builder::standard(&prefix("drift")).only(&THREE).up()?;
@@ -199,7 +198,7 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
     Ok(())
 }
 
-/// Somebody takes a member out with etcdctl: its data is kept aside, and it joins anew.
+/// After a removal with etcdctl, the member's data is set aside, and it joins again.
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_member_that_was_removed_by_hand_joins_anew() -> Result<()> {
@@ -208,7 +207,7 @@ fn a_member_that_was_removed_by_hand_joins_anew() -> Result<()> {
     ctl(&lab, "a1", "put before removed")?;
     let id = toy.terraform.attributes(&member("b1"))?["member_id"].clone();
     let id = id.as_str().context("no member ID")?;
-    // etcd takes nobody out before the others have been connected for five seconds ("unhealthy cluster").
+    // etcd removes no member before the others have been connected for five seconds ("unhealthy cluster").
     eventually("etcd takes b1 out", || {
         Ok(ctl(&lab, "a1", &format!("member remove {id}")).is_ok())
     })?;
@@ -232,7 +231,7 @@ fn a_member_that_was_removed_by_hand_joins_anew() -> Result<()> {
     Ok(())
 }
 
-/// The configuration and the unit were edited and are in force: what heals them restarts the members one after the other.
+/// The configuration and the unit were edited and are in force: the repair restarts the members one after the other.
 #[test]
 fn what_needs_a_restart_is_mended_under_a_quorum() -> Result<()> {
     let lab = Builder::standard(&prefix("drift-restart")).only(&THREE).up()?;

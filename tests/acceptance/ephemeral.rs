@@ -1,5 +1,4 @@
-//! What is there for a run only: a tunnel and a client's certificate, with which another program of the same apply uses the cluster.
-//! Neither is in the state or in a plan.
+//! An ephemeral tunnel and client certificate let another program in the same apply use the cluster. Neither is in the state or in a plan.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, cache_folder};

@@ -1,4 +1,4 @@
-//! What a host is before and after: every file that somebody could have changed, units, ports, processes of etcd.
+//! A host's fingerprint, to compare before and after: files, units, ports, and processes of etcd.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,7 @@ use etcd_lab::Lab;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint(Vec<(String, BTreeSet<String>)>);
 
-// Left out is what a system writes by itself: packages, the states of timers and the journal, sudo's note in the home of whoever
-// used it, and the backups and the lock that every useradd leaves beside its files.
+// Leaves out the system's own writes: packages, timer states, the journal, sudo's marker, and useradd's backups and lock.
 const SCRIPT: &str = r#"
 find_own() {
   find /etc /usr/local /var/lib /opt /home /root /run/etcd* /tmp /var/tmp -xdev \( -path /var/lib/dpkg -o -path /var/lib/apt \
@@ -46,7 +45,7 @@ impl Fingerprint {
         self.unchanged_but_for(lab, |_| false)
     }
 
-    /// The same without the lines that `is_theirs` says yes to: what is no business of the provider's goes on meanwhile.
+    /// Drops the lines that match `is_theirs`: unrelated activity continues during a test.
     pub(crate) fn without(self, is_theirs: impl Fn(&str) -> bool) -> Self {
         let hosts = self.0.into_iter().map(|(host, lines)| {
             let lines = lines.into_iter().filter(|line| !is_theirs(line)).collect();

@@ -67,7 +67,7 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn new(lab: &'a Lab) -> Result<Self> {
         let mut terraform = Terraform::new(lab, "1.15")?;
-        // What a reader answers to the questions.
+        // Answer Terraform's prompts as a reader would.
         terraform.set_environment("TF_CLI_ARGS_apply", "-auto-approve -no-color");
         terraform.set_environment("TF_CLI_ARGS_destroy", "-auto-approve -no-color");
         terraform.set_environment("TF_CLI_ARGS_plan", "-no-color");
@@ -157,7 +157,7 @@ fn a_stranger_follows_the_guide_at_night() -> Result<()> {
     let reader = Reader::new(&lab)?;
     let mut before = Section::of("Before it happens")?;
     reader.terraform.write("snapshots.tf", &before.next("terraform")?)?;
-    // One more argument of the members: what such a file says is merged into them.
+    // Terraform merges the override file into the members, which adds one argument.
     reader
         .terraform
         .write("member_override.tf", &before.next("terraform")?)?;
@@ -223,7 +223,7 @@ fn a_stranger_follows_the_guide_at_night() -> Result<()> {
     reader.types("terraform apply")?;
     ensure!(reader.whole_with(&new, "kept", "one")? == third, "another cluster");
 
-    // What is in it is wrong.
+    // The cluster now has wrong data.
     ctl(&lab, "a2", "put kept nonsense")?;
     let mut back = Section::of("Go back to a snapshot")?;
     reader.types(&back.next("shell")?)?;

@@ -16,7 +16,7 @@ use crate::writer::Writer;
 
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const FILE: &str = "/etc/sysctl.d/60-etcd-main.conf";
-/// What closes connections that fell silent.
+/// The script that closes stale connections.
 pub(crate) const HANG_UP: &str = concat!(
     "unit=etcd-main.service ports=2380 dead= lost=\n",
     include_str!("../../src/host/answers.sh"),
@@ -67,7 +67,7 @@ fn stall(lab: &Lab, patience: Duration) -> Result<Duration> {
     Ok(took)
 }
 
-/// Without the remedy: what is measured is in the docs. It is some minutes, so this runs by name only.
+/// Measures the time without the remedy, for the docs. It is some minutes, so this runs by name only.
 #[test]
 #[ignore = "a measurement of some minutes: run it by name with --ignored"]
 fn silent_connections_as_linux_has_it() -> Result<()> {
@@ -112,8 +112,8 @@ fn silent_connections_are_given_up_sooner() -> Result<()> {
         "a member was restarted"
     );
 
-    // With Linux's own patience it would be a minute and a half before the member is well again. An apply that waits for a member has every
-    // server do this. (Not a1, which still goes by requests of their own with those that it had lost.)
+    // With Linux's own patience it would be a minute and a half before the member is well again. An apply that waits for a member has every server do
+    // this. (Except a1, which still sends separate requests to the peers that it had lost.)
     silence(&lab, "b1", "c1")?;
     let mut closed = 0;
     for host in THREE {
@@ -150,8 +150,8 @@ fn from_b1_to_c1(lab: &Lab) -> Result<BTreeSet<String>> {
     Ok(lab.exec("b1", list)?.ok()?.lines().map(str::to_owned).collect())
 }
 
-/// What c1 says on the streams that b1 has dialled is lost, as after a cut in which c1 has closed them. b1 has nothing to send on them, so nothing
-/// of its own is missed, and c1 answers the kernel's probes.
+/// Drops c1's data on the streams that b1 opened, as if c1 had closed them during a cut. b1 sends nothing on them, so it notices no loss, and c1
+/// answers the kernel's probes.
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn streams_on_which_nothing_comes_are_dialled_anew() -> Result<()> {

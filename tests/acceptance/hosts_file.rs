@@ -135,7 +135,7 @@ fn the_quorum_outlives_what_others_write_into_the_hosts_file() -> Result<()> {
         for host in HOSTS {
             lab.power_off(host)?;
         }
-        // Without a network: what is there before etcd starts does not depend on it.
+        // The names must be there before etcd starts, even without a network.
         lab.plug("c1", false)?;
         for host in HOSTS {
             lab.power_on(host)?;

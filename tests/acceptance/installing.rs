@@ -82,7 +82,7 @@ fn installs(registry: &Registry, minor: &str) -> Result<()> {
     let said = user.terraform(&["init", "-no-color"])?;
     let signed = format!("signed, key ID {})", registry.signer.key_id());
     ensure!(said.contains(&signed), "{minor}: {said}");
-    // What was installed answers Terraform.
+    // The installed provider answers Terraform.
     let schema = user.terraform(&["providers", "schema", "-json"])?;
     ensure!(schema.contains("\"etcd_member\""), "{schema}");
     let archives = archives(&registry.public().join("files"))?;
@@ -167,7 +167,7 @@ fn quickstart(lab: &Lab, hosts: &[&str]) -> Result<()> {
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/quickstart");
         fs::copy(example.join(file), user.work().join(file))?;
     }
-    // What differs from servers of one's own.
+    // The settings that the lab needs and real servers don't.
     let [key, known] = [private_key_file(), lab.known_hosts_file()].map(|path| quoted(&path.display().to_string()));
     let own = "etcd_binary = { host_path = \"/opt/etcd/3.6.16\" }";
     let variables = format!("private_key_file = {key}\nknown_hosts_file = {known}\n{own}\n");

@@ -15,7 +15,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 /// Of a saved plan, so that every moment falls into the changes themselves.
 const APPLY: [&str; 4] = ["apply", "-input=false", "-no-color", "saved.plan"];
 const PLAN: [&str; 5] = ["plan", "-input=false", "-no-color", "-refresh=false", "-out=saved.plan"];
-// What was there has just been looked at: no need to look again.
+// The resources were just read, so skip the refresh.
 const DESTROY: [&str; 5] = [
     "destroy",
     "-auto-approve",

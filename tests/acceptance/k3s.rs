@@ -200,7 +200,7 @@ fn voters(lab: &Lab, host: &str) -> Result<BTreeMap<String, String>> {
     Ok(voters.collect())
 }
 
-/// All these hosts vote, and nobody else; what is written at each is read at every other.
+/// Checks that exactly these hosts vote, and that each one reads the writes of every other.
 fn one_cluster(lab: &Lab, hosts: &[&str]) -> Result<BTreeMap<String, String>> {
     let all = voters(lab, hosts.first().context("no hosts")?)?;
     let names: BTreeSet<&str> = all.keys().map(String::as_str).collect();
@@ -239,7 +239,7 @@ fn reached(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
     Ok(peers.collect())
 }
 
-/// What a destroy must not leave. Nothing is an empty text.
+/// The leftovers of a destroy; empty if there are none.
 fn leftovers(lab: &Lab, host: &str) -> Result<String> {
     let script = "systemctl --no-legend list-unit-files '*k3s*'; systemctl --no-legend --all list-units '*k3s*'
         nft list tables | grep etcd_k3s; ip -4 -o address show dev lo | grep -v 127.0.0.1; ls -d /etc/etcd-k3s /run/etcd-k3s /etc/rancher /var/lib/rancher* 2>/dev/null

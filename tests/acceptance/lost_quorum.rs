@@ -45,7 +45,7 @@ fn complains(complaints: &[Complaint], words: &str) -> Result<()> {
     Ok(())
 }
 
-/// What the member on this host has, by itself.
+/// The keys that this host's member has locally.
 fn keys(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
     let text = ctl(lab, host, "get --prefix --keys-only --consistency=s written/")?;
     Ok(text
@@ -106,7 +106,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool) -> Result<()> 
     writer.stop()?.nothing_lost()?;
     let writer = Writer::start(&lab, &HOSTS)?;
     eventually("more of it is written", || Ok(writer.acknowledged() > 100))?;
-    // That an entry is committed is on the disk with the next entry: a crash may take that of the last ones.
+    // An entry's commit reaches the disk with the next entry, so a crash may lose the last commit marks.
     let before = keys(&lab, "a1")?;
     eventually("some more is on a1", || Ok(keys(&lab, "a1")?.len() > before.len() + 30))?;
     lab.power_off("b1")?;
@@ -186,7 +186,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool) -> Result<()> 
         "{names:?}"
     );
 
-    // What was done stands in the state, and taking it out changes nothing.
+    // The recovery is recorded in the state. Removing it from the configuration changes nothing.
     terraform.write("main.tf", &(of(&AFTER)?.render() + also))?;
     terraform.apply()?;
     ensure!(one_cluster(&lab, &AFTER)? == new, "another cluster");
@@ -223,7 +223,7 @@ fn the_log_is_read(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
         ctl(lab, "b1", &format!("txn <<'END'\n\n{puts}\n\nEND"))?;
     }
     eventually("all of it is on a1", || Ok(keys(lab, "a1")? == all))?;
-    // That an entry is committed is on the disk with the next entry.
+    // An entry's commit reaches the disk with the next entry.
     ctl(lab, "b1", "put next 1")?;
     eventually("the next is on a1", || {
         Ok(!ctl(lab, "a1", "get --consistency=s next")?.is_empty())
@@ -241,7 +241,7 @@ fn the_log_is_read(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
     );
     let after = keys(lab, "a1")?;
     ensure!(after == all, "{} of {} are left", after.len(), all.len());
-    // What was for one start only is gone.
+    // The temporary configuration and listener are gone.
     let once = lab.exec("a1", "ls /etc/etcd/main/snapshot.yaml; ss -Hltn sport = :23790")?;
     ensure!(once.stdout.trim().is_empty(), "{}", once.stdout);
     terraform.nothing_to_do()?;
@@ -287,7 +287,7 @@ fn other_survivors_are_stopped_and_join_anew() -> Result<()> {
     })?;
     ["a1", "b1", "c1"].iter().try_for_each(|host| lab.power_off(host))?;
     let two = ["a2", "b2"];
-    // One that is not named stands in the way.
+    // A lost server that is not named prevents the recovery.
     let unnamed = Configuration::new(&lab, &two, "3.7.3")?.cluster("recovery", recovery("a2", &["a1", "b1"]));
     terraform.write("main.tf", &unnamed.render())?;
     let complaints = terraform.complaints()?;

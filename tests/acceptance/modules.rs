@@ -19,7 +19,7 @@ use crate::writer::Writer;
 const ETCD: &str = "3.6.16";
 const HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
 const CLUSTERS: u16 = 10;
-/// The region of the example that each site of the lab stands for.
+/// Maps the example's regions to the lab's sites.
 const REGIONS: [(&str, &str); 3] = [("frankfurt", "A"), ("office", "B"), ("home", "C")];
 
 fn cluster_name(number: u16) -> String {
@@ -159,7 +159,7 @@ fn measured(terraform: &Terraform<'_>, what: &str, arguments: &[&str]) -> Result
 
 const APPLY: &[&str] = &["apply", "-auto-approve", "-input=false", "-no-color"];
 
-/// What the members of all clusters on a host say of themselves, by the cluster's name.
+/// The status of each member on a host, by cluster name.
 fn statuses(lab: &Lab, host: &str) -> Result<BTreeMap<String, Value>> {
     let script = format!(
         "for pki in /etc/etcd/c*/pki; do c=${{pki#/etc/etcd/}}; c=${{c%/pki}}; \
@@ -210,7 +210,7 @@ fn ten_healthy(lab: &Lab) -> Result<BTreeMap<String, u64>> {
     Ok(ids)
 }
 
-/// What each cluster has written through one host and reads through another.
+/// Each cluster writes through one host and reads through another.
 fn ten_write(lab: &Lab) -> Result<()> {
     for number in 0..CLUSTERS {
         let (from, to) = (HOSTS[usize::from(number) % 5], HOSTS[usize::from(number + 2) % 5]);
@@ -245,7 +245,7 @@ fn footprint(lab: &Lab) -> Result<BTreeMap<(String, String), String>> {
     Ok(all)
 }
 
-/// How often somebody has logged in on the host so far.
+/// The number of logins on the host so far.
 fn logins(lab: &Lab, host: &str) -> Result<usize> {
     let text = lab
         .exec(

@@ -1,4 +1,4 @@
-//! What is mounted in a member's data directory, and a data directory that is a disk of its own.
+//! Mounts in a member's data directory, and a data directory that is a disk of its own.
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::Builder;
@@ -71,7 +71,7 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     terraform.apply()?;
     terraform.nothing_to_do()?;
 
-    // The same if somebody else removed the member.
+    // The same if the member was removed by hand.
     let members = ctl(&lab, "a1", "member list")?;
     let line = members
         .lines()

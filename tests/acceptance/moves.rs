@@ -18,7 +18,7 @@ const ETCD: &str = "3.6.16";
 /// The addresses by which each host is to dial the others, in the order of [`HOSTS`].
 type Views = [[[u8; 4]; 2]; 3];
 
-/// What must stay as it is: the processes, and who is who.
+/// The processes and member IDs, which must not change.
 fn identities(lab: &Lab) -> Result<Vec<(String, u64)>> {
     HOSTS
         .iter()
@@ -96,7 +96,7 @@ fn shows_certificate_for(lab: &Lab, from: &str, address: &str) -> Result<()> {
 fn addresses_move_without_a_restart() -> Result<()> {
     let lab = Builder::standard(&prefix("moves")).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
-    // What moves the hosts, while Terraform has the lab.
+    // A second handle moves the hosts, since Terraform borrows the lab.
     let mut movers = Lab::attach(lab.prefix())?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &HOSTS, ETCD)?;

@@ -15,7 +15,7 @@ use crate::writer::Writer;
 
 const THREE: [&str; 3] = ["a1", "a2", "b1"];
 
-/// What views and members are made of, on each host.
+/// The hosts file, the member's files and its process, on each host.
 fn files(lab: &Lab, hosts: &[&str]) -> Result<Vec<String>> {
     let look =
         "cat /etc/hosts; cd /etc/etcd && find . -type f | sort | xargs sha256sum; systemctl show -p MainPID etcd-main";
@@ -77,7 +77,7 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
         }
         ensure!(said.contains("Nothing was changed on any server."), "{what}: {said}");
         ensure!(files(&lab, &THREE)? == before, "{what}: something was changed");
-        // And again: what was refused is not in the state.
+        // It fails again: the refused change is not in the state.
         let said = scene
             .terraform
             .apply_fails()
@@ -191,7 +191,7 @@ fn a_server_gets_another_name_in_one_apply() -> Result<()> {
     );
     scene.terraform.nothing_to_do()?;
 
-    // All names at once: nobody would be left to hand the data over.
+    // All names at once: no member would be left to hand the data over.
     let all = renamed(&renamed(&renamed(&third, "a2", "a9"), "y1", "y9"), "z1", "z9");
     let before = files(&lab, &THREE)?;
     scene.terraform.write("main.tf", &all.render())?;
@@ -426,7 +426,7 @@ pub(crate) fn by_count(text: &str, hosts: &[&str]) -> Result<String> {
     Ok(counted.replace("server = each.key", &format!("server = {hosts:?}[count.index]")))
 }
 
-/// What the refusal says to write for those of `block` that stay, where the first one leaves.
+/// The `moved` blocks that the refusal advises for the instances of `block` that stay, if the first one leaves.
 pub(crate) fn moved_from_count(block: &str, stay: &[&str]) -> String {
     let each = stay.iter().enumerate().map(|(place, host)| {
         let number = place + 1;

@@ -1,4 +1,4 @@
-//! The database is full: what is seen of it, what goes on, and what heals it.
+//! A full database: its symptoms, the changes that still work, and the repair.
 
 use std::time::Instant;
 
@@ -56,7 +56,7 @@ fn seen(scene: &Scene<'_>) -> Result<Value> {
     Ok(scene.terraform.state()?["values"]["outputs"]["status"]["value"].take())
 }
 
-/// Somebody else has the lock on this server, for longer than the test takes.
+/// Gives another holder the lock on this server, for longer than the test takes.
 fn hold(lab: &Lab, host: &str) -> Result<()> {
     let script =
         "read -r now _ </proc/uptime; echo \"$((${now%%.*} + 3600)) stranger a stranger\" >/run/etcd-main.lock";
@@ -88,7 +88,7 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
     scene.terraform.apply()?;
     scene.terraform.nothing_to_do()?;
 
-    // Whoever else changes the cluster is waited for, though etcd takes no lock; one server alone is not enough to have it.
+    // The apply waits for another lock holder, although etcd can't store the lock. One server alone can't grant it.
     hold(&lab, "b1")?;
     hold(&lab, "c1")?;
     let hasty = base(&THREE, LARGER)?.member("timeouts", "{ update = \"20s\" }");
@@ -218,7 +218,7 @@ fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()
     ensure!(said.contains("CORRUPT is disarmed"), "{said}");
     scene.is_whole()?;
 
-    // Where no majority agrees etcd names nobody, and nobody is disturbed.
+    // Without an agreeing majority, etcd's alarm names no member. Then no member is touched.
     raise(&lab, "a1", 0, "CORRUPT")?;
     let before = started(&lab, &THREE)?;
     scene.terraform.write("main.tf", &(other.render() + disarm))?;

@@ -1,4 +1,4 @@
-//! Members that nobody can connect to, as behind carrier-grade NAT: they keep links to servers that can be reached.
+//! Members that accept no connections, as behind carrier-grade NAT: they keep links to servers that can be reached.
 
 use std::time::Duration;
 
@@ -108,7 +108,7 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
     terraform.apply()?;
     terraform.nothing_to_do()?;
 
-    // A link that somebody stopped is drift.
+    // A stopped link is drift.
     lab.exec("b1", "systemctl disable --now etcd-link-c1@main")?.ok()?;
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(planned.contains("Services of server b1 are stopped"), "{planned}");

@@ -1,4 +1,4 @@
-//! What can be seen from outside: the hosts' sockets, files and processes, and etcd through its own client.
+//! Observes a cluster from outside: the hosts' sockets, files and processes, and etcd through its own client.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use etcd_lab::Lab;
 use serde_json::Value;
 use terraform_provider_etcd::etcd::yaml;
 
-/// What an election takes at most, on a busy machine too.
+/// The longest time of an election, even on a busy machine.
 const ELECTION: Duration = Duration::from_secs(20);
 
 /// The addresses to which the host has established connections on the peer port.
@@ -41,7 +41,7 @@ fn peers(lab: &Lab, host: &str, side: &str) -> Result<BTreeSet<IpAddr>> {
     addresses.collect()
 }
 
-/// The configuration that stands on the host for the cluster `main`, as text and parsed.
+/// The configuration on the host for the cluster `main`, as text and parsed.
 pub(crate) fn etcd_configuration(lab: &Lab, host: &str) -> Result<(String, serde_json::Value)> {
     let text = lab.read_file(host, "/etc/etcd/main/etcd.yaml")?;
     let parsed = yaml::options(&text).with_context(|| format!("the configuration on {host}"))?;
@@ -84,8 +84,8 @@ pub(crate) fn watch(lab: &Lab, host: &str, key: &str, file: &str) -> Result<()> 
     let now = status[0]["Status"]["header"]["revision"]
         .as_u64()
         .context("no revision")?;
-    // From a revision on: whatever comes before the watch is there is seen too. A service of its own: what a command leaves running it would be
-    // waited for.
+    // Watch from a revision, so that writes before the watch starts are seen too. It runs as a service, since the command would wait for a background
+    // process.
     let script = format!(
         "cat >{file}.sh <<'WATCH'\n{ETCDCTL}etcdctl watch {key} --rev={} >{file} 2>&1\nWATCH\n\
          touch {file}; systemd-run --quiet sh {file}.sh",
@@ -94,7 +94,7 @@ pub(crate) fn watch(lab: &Lab, host: &str, key: &str, file: &str) -> Result<()> 
     lab.exec(host, &script)?.ok().map(drop)
 }
 
-/// What a member says of itself.
+/// A member's own status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
     /// The cluster's ID.
@@ -107,7 +107,7 @@ pub(crate) struct Status {
     pub version: String,
 }
 
-/// What the host's member says of itself.
+/// The status of the host's member.
 pub(crate) fn status(lab: &Lab, host: &str) -> Result<Status> {
     let text = ctl(lab, host, "endpoint status -w json")?;
     let value: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
@@ -127,7 +127,7 @@ pub(crate) fn one_cluster(lab: &Lab, hosts: &[&str]) -> Result<u64> {
     agree(lab, hosts).with_context(|| journals(lab, hosts))
 }
 
-/// What etcd said last on each host, and who is connected to whom.
+/// The end of etcd's log and the open connections, on each host.
 pub(crate) fn journals(lab: &Lab, hosts: &[&str]) -> String {
     hosts.iter().fold(String::new(), |text, host| {
         let look = "journalctl -u etcd-main -o cat --no-pager -n 8 | cut -c1-300; ss -Htno '( sport = :2380 or dport = :2380 )'";
@@ -136,8 +136,7 @@ pub(crate) fn journals(lab: &Lab, hosts: &[&str]) -> String {
     })
 }
 
-/// What each member says of itself, when all of them follow one leader: another election may be under way on a busy machine. What they say last
-/// where they don't agree.
+/// Each member's status, once all follow one leader: a busy machine may cause another election. If they never agree, their last answers.
 fn statuses(lab: &Lab, hosts: &[&str]) -> Result<Vec<Status>> {
     let begun = Instant::now();
     loop {
@@ -165,7 +164,7 @@ fn agree(lab: &Lab, hosts: &[&str]) -> Result<u64> {
     }
     let ids: BTreeSet<u64> = all.iter().map(|status| status.member_id).collect();
     ensure!(ids.len() == hosts.len(), "two hosts are the same member: {all:?}");
-    // Under a name of its own each time: what was there before proves nothing.
+    // Use a new key each time, since an old value proves nothing.
     let seen = format!("seen/{}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos());
     for writer in hosts {
         // etcd does not repeat what a member passed on to the leader over a connection that ended in this moment: clients do.
@@ -286,8 +285,7 @@ pub(crate) fn with_stand_in<T>(
     outcome
 }
 
-/// What a destroy must not leave: units, users, a block in the hosts file, configuration, listening ports, processes. Nothing
-/// is an empty text.
+/// The leftovers of a destroy: units, users, a block in the hosts file, configuration, listening ports, processes. Empty if there are none.
 pub(crate) fn leftovers(lab: &Lab, host: &str) -> Result<String> {
     let script = "systemctl --no-legend list-unit-files 'etcd*'; systemctl --no-legend --all list-units 'etcd*'
         ls -d /etc/systemd/system/*/etcd* /etc/systemd/system/etcd* /etc/init.d/etcd* /etc/runlevels/*/etcd* /etc/etcd-services /opt/etcd-releases 2>/dev/null; getent passwd | grep ^etcd; getent group | grep ^etcd

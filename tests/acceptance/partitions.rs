@@ -134,7 +134,7 @@ fn while_a_dead_server_is_taken_out() -> Result<()> {
     .cut_off(begun)
 }
 
-/// Site B is further away from who runs Terraform: what is done everywhere at once is done there last.
+/// Delays site B's connection to Terraform, so that parallel steps happen there last.
 fn further_away(lab: &Lab) -> Result<()> {
     lab.wan("B", CONTROLLER, Delay::ms(400.0))
 }

@@ -1,5 +1,5 @@
-//! A cluster that nobody's Terraform made: etcd under a service of its own, with addresses as peer URLs. It is imported, taken over one
-//! member at a time while a client writes, and a cluster like any other afterwards.
+//! A cluster that was made without Terraform: etcd under a service of its own, with addresses as peer URLs. It is imported, taken over one member at
+//! a time while a client writes, and a cluster like any other afterwards.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -26,7 +26,7 @@ pub(crate) const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 pub(crate) enum Kind {
     /// As Debian's package does, but for where its program lies: options in the environment, no TLS.
     Debian,
-    /// A unit and a configuration file of somebody's own, TLS, and the data right in `/var/lib/etcd`.
+    /// A hand-written unit and configuration file, TLS, and the data right in `/var/lib/etcd`.
     Own,
     /// The same with one authority for peers and clients.
     OneAuthority,
@@ -47,7 +47,7 @@ impl Kind {
         }
     }
 
-    /// Its unit but for the program, and where its options stand.
+    /// Its unit but for the program, and the place of its options.
     fn files(self) -> (&'static str, &'static str) {
         match self {
             Self::Debian => (

@@ -1,4 +1,4 @@
-//! What goes wrong when a cluster that was made by other means is taken over: it is refused in words, or goes on where it was cut off.
+//! Faults during an adoption. The provider refuses with an error, or continues where it was interrupted.
 
 use std::collections::BTreeSet;
 
@@ -135,7 +135,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     lab.exec("c1", "systemctl start etcd")?.ok()?;
     let before = hosts(&lab)?;
 
-    // Imported, and not taken over: nothing is this provider's to destroy, and nobody is touched whose service does not run.
+    // Imported but not adopted: the provider destroys nothing, and touches no member whose service is stopped.
     terraform.write("main.tf", &whole)?;
     for (address, id) in import_ids(&lab)? {
         terraform

@@ -1,4 +1,4 @@
-//! What plans show, and that what they don't show is not lost: between runs, between versions of the provider, between processes.
+//! The contents of plans. Values that plans hide must survive between runs, provider versions and processes.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ use crate::terraform::{OPENTOFU, Terraform};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
-/// What else takes the cluster's object.
+/// The other resources that take the cluster's object.
 const OTHERS: &str = r#"
 resource "etcd_role" "reader" {
   cluster     = etcd_cluster.main
@@ -129,7 +129,7 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
         unchanged(&terraform, &[])?;
         rewrite(&terraform, as_it_was)?;
     }
-    // What the state of the version before had comes over, whatever is done first.
+    // The previous version's state is carried over, whichever command runs first.
     unchanged(&terraform, &[])?;
     if former.is_none() {
         // A state that never had the new attribute, which is sensitive, gets an update without a change here: Terraform notes that.
@@ -187,7 +187,7 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
     );
     terraform.write("main.tf", &text(&other))?;
 
-    // What was lost outside of Terraform comes from the configuration again; a destroy has none.
+    // Lost private state is rebuilt from the configuration, which a destroy doesn't have.
     rewrite(&terraform, |instance| {
         instance["private"] = "".into();
         Ok(())

@@ -113,7 +113,7 @@ fn ports_change_one_member_at_a_time() -> Result<()> {
         );
     }
 
-    // What is changed by hand, or was left by an earlier version of the provider, is seen and mended.
+    // A peer URL that was changed by hand, or left by an earlier provider version, is detected and repaired.
     let id = member_list(&lab, "a1")?
         .into_iter()
         .find(|one| one.name == "b1")
@@ -130,7 +130,7 @@ fn ports_change_one_member_at_a_time() -> Result<()> {
     writer.stop()?.nothing_lost()
 }
 
-/// Stopped members know each other by the ports that they ran with, and nobody can tell them others before a quorum runs.
+/// Stopped members know each other by the ports that they ran with, and can't learn new ones before a quorum runs.
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn ports_change_while_all_members_are_stopped() -> Result<()> {

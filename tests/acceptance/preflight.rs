@@ -1,5 +1,4 @@
-//! The preflight: what would keep a cluster from working is found and named before anything is changed, and what is no trouble is
-//! let pass.
+//! The preflight names the faults that would break a cluster before anything is changed, and accepts harmless conditions.
 
 use std::time::Duration;
 
@@ -172,7 +171,7 @@ fn what_is_wrong_with_a_server_is_named() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn another_server_that_answers_is_named() -> Result<()> {
-    // Two hosts behind one address: what is to lead to the one leads to the other.
+    // Two hosts behind one address: the port that is meant for one leads to the other.
     let lab = Builder::new(&prefix("pre-other"))
         .site(Site::new("A", [10, 0, 0, 1], 24, [203, 0, 113, 10]))
         .site(Site::new("C", [192, 168, 7, 1], 24, [203, 0, 113, 30]))
@@ -249,7 +248,7 @@ fn a_distant_site_that_loses_packets_is_warned_of_and_timed_for() -> Result<()> 
     terraform.nothing_to_do()
 }
 
-/// What the state says of heartbeat and election, which follow from round trips of 200 ms and a little more.
+/// The heartbeat and election timeout in the state, which follow from round trips of 200 ms and a little more.
 fn timing_of_200_ms(terraform: &Terraform) -> Result<(i64, i64)> {
     let cluster = terraform.attributes(CLUSTER)?;
     let number = |name: &str| cluster[name].as_i64().unwrap_or_default();

@@ -18,7 +18,7 @@ fn clusters_are_found_on_their_servers() -> Result<()> {
     terraform.configure(&configuration.render())?;
     terraform.apply()?;
 
-    // Somebody else, who knows the servers and nothing of the cluster.
+    // Another user, who knows the servers and nothing of the cluster.
     let finder = Terraform::new(&lab, "1.15")?;
     finder.configure(&configuration.clone().only_servers().render())?;
     finder.apply()?;

@@ -13,7 +13,7 @@ use crate::writer::Writer;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
-/// What a plan with these arguments is refused with.
+/// The error of a plan with these arguments.
 pub(crate) fn refused(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<String> {
     let plan = [&["plan", "-input=false", "-no-color"], arguments].concat();
     let said = terraform.run(&plan)?;
@@ -51,7 +51,7 @@ fn a_founded_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
     let base = Configuration::new(&lab, &HOSTS, VERSION)?.render();
     let would_be_empty = "The founded cluster main would be replaced by an empty one";
 
-    // Another address, in words and in the order of Terraform's choice; without a refresh too.
+    // A new resource address is refused with an error, in any order of calls, and without a refresh too.
     let elsewhere = base
         .replace("\"etcd_cluster\" \"main\"", "\"etcd_cluster\" \"other\"")
         .replace("etcd_cluster.main", "etcd_cluster.other");

@@ -1,4 +1,4 @@
-//! A cluster is founded from a snapshot, on other servers, and nobody of the old one can join it.
+//! A cluster is founded from a snapshot, on other servers, and no member of the old one can join it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,8 +35,8 @@ fn keys(lab: &Lab, host: &str, revision: Option<u64>) -> Result<BTreeSet<String>
         .collect())
 }
 
-/// Founds a cluster on these hosts, and takes a snapshot of it while a client writes. What it returns: the snapshot, its revision, the keys
-/// that were there at that revision, and the cluster's ID. `more`: what else the configuration has, such as [`ACCESS`].
+/// Founds a cluster on these hosts, and takes a snapshot while a client writes. Returns the snapshot, its revision, the keys at that revision, and
+/// the cluster's ID. `more`: further configuration, such as [`ACCESS`].
 pub(crate) fn with_snapshot(
     lab: &Lab,
     terraform: &Terraform<'_>,
@@ -145,7 +145,7 @@ fn comes_back_elsewhere(test: &str, terraform: &str, etcd: &str, bump: Option<u6
     ensure!(member_list(&lab, "a2")?.len() == 3, "{:?}", member_list(&lab, "a2")?);
     ensure!(ctl(&lab, "a1", "put old 1").is_err(), "the old member takes writes");
 
-    // What it was founded from says nothing any more.
+    // After founding, the snapshot file is no longer needed.
     fs::remove_file(&file)?;
     second.nothing_to_do()?;
     // And members are changed as ever.

@@ -1,4 +1,4 @@
-//! Members come and go by editing the servers, while a client writes through all of them.
+//! Members join and leave as the servers are edited, while a client writes through all of them.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use crate::writer::Writer;
 
 /// The etcd that runs.
 pub(crate) const VERSION: &str = "3.6.16";
-/// One after the other: what one waits for must not be another's to do.
+/// One call at a time, so no call may wait for another call's work.
 const ONE_BY_ONE: &[&str] = &["-parallelism=1"];
 
 /// A cluster that grows and shrinks.
@@ -180,8 +180,7 @@ fn two_go_and_two_come_in_one_apply() -> Result<()> {
     )
 }
 
-/// The only member of a cluster is to stand on another server, by editing what the members stand on alone: Terraform deletes the one
-/// and creates the other, in any order.
+/// Moves a cluster's only member to another server by editing only the members. Terraform deletes one and creates the other, in any order.
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn the_last_member_does_not_leave_before_another_one_has_come() -> Result<()> {
@@ -225,7 +224,7 @@ fn the_last_member_does_not_leave_before_another_one_has_come() -> Result<()> {
     }
     is_whole("a1")?;
 
-    // All members go, and their servers with them but one: nobody would be left when the others come.
+    // All members go, and their servers with them but one: no member would be left when the others come.
     scene.terraform.configure(&on(&["a1", "b1"])?)?;
     scene.terraform.apply().context("a1 and b1")?;
     scene.terraform.configure(&on(&[])?)?;

@@ -105,7 +105,7 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
     let lab = Builder::standard(&prefix("scheduled")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let wanted = |snapshots: &str| Ok::<_, anyhow::Error>(configuration(&lab, &HOSTS, "3.6.16", snapshots)?.render());
-    // What only the server's systemd knows is said before anything of the member is there.
+    // A fault that only the server's systemd can find is reported before the member is installed.
     terraform.configure(&wanted("{ schedule = \"*-02-30\" }")?)?;
     let complaints = terraform.complaints()?;
     for host in HOSTS {
@@ -139,7 +139,7 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
         let spec = on(&lab, host, "systemctl show -p TimersCalendar etcd-snapshot@main.timer")?;
         ensure!(spec.contains("06-15 03:30"), "{host}: {spec}");
     }
-    // What was changed by hand shows, and is mended.
+    // Manual changes show as drift, and are repaired.
     on(&lab, "b1", "systemctl disable --quiet --now etcd-snapshot@main.timer")?;
     on(
         &lab,
@@ -220,7 +220,7 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
     Ok(())
 }
 
-/// What the guide says, from a machine that has nothing but the configuration and the key.
+/// Follows the guide, from a machine that has nothing but the configuration and the key.
 fn comes_back(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Result<String>) -> Result<()> {
     let terraform = Terraform::new(lab, "1.11")?;
     let ssh = |host: &str, command: &str| -> Result<Vec<u8>> {
@@ -279,7 +279,7 @@ fn comes_back(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Re
     Ok(())
 }
 
-/// The command of the guide that has a server forget its old member; what may be left of its data is renamed.
+/// The guide's command that removes a server's old member, and renames any remaining data.
 const FORGET: &str = "sudo sh -c 'systemctl disable --now etcd-main etcd-snapshot@main.timer etcd-hosts@main.path
 mv /var/lib/etcd/main /var/lib/etcd/main.lost
 rm -rf /etc/etcd/main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-snapshot@main.* /etc/systemd/system/etcd-hosts@main.*
@@ -300,8 +300,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
                 .render(),
         )
     };
-    // What the configuration alone tells is said in the plan.
-    // Only the plan knows the cluster's name, and so its members' data directory.
+    // The plan reports the faults that the configuration alone shows. Only the plan knows the cluster's name, and so its members' data directory.
     let one = "etcd_member.this[\"a1\"]";
     for (wrong, address, words) in [
         (
@@ -359,7 +358,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
     );
     terraform.write("main.tf", &(default.clone() + &imports))?;
     let applied = terraform.apply()?;
-    // What becomes of the data is on no server.
+    // No server records `on_destroy`, so the import leaves one change.
     ensure!(
         applied.contains("3 imported, 0 added, 1 changed, 0 destroyed"),
         "{applied}"

@@ -13,7 +13,7 @@ use crate::prefix;
 use crate::scaling::VERSION;
 use crate::terraform::Terraform;
 
-/// What differs from run to run is named in place of what it is: random numbers and sums, keys and certificates, times.
+/// Puts placeholders for the values that differ between runs: random numbers, checksums, keys, certificates and times.
 fn without_chance(text: &str) -> String {
     let mut kept = String::new();
     let mut secret = false;

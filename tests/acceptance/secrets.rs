@@ -14,7 +14,7 @@ fn secrets_stay_where_they_belong() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("secrets")).only(&hosts).up()?;
     let key = fs::read_to_string(private_key_file())?;
-    // A line from the middle of the key: what would be seen of it if it were printed in any form.
+    // A line from the middle of the key, which would show in any printed form of it.
     let line = key.lines().nth(3).unwrap_or_default().to_owned();
     let mut configuration = Configuration::new(&lab, &hosts, "3.6.16")?
         .ssh("user", quoted("ops"))

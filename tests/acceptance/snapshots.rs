@@ -24,7 +24,7 @@ pub(crate) fn resource(arguments: &str) -> String {
     )
 }
 
-/// What etcd's own tool says of a snapshot file.
+/// The status of a snapshot file according to etcdutl.
 pub(crate) fn said_by_etcd(file: &Path) -> Result<Value> {
     let tool = cache_folder().join("etcd/3.6.16/etcdutl");
     let output = std::process::Command::new(tool)
@@ -106,7 +106,7 @@ fn taken_under_load(test: &str, terraform: &str, etcd: &str) -> Result<()> {
     terraform.write("main.tf", &wanted("3", 1))?;
     terraform.apply()?;
     ensure!(files(&folder)? == two[1..], "{:?}", files(&folder)?);
-    // What is gone is taken again.
+    // A deleted snapshot is taken again.
     fs::remove_file(&two[1])?;
     terraform.apply()?;
     ensure!(files(&folder)?.len() == 1, "{:?}", files(&folder)?);

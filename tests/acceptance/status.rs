@@ -1,5 +1,4 @@
-//! `data "etcd_cluster_status"`: what it says of a healthy cluster is what is seen from outside, and what is broken after
-//! founding is found and named.
+//! `data "etcd_cluster_status"` agrees with outside observations of a healthy cluster, and names faults that appear after founding.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -248,7 +247,7 @@ fn what_becomes_poor_after_founding_is_named() -> Result<()> {
 
     // A line that is long and poor.
     far_and_poor(&lab)?;
-    // What was sent before counts as well: connections that are new tell it sooner.
+    // The counters include earlier traffic, so new connections show the loss sooner.
     lab.exec("c1", "systemctl restart etcd-main")?.ok()?;
     let mut last = Value::Null;
     eventually("the poor line shows", || {
@@ -302,7 +301,7 @@ fn a_rejected_connection_is_told_with_its_address_and_reason() -> Result<()> {
     let lab = Builder::standard(&prefix("status-egress")).only(&HOSTS).up()?;
     let terraform = formed(&lab, "3.4.23", "1.15")?;
     Lab::attach(&prefix("status-egress"))?.egress("b1", Some([203, 0, 113, 29].into()))?;
-    // What is connected stays so.
+    // Existing connections are unaffected, so force new ones.
     lab.exec("b1", "systemctl restart etcd-main")?.ok()?;
     eventually("the rejections show", || {
         let (seen, _) = look(&terraform)?;

@@ -52,7 +52,7 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
         );
     }
 
-    // What is in use can't be revoked: the others would cut it off.
+    // A certificate in use can't be revoked: the others would cut its member off.
     let revoking = |hosts: &[&str], serials: &[String]| -> Result<String> {
         let listed = serials
             .iter()

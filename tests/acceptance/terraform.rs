@@ -20,7 +20,7 @@ use crate::complaint::Complaint;
 pub(crate) const VERSIONS: [&str; 2] = ["1.11", "1.15"];
 /// The provider that was just built.
 pub(crate) const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
-/// What Terraform finds it under.
+/// The file name that Terraform looks for.
 const PLUGIN: &str = "terraform-provider-etcd_v0.1.0";
 
 /// The oldest OpenTofu that has all that members need.
@@ -155,7 +155,7 @@ impl<'a> Terraform<'a> {
             .context("terraform apply")
     }
 
-    /// What `terraform apply` complains of; an error when it succeeds.
+    /// The error output of `terraform apply`. Fails if the apply succeeds.
     pub(crate) fn apply_fails(&self) -> Result<String> {
         let output = self.run(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
         ensure!(!output.success(), "terraform apply succeeded:\n{}", output.stdout);
@@ -244,7 +244,7 @@ impl<'a> Terraform<'a> {
         Ok(())
     }
 
-    /// What a refresh changes, also what Terraform does not print: outputs, and lines of the state.
+    /// All changes of a refresh, including those that Terraform does not print: outputs, and lines of the state.
     fn unseen_changes(&self) -> Result<String> {
         self.shell(
             "cp terraform.tfstate before.json
@@ -434,7 +434,7 @@ fn children_of(parent: u32) -> Vec<u32> {
     numbers.filter(is_child).collect()
 }
 
-/// Terraform's diagnostics without the frame, on one line each paragraph: what a test looks for may be wrapped.
+/// Terraform's diagnostics without the frame. Each paragraph is one line, since the text that a test expects may be wrapped.
 fn plain(text: &str) -> String {
     let lines = text
         .lines()

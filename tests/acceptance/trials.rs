@@ -27,11 +27,10 @@ const VERSIONS: [&str; 3] = ["3.5.30", "3.6.16", "3.7.3"];
 const FEW: usize = 4;
 /// Both authorities trusted, certificates issued by the new one, the old one forgotten.
 const STEPS_OF_A_ROTATION: u32 = 3;
-/// An election takes one or two seconds, and a client finds another member within one: a pause that is this long is none of these,
-/// but a quorum that was broken.
+/// An election takes up to two seconds, and a client's failover one more. A pause this long means a lost quorum.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
-/// What is changed.
+/// The change that a trial interrupts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     /// Another option, for which every member is restarted.
@@ -50,7 +49,7 @@ enum Change {
     Rotate,
     /// Other public addresses of two servers.
     Move,
-    /// Configurations that somebody edited, and a service that somebody stopped.
+    /// Edited configurations, and a stopped service.
     Drift,
     /// Certificates that end soon.
     Renew,
@@ -90,13 +89,13 @@ impl fmt::Display for Change {
     }
 }
 
-/// What came of the trials of one change.
+/// The results of the trials of one change.
 #[derive(Default)]
 struct Record {
     killed: u32,
     in_time: u32,
     longest_pause: Duration,
-    /// How long an apply takes that nobody kills, as far as that is known.
+    /// How long an uninterrupted apply takes, if known.
     whole: Option<Duration>,
 }
 
@@ -113,12 +112,11 @@ struct Trials<'a> {
     moves: u8,
     /// How often ports were changed.
     ports: u16,
-    /// What is tried.
     changes: Vec<Change>,
     records: BTreeMap<Change, Record>,
 }
 
-/// What becomes of the provider that a trial kills, and of the apply after it.
+/// The result of one trial: the kill, and the apply after it.
 struct Outcome {
     after: Duration,
     killed: bool,
@@ -316,7 +314,7 @@ impl<'a> Trials<'a> {
             // Terraform may have forgotten it by the time that it comes back.
             lab.trust(host)?;
         }
-        // Whoever asks for an address from now on is to have the new one. The process ends with the trials.
+        // Later lookups must get the new address. The process ends with the trials.
         self.scene.lab = Box::leak(Box::new(lab));
         Ok(())
     }
@@ -396,7 +394,7 @@ impl<'a> Trials<'a> {
             let command = self.lab().exec(host, command)?.ok()?;
             ensure!(!command.contains("snapshot.yaml"), "{host} runs {command}");
         }
-        // Where nothing was left to do the dead provider's may still be there, and goes by itself.
+        // If nothing was left to do, the killed provider's lock may remain until it expires.
         eventually("no lock is left", || {
             let host = self.scene.hosts.first().context("no hosts")?;
             Ok(
@@ -408,7 +406,7 @@ impl<'a> Trials<'a> {
     }
 }
 
-/// Applies the saved plan, and kills the provider after some time; what Terraform said, and whether it was killed in time.
+/// Applies the saved plan, and kills the provider after some time. Returns Terraform's output, and whether it was killed in time.
 fn kill_after(terraform: &Terraform, after: Duration) -> Result<(Output, bool)> {
     let begun = Instant::now();
     let mut running = terraform.start(&["apply", "-input=false", "-no-color", "saved.plan"])?;

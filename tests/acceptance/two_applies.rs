@@ -28,7 +28,7 @@ fn one_rolls_while_the_other_adds_a_member() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("two")).only(&hosts).up()?;
     let scene = Scene::found(&lab, &THREE)?;
-    // The same state in another place, as if somebody had copied it.
+    // A copy of the state in another folder.
     let mut other = Scene::resume(&lab, &THREE, scene.cluster)?;
     let state = "terraform.tfstate";
     fs::copy(scene.terraform.work().join(state), other.terraform.work().join(state))?;
@@ -58,7 +58,7 @@ fn one_rolls_while_the_other_adds_a_member() -> Result<()> {
     let listed = member_list(&lab, "a1")?;
     ensure!(listed.len() == 4 && listed.iter().all(|one| !one.learner), "{listed:?}");
 
-    // Whoever applies last has it his way, in the same state as if he had been alone.
+    // The last apply wins, with the same result as if it had run alone.
     fs::copy(other.terraform.work().join(state), scene.terraform.work().join(state))?;
     let both = four.member("config", option(20_001)).render();
     other.terraform.write("main.tf", &both)?;
@@ -77,7 +77,7 @@ fn one_rolls_while_the_other_adds_a_member() -> Result<()> {
 fn who_finds_the_lock_taken_waits_and_then_names_its_holder() -> Result<()> {
     let lab = Builder::standard(&prefix("two-lock")).only(&THREE).up()?;
     let scene = Scene::found(&lab, &THREE)?;
-    // Somebody on another machine, in the middle of something.
+    // A run on another machine holds the lock.
     ctl(&lab, "a1", &format!("put {LOCK} 'a colleague on another machine'"))?;
     let rolling = |timeout: &str| -> Result<String> {
         let configuration = Configuration::new(&lab, &THREE, VERSION)?.member("config", option(20_001));
@@ -95,7 +95,7 @@ fn who_finds_the_lock_taken_waits_and_then_names_its_holder() -> Result<()> {
         let text = lab.read_file(host, "/etc/etcd/main/etcd.yaml")?;
         ensure!(!text.contains("20001"), "{host} was changed: {text}");
     }
-    // It goes with its lease, which nobody keeps alive, and whoever has time waits for that.
+    // The lock expires with its lease. An apply with enough time waits for that.
     let lease = ctl(&lab, "a1", "lease grant 20")?;
     let lease = lease.split_whitespace().nth(1).context("no lease")?;
     ctl(

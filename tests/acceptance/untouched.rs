@@ -52,7 +52,7 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
     terraform.untouched()?;
     ensure!(founding(&terraform)? == "prepared", "{}", founding(&terraform)?);
 
-    // The state is from before the founding. What rests on that is known: by the refresh, and by the servers where there is none.
+    // The state is from before the founding. The provider still detects the founding: by the refresh, or else by asking the servers.
     let other = configuration.clone().cluster("name", quoted("other")).render();
     terraform.write("main.tf", &other)?;
     for arguments in [&[][..], &["-refresh=false"]] {

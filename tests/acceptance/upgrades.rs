@@ -106,7 +106,7 @@ fn a_kept_cluster_of_an_earlier_release_is_followed() -> Result<()> {
     Ok(())
 }
 
-/// What a server has beside files: the member's user, who owns what, and which services start at boot.
+/// Restores the parts of a server that are not file contents: the member's user, ownership, and enabled services.
 const PREPARE: &str = "set -eu
     chmod 600 /etc/ssh/ssh_host_ed25519_key; systemctl restart ssh
     useradd --system --user-group --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin etcd-main

@@ -1,5 +1,5 @@
-//! A client from outside of the provider that writes numbered keys all the time, through every member at once, from the machine
-//! that runs Terraform. At the end it reads all of them back: what was acknowledged and is not there was lost.
+//! A client from outside of the provider that writes numbered keys all the time, through every member at once, from the machine that runs Terraform.
+//! At the end it reads all of them back. An acknowledged key that is missing counts as lost.
 //!
 //! Each member has a stream of its own, so the longest time without any acknowledged write is the cluster's pause, and not that of a
 //! client that happened to ask the wrong member.
@@ -25,7 +25,7 @@ use client::Client;
 pub(crate) use report::Written;
 use report::{Acknowledged, report};
 
-/// How long a stream waits between two writes: what the measured pauses are exact to, at most. More of them keep the machine busy.
+/// The time between two writes of a stream, which limits the precision of measured pauses. A shorter time keeps the machine busy.
 const PACE: Duration = Duration::from_millis(50);
 /// How long a write may take before another one is tried.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Writes through the member on this host too, from when it answers on. Where it does already it looks up anew where that is.
+    /// Writes through the member on this host too, from when it answers on. If it already does, it looks up the host's address again.
     pub(crate) fn through(&self, host: &str) {
         self.orders.send(Order::Through(host.to_owned())).ok();
     }
@@ -154,7 +154,7 @@ async fn read_back(prefix: &str, host: &str, keys: &str) -> Result<std::collecti
     Err(last.context("never read")?).with_context(|| format!("reading back through {host}"))
 }
 
-/// Writes through one member, a number after the other. What was not acknowledged is not tried again under its number.
+/// Writes through one member, a number after the other. The number of an unacknowledged write is never reused.
 struct Stream {
     client: Client,
     keys: String,

@@ -9,8 +9,7 @@ use terraform_provider_etcd::provider;
 
 use super::{read, root};
 
-/// By the path of the nested object ("" at the top) and the attribute's name: the list that the attribute stands
-/// in, and its label.
+/// Each attribute's section and label, by the path of its object ("" at the top) and its name.
 type Listing = BTreeMap<String, BTreeMap<String, (String, String)>>;
 
 pub(super) fn type_label(r#type: &Type) -> String {
@@ -52,7 +51,7 @@ fn section(attribute: &Attribute) -> &'static str {
     }
 }
 
-/// What the schema says.
+/// Lists the attributes of the schema.
 fn wanted(path: &str, attributes: &[Attribute], listing: &mut Listing) {
     for attribute in attributes {
         let entry = (section(attribute).to_owned(), label(attribute));
@@ -65,7 +64,7 @@ fn wanted(path: &str, attributes: &[Attribute], listing: &mut Listing) {
     }
 }
 
-/// What the page's section "Schema" says.
+/// Lists the attributes in the page's section "Schema".
 fn documented(page: &str) -> Listing {
     let mut listing = Listing::new();
     let Some((_, schema)) = page.split_once("\n## Schema\n") else {

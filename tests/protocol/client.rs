@@ -53,7 +53,7 @@ pub(crate) fn value(message: Option<&pb::DynamicValue>) -> Value {
     decode(message.expect("a value"), &thing_type()).unwrap()
 }
 
-/// A whole object: what isn't given is null.
+/// A whole object, with null for the missing attributes.
 pub(crate) fn thing<const N: usize>(attributes: [(&str, Value); N]) -> Value {
     value(message(&Value::object(attributes)).as_ref())
 }

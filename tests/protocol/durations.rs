@@ -15,7 +15,7 @@ use terraform_provider_etcd::provider::provider;
 
 use crate::client::{Client, client_of, path_text};
 
-/// What kind of block it is.
+/// The kind of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum What {
     Provider,
@@ -54,7 +54,7 @@ fn leaves(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static str>> {
     for one in attributes.iter().filter(|one| one.presence != Presence::Computed) {
         match &one.kind {
             Kind::Plain(own) if own == of => all.push(vec![one.name]),
-            // What the cluster says of itself is not written by hand.
+            // Users don't write the attributes in `cluster` by hand.
             Kind::Single(nested) if one.name != "cluster" => {
                 all.extend(
                     leaves(nested, of)
@@ -166,7 +166,7 @@ async fn validated(client: &mut Client, block: &Block, config: &Value) -> Vec<pb
     }
 }
 
-/// What a plan says of it, where there is one; for the provider, what it says when it is configured.
+/// The diagnostics from planning the block, if it has a plan, or from configuring the provider.
 async fn planned(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
     let r#type = attributes_type(&block.schema.attributes);
     let encoded = |value: &Value| Some(encode(value, &r#type).unwrap());

@@ -38,7 +38,7 @@ async fn invoke(client: &mut Client, thing: &str) -> tonic::Streaming<invoke_act
     client.invoke_action(request).await.unwrap().into_inner()
 }
 
-/// What was said, and how it ended.
+/// An action's progress lines and final diagnostics.
 async fn told(mut events: tonic::Streaming<invoke_action::Event>) -> (Vec<String>, Vec<pb::Diagnostic>) {
     let mut said = Vec::new();
     loop {
@@ -135,7 +135,7 @@ async fn an_action_says_what_it_does_and_how_it_ended() {
 async fn an_action_says_something_before_it_ends_and_stops_on_request() {
     let mut client = client().await;
     let mut events = invoke(&mut client, "slow").await;
-    // It does not end by itself: what is seen now is seen while it runs.
+    // The action never ends by itself, so these events arrive while it runs.
     for _ in 0..2 {
         let event = events.message().await.unwrap().unwrap();
         assert!(matches!(event.r#type, Some(invoke_action::event::Type::Progress(_))));

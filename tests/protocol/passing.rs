@@ -11,7 +11,7 @@ use terraform_provider_etcd::plugin::path::Path;
 use terraform_provider_etcd::plugin::schema::{Attribute, Schema};
 use terraform_provider_etcd::plugin::value::Value;
 
-/// Shakes things, as often as it is told; what it is about to do it says.
+/// A test action that shakes things a given number of times, and reports its progress.
 pub(crate) struct Shake;
 
 pub(crate) fn shake_schema() -> Schema {

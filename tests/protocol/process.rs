@@ -259,7 +259,7 @@ async fn for_a_debugger_it_runs_until_interrupted() {
 #[tokio::test]
 async fn it_does_not_outlive_terraform() {
     let directory = tempfile::tempdir().unwrap();
-    // The shell stands for a Terraform that dies without a farewell: it waits for a line, and ends.
+    // The shell plays a Terraform that dies suddenly: it waits for a line, and exits.
     let mut shell = Command::new("sh")
         .args(["-c", "\"$0\" & read -r line; echo $!", BINARY])
         .env(COOKIE.0, COOKIE.1)

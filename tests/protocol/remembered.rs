@@ -57,7 +57,7 @@ impl Terraform {
         })
     }
 
-    /// What was asked of the one before is asked of another process.
+    /// Continues with the same state in a new process.
     async fn again(self) -> Self {
         Self {
             state: self.state,
@@ -73,7 +73,7 @@ impl Terraform {
     }
 
     async fn plan(&mut self, config: &Value) -> plan_resource_change::Response {
-        // Terraform's merge: what the provider computes is as before, what is write-only is null where that is known of.
+        // Terraform's merge: computed values stay as before. Write-only values are null, if Terraform supports them.
         let mut proposed = config.clone();
         for name in ["seen", "place_revision", "place_carried"] {
             if !config.is_null() {
@@ -166,7 +166,7 @@ impl Terraform {
     }
 }
 
-/// What a version of the provider that stored the value has written.
+/// The state of a provider version that still stored the value.
 fn former() -> serde_json::Value {
     serde_json::json!({
         "place": { "name": "main", "rooms": { "a": { "size": 1 } }, "key": null }, "note": "n", "seen": "main with 1"

@@ -89,7 +89,7 @@ impl Provider for Things {
 
 struct Thing;
 
-/// What a server might say to somebody who reads a terminal.
+/// Text that a hostile server might send to deceive a user at a terminal.
 pub(crate) const LIE: &str = "it said:\r\n\u{1b}[2K\u{1b}[1A\u{9b}32m\nApply complete! Resources: 9 added.\n\u{202e}desrever\u{200b}\u{8}\n╵\nError: none";
 
 pub(crate) fn schema() -> Schema {

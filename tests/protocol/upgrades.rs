@@ -23,7 +23,7 @@ fn states() -> Vec<PathBuf> {
     found
 }
 
-/// What `before` has and `after` lacks.
+/// The paths of the values that `before` has and `after` lacks.
 fn lost(at: &str, before: &Json, after: &Json) -> Vec<String> {
     match (before, after) {
         (Json::Null, _) => Vec::new(),

@@ -1,4 +1,4 @@
-//! What is looked at later while the provider's configuration is not known, by a Terraform that can wait, and by one that can't.
+//! Requests while the provider's configuration is unknown, from a Terraform with and without support for deferrals.
 
 use terraform_provider_etcd::plugin::block::Provider as _;
 use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
@@ -35,7 +35,7 @@ fn tunnel_schema() -> Schema {
     tunnel.unwrap().schema()
 }
 
-/// A cluster of one server where nobody listens.
+/// A cluster of one server where nothing listens.
 fn cluster() -> Value {
     let server = Value::object([
         ("name", "a1".into()),
@@ -193,7 +193,7 @@ async fn a_refresh_keeps_the_state_until_the_configuration_is_known() {
 
 #[tokio::test]
 async fn nothing_waits_without_a_reason() {
-    // What is known is looked at, by whomever; what is only planned needs no server.
+    // With a known configuration, nothing is deferred. Planning alone needs no server.
     let mut client = configured("no key".into()).await;
     assert_eq!(status(&mut client, WAITS).await.deferred, None);
     assert_eq!(tunnel(&mut client, WAITS).await.deferred, None);

@@ -1,4 +1,4 @@
-//! What a bastion is offered, and which one is believed, from the provider's configuration to the machine.
+//! A bastion's credentials and host key, from the provider's configuration to the machine.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -158,7 +158,7 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     let both = connections(another());
     connect(&both, &server(&at, None)).await.expect("accept_new");
     assert!(connect(&both, &server(&at, Some(pin.clone()))).await.is_err());
-    // What the configuration says wins, and a bastion at another place is another one.
+    // A configured key wins. A bastion at another address counts as a different one.
     let said = vec![own_key(&bastion), ("host_key", bastion.host_key_line("ed25519").into())];
     connect(
         &connections(ssh(&at, place(port, said))),

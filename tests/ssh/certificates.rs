@@ -7,7 +7,7 @@ use terraform_provider_etcd::host::HostKeyPolicy;
 use crate::connect;
 use crate::sshd::{Sshd, make_key, succeed};
 
-/// Connects with `accept_new` to a server whose key was signed with these options. `AUTHORITY` and `SIGNED` in `known` stand for the keys.
+/// Connects with `accept_new` to a server whose key was signed with these options. `AUTHORITY` and `SIGNED` in `known` are replaced with the keys.
 async fn outcome(kind: &str, options: &str, known: &str) -> Result<(), String> {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name);

@@ -338,7 +338,7 @@ async fn processor_time_of_waiting() {
     let host = connect(&server.target()).await.expect("connected");
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("bound").port();
-    // A peer that sends without end, to somebody who doesn't read; one who is silent; and a script that takes its time.
+    // A peer that floods a caller that doesn't read, a silent peer, and a slow script.
     let flooding = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("accepted");
         while stream.write_all(&[0; 65536]).await.is_ok() {}

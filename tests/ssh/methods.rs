@@ -1,4 +1,4 @@
-//! The handshake's methods: what is offered, and what is said where a server has only old ones.
+//! The methods that the handshake offers, and the error if a server has only old ones.
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use terraform_provider_etcd::host::Sudo;
 use terraform_provider_etcd::host::framing::{Frame, Input, root_command};
 
-/// What the root shell answers to a user on a machine with these rules for doas, in a mount namespace that hides sudo.
+/// The root shell's answer under these rules for doas, in a mount namespace that hides sudo.
 fn answer(rules: &str) -> Output {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("doas.conf");

@@ -22,7 +22,7 @@ fn with(target: &Target, known_hosts: PathBuf, pinned: Option<String>, accept_ne
     }
 }
 
-/// Nobody asked the server to be let in.
+/// Checks that the server saw no login attempt.
 fn assert_nothing_was_offered(server: &Sshd) {
     assert!(!server.has_logged(&["userauth-request"]), "{}", server.read("log"));
 }
@@ -118,7 +118,7 @@ async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
         }
     }
     assert_nothing_was_offered(&server);
-    // A file that is there and can't be read may revoke as well. A folder stands for it, since root can read every file.
+    // A file that is there and can't be read may revoke as well. The test uses a folder, since root can read every file.
     let target = with(
         &server.target(),
         server.folder.path().to_owned(),

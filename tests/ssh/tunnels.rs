@@ -32,7 +32,7 @@ async fn echo(stream: TcpStream) {
 
 #[tokio::test]
 async fn tunnels_and_scripts_at_once() {
-    // Keys are exchanged anew every few megabytes.
+    // Keys are exchanged again every few megabytes.
     let server = Sshd::start("RekeyLimit 8M");
     let host = connect(&server.target()).await.expect("connected");
     let port = serve(echo).await;
@@ -116,7 +116,7 @@ async fn many_commands_start_at_once() {
     }
 }
 
-/// What comes for one tunnel while another one is looked after must not lie there until something else comes.
+/// Data for one tunnel may arrive while another is served. It must be delivered without waiting for more traffic.
 #[tokio::test]
 async fn no_answer_is_left_lying() {
     let server = Sshd::start("");

@@ -1,4 +1,4 @@
-//! A look at one server and its member. Whatever does not answer in time is left out, and why is said.
+//! A look at one server and its member. A late answer is left out, and the reason is recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,16 +29,16 @@ const DIALLING: u64 = 3;
 /// How long a question that needs a quorum may take.
 const QUESTION: Duration = Duration::from_secs(5);
 
-/// What was seen of one member and its server.
+/// The observed state of one member and its server.
 #[derive(Debug, Default)]
 pub(super) struct Look {
     /// Why the server was not reached, or its script failed.
     pub unreached: Option<String>,
-    /// What the server shows.
+    /// The results of the script on the server.
     pub server: ServerLook,
     /// Why etcd could not be asked.
     pub silent: Option<String>,
-    /// What the member says of itself.
+    /// The member's answer to a status request.
     pub status: Option<Status>,
     /// The alarms of the whole cluster, by member ID.
     pub alarms: BTreeSet<(u64, Alarm)>,
@@ -48,18 +48,18 @@ pub(super) struct Look {
     pub confirmed: bool,
     /// The member list as it has it.
     pub members: Option<Vec<Member>>,
-    /// What it measures.
+    /// The member's metrics.
     pub metrics: Option<Metrics>,
     /// Its synchronous writes of the log: while it was looked at, or if those were too few, since it started.
     pub fsyncs: Option<Fsyncs>,
-    /// What came of dialling the peers from the server just now.
+    /// The results of connecting from the server to each peer just now.
     pub dialled: BTreeMap<String, Dialled>,
 }
 
-/// What the server shows of its member.
+/// Facts about a member that come from its server, not from etcd's API.
 #[derive(Debug, Default)]
 pub(super) struct ServerLook {
-    /// What its service does, in systemd's words.
+    /// The state of its service, as systemd names it.
     pub service: String,
     /// Certificates in PEM by file name.
     pub certificates: BTreeMap<String, String>,
@@ -68,7 +68,7 @@ pub(super) struct ServerLook {
     pub clock: Option<ClockOffset>,
     /// The addresses of the servers in its hosts file.
     pub addresses: BTreeMap<String, String>,
-    /// The names that stand for those that may change.
+    /// The DNS names of the addresses that may change.
     pub names: BTreeMap<String, String>,
     /// Established connections to ports for peers.
     pub outgoing: Vec<Socket>,
@@ -225,7 +225,7 @@ async fn at_server(
     Ok(read(&output, topology, own_port, SystemTime::now()))
 }
 
-/// What the look at each server begins with.
+/// The part of the script that is the same for all servers.
 fn script(topology: &Topology) -> Script {
     let cluster = topology.cluster();
     let ports = topology.peer_ports();

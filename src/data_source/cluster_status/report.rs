@@ -141,7 +141,7 @@ impl<'a> Seen<'a> {
             .map(|(id, _)| *id)
     }
 
-    /// What the cluster has of members that are on none of the servers.
+    /// The members that are on none of the servers, and their alarms.
     fn elsewhere(&self) -> Elsewhere {
         let listed: BTreeMap<u64, String> = { self.members.into_iter().flatten() }
             .filter(|member| !self.names.contains_key(&member.id))
@@ -429,8 +429,8 @@ impl<'a> Seen<'a> {
         Diagram::of(self.topology, &title).with_seen(&conditions, &pairs.collect::<Vec<_>>())
     }
 
-    /// The round trip in ms: what the kernel sees on the connections. Without that, what etcd's probes see: it begins its
-    /// average at 0, so that is too low in a member's first minutes (`probing/status.go`).
+    /// The round trip in ms, as the kernel measures it on the connections. etcd's probes are the fallback. Their average begins at 0, so it is too
+    /// low in a member's first minutes (`probing/status.go`).
     fn round_trip(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<f64> {
         let look = self.looks.get(from)?;
         let id = self.id(to).map(|id| format!("{id:x}"));

@@ -7,7 +7,7 @@ use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 use crate::topology::ClusterName;
 
-/// What was seen of them.
+/// The observed state of a server's scheduled snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ScheduledLook {
     directory: String,
@@ -28,7 +28,7 @@ struct Newest {
 }
 
 impl ScheduledLook {
-    /// What `look.sh` printed of them; `None` where the server takes none.
+    /// Reads the output of `look.sh`; `None` if the server takes no snapshots.
     pub(super) fn of(output: &Output, cluster: &ClusterName) -> Option<Self> {
         let directory = output.value("snapshots.directory")?.to_owned();
         let file = |line: &str| {

@@ -1,4 +1,4 @@
-//! Measured numbers as a state shows them. What differs at every look would be a change of the state, and of every output that has it.
+//! Measured numbers as a state shows them. A number that differs at every read would change the state, and every output that uses it.
 
 use crate::membership::health::{Fsyncs, slow_disk};
 

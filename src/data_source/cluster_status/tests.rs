@@ -1,4 +1,4 @@
-//! What one member says badly is unknown of that member, and of no other.
+//! A member's malformed answer makes only that member's values unknown.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -54,7 +54,7 @@ fn seen(number: &str, clock: &str) -> Look {
     }
 }
 
-/// What Terraform gets, if one server says this and the other one what is right.
+/// The status that Terraform gets if one server sends these values and the other sends valid ones.
 fn status(number: &str, clock: &str) -> Value {
     let looks = [("a1", seen(number, clock)), ("b1", seen("25", "1700000000.000000000"))];
     let looks: BTreeMap<ServerName, Look> = { looks.into_iter() }

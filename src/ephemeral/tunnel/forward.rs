@@ -54,7 +54,7 @@ impl Forward {
     /// Waits until a member is healthy.
     ///
     /// # Errors
-    /// Why there is none, in words.
+    /// A message that says why there is none.
     pub(super) async fn first_look(&self) -> Result<(), String> {
         let deadline = Instant::now() + self.within;
         loop {
@@ -114,7 +114,7 @@ impl Forward {
     pub(super) async fn watch(self: Arc<Self>, ended: CancellationToken) {
         let watching = async {
             loop {
-                // A certificate that was borrowed may have been replaced when nobody answers any more.
+                // If no member answers any more, the borrowed certificate may have been replaced.
                 if let Ok(etcd_client) = borrow(&self.connections, &self.cluster, &self.topology, QUESTION).await {
                     loop {
                         sleep(AGAIN).await;

@@ -18,7 +18,7 @@ fn access_of(kind: i32) -> Access {
 }
 
 impl Api {
-    /// Whether access control is on. Asked for as somebody who is nobody: from 3.4 on all say it so.
+    /// Whether access control is on. Asks by logging in with an empty name, which works in all versions from 3.4 on.
     ///
     /// # Errors
     /// [`ApiError`].
@@ -50,7 +50,7 @@ impl Api {
             .map(drop)
     }
 
-    /// What a role allows, if there is one.
+    /// A role's permissions, if the role exists.
     ///
     /// # Errors
     /// [`ApiError`].

@@ -53,7 +53,7 @@ fn most(path: &str) -> Option<usize> {
 /// All of a page's bytes.
 ///
 /// # Errors
-/// What [`is_too_much`] knows, or why they did not come.
+/// If the page is too large (see [`is_too_much`]), or can't be read.
 pub(super) async fn page(body: Incoming) -> Result<Bytes, BoxError> {
     Ok(Limited::new(body, LARGEST_PAGE).collect().await?.to_bytes())
 }

@@ -1,4 +1,4 @@
-//! What a member's refusals and silences mean.
+//! Classifies a member's errors and timeouts.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub enum ApiError {
     Timeout {
         /// The member's name in its certificate.
         member: String,
-        /// What was asked.
+        /// The name of the request.
         call: String,
         /// How long.
         waited: Duration,
@@ -43,7 +43,7 @@ pub enum ApiError {
     NotRoot {
         /// The member's name in its certificate.
         member: String,
-        /// What was asked.
+        /// The name of the request.
         call: String,
         /// etcd's words.
         message: String,
@@ -64,7 +64,7 @@ pub enum ApiError {
     TooMuch {
         /// The member's name in its certificate.
         member: String,
-        /// What was asked.
+        /// The name of the request.
         call: String,
         /// How many bytes are read at most, where that is one number for all.
         most: Option<usize>,
@@ -74,7 +74,7 @@ pub enum ApiError {
     Rejected {
         /// The member's name in its certificate.
         member: String,
-        /// What was asked.
+        /// The name of the request.
         call: String,
         /// The gRPC code, or the HTTP status.
         code: String,

@@ -6,14 +6,14 @@ use etcd_client::{Compare, CompareOp, Error, PutOptions, Txn, TxnOp, TxnOpRespon
 
 use super::{Api, ApiError};
 
-/// What came of creating a key.
+/// The result of creating a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Created {
     /// It is there now, with the lease.
     Now,
     /// It was there already.
     Exists {
-        /// What it holds.
+        /// The key's value.
         value: String,
         /// Its lease; 0 without one.
         lease: i64,
@@ -21,7 +21,7 @@ pub enum Created {
 }
 
 impl Api {
-    /// A lease that ends by itself when nobody keeps it alive. Returns its ID.
+    /// Grants a lease that expires unless it is kept alive. Returns its ID.
     ///
     /// # Errors
     /// [`ApiError`].

@@ -1,4 +1,4 @@
-//! What a member serves as text on its client port: `/metrics`, `/health`, `/version`. It answers where the API does not.
+//! The text pages on a member's client port: `/metrics`, `/health`, `/version`. It answers where the API does not.
 
 use std::io::Read as _;
 use std::time::Duration;

@@ -27,7 +27,7 @@ pub struct ApiTarget {
     pub port: u16,
     /// Where it may listen while that port is still to become its own.
     pub elsewhere: Option<Elsewhere>,
-    /// What to trust and to show; `None`: no TLS.
+    /// The authority and the client certificate; `None`: no TLS.
     pub tls: Option<TlsMaterial>,
     /// The name that the member's certificate must carry. Messages call the member by it.
     pub server_name: String,
@@ -36,7 +36,7 @@ pub struct ApiTarget {
     pub other_addresses: Vec<IpAddr>,
 }
 
-/// What to trust and to show, in PEM.
+/// The trusted authority, and the client's certificate and key, in PEM.
 #[derive(Clone, Debug)]
 pub struct TlsMaterial {
     /// Authorities that the member's certificate must come from: one, or a bundle.
@@ -287,7 +287,7 @@ fn certificates(pem: &str, whose: &str) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// What rustls objects to, when it is rustls. A refusal of our own certificate comes as an alert, and with TLS 1.3 only after the handshake.
+/// The reason for the error, if it comes from rustls. A refusal of our own certificate comes as an alert, and with TLS 1.3 only after the handshake.
 pub(super) fn tls_reason(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let mut next = Some(error);
     while let Some(error) = next {

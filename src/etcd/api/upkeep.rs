@@ -1,4 +1,4 @@
-//! What keeps a database small: compaction, defragmentation, and the alarm of one that became too large.
+//! Database maintenance: compaction, defragmentation, and the alarm of a full database.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl Api {
         Ok(answer.header().map_or(0, etcd_client::ResponseHeader::revision))
     }
 
-    /// Drops what was superseded before a revision. With `physical` it answers when the database has let go of it.
+    /// Drops the history before a revision. With `physical`, etcd answers after it has removed the entries from the database.
     ///
     /// # Errors
     /// [`ApiError`].

@@ -1,4 +1,4 @@
-//! What a certificate says.
+//! Parses certificates.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use x509_parser::pem::Pem;
 
 use super::{CertificateError, Serial};
 
-/// What a certificate says.
+/// The fields of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
     /// Its serial number.
@@ -114,7 +114,7 @@ pub fn have_ended(pem: &str, now: OffsetDateTime) -> bool {
     parse_all(pem).is_ok_and(|all| all.iter().all(|one| one.not_after <= now))
 }
 
-/// Those of these certificates that have ended: what they are for, and when that was.
+/// The purpose and expiry time of each expired certificate among these.
 #[must_use]
 pub fn ended<'p>(
     certificates: impl IntoIterator<Item = (&'static str, Option<&'p str>)>,
@@ -124,7 +124,7 @@ pub fn ended<'p>(
     ends.filter(|(_, end)| *end <= now).collect()
 }
 
-/// How many certificates a PEM text has. What can't be read counts as one.
+/// How many certificates a PEM text has. An unreadable block counts as one.
 #[must_use]
 pub fn count(pem: &str) -> usize {
     let blocks = Pem::iter_from_buffer(pem.as_bytes());

@@ -1,12 +1,12 @@
 //! Whether etcd accepts a configuration, asked before a member is stopped for it.
 //!
-//! etcd has no option for that, in no version. It looks at all of its configuration, reads its certificates and opens its ports before it
-//! makes its data directory. So it is started with the wanted configuration, a data directory that nobody can make, and free ports at the
-//! loopback: it ends by itself, and its last words say whether the configuration was at fault.
+//! etcd has no option for that, in no version. It looks at all of its configuration, reads its certificates and opens its ports before it makes its
+//! data directory. So the check starts etcd with the desired configuration, an impossible data directory, and free loopback ports. Then etcd exits,
+//! and its last log lines show whether the configuration was at fault.
 
 use crate::host::Output;
 
-/// A folder that nobody can make.
+/// A folder that even root can't create.
 const NOWHERE: &str = "/proc/etcd-is-only-asked";
 
 /// Needs `host/privilege.sh`.
@@ -32,7 +32,7 @@ pub fn not_run(output: &Output) -> Option<String> {
     output.text("not-run").map(str::to_owned)
 }
 
-/// What etcd has against the configuration, in its own words.
+/// etcd's error message, if it refused the configuration.
 #[must_use]
 pub fn refused(output: &Output) -> Option<String> {
     output.text("refused-configuration").map(str::to_owned)
@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(asked.lines().count(), PLAIN.lines().count());
     }
 
-    /// What etcd of each version says, where `tests/setup` has brought it.
+    /// Runs each version of etcd that `tests/setup` has downloaded.
     #[test]
     fn each_etcd_says_what_it_refuses() {
         let home = std::env::var("HOME").unwrap_or_default();
@@ -91,7 +91,7 @@ mod tests {
                 let folder = tempfile::tempdir().expect("a folder");
                 let file = folder.path().join("check.yaml");
                 std::fs::write(&file, asked(&format!("{PLAIN}{option}"))).expect("written");
-                // As this test's own user: who is not root has no other.
+                // Runs as the test's own user, since only root can switch users.
                 let script = format!(
                     "set -eu\ntell() {{ printf '%s=%s\\n' \"$1\" \"$2\"; }}\n{PRIVILEGE}\nas_user() {{ shift 2; \"$@\"; }}\n{SCRIPT}\n\
                      check=$1 program=$2 user=x arch=amd64\nask_etcd"

@@ -25,11 +25,11 @@ pub enum OptionError {
         "etcd {version} doesn't know the option {key} in its configuration file and would ignore it without a word{hint}"
     )]
     Unknown {
-        /// What the user wrote.
+        /// The option's name as the user wrote it.
         key: String,
         /// The version.
         version: Version,
-        /// What may have been meant, beginning with "; "; or empty.
+        /// A suggestion that begins with "; ", or empty.
         hint: String,
     },
     /// The value isn't of the option's type.
@@ -37,9 +37,9 @@ pub enum OptionError {
     Value {
         /// etcd's name of the option.
         key: String,
-        /// What the user wrote.
+        /// The value as the user wrote it.
         value: String,
-        /// What it should be, in words.
+        /// A description of the valid values.
         wanted: &'static str,
     },
 }

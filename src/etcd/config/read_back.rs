@@ -1,4 +1,4 @@
-//! The user's options out of a configuration file: what [`super::render`] was given as `extra`.
+//! Reads the user's options back from a configuration file: the `extra` of [`super::render`].
 
 use std::collections::BTreeMap;
 

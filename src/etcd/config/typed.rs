@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::table::OptionKind;
 
-/// The value in the type that the file wants; else what was wanted, in words.
+/// Converts the value to the option's type. The error describes the valid values.
 pub(super) fn typed(kind: OptionKind, value: &str) -> Result<Value, &'static str> {
     match kind {
         OptionKind::Bool => match value {

@@ -1,5 +1,4 @@
-//! What an etcd that runs was started with, whichever way: by flags, by its environment, or by a configuration file. All by the names
-//! of the flags.
+//! The options of a running etcd, from its flags, environment or configuration file. The keys are the names of the flags.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use super::super::yaml;
 /// Options by the names of their flags, without dashes.
 pub type Options = BTreeMap<String, String>;
 
-/// What the server says of a process.
+/// The arguments, environment and configuration file of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartedWith {
     /// Its arguments, the program first.
@@ -28,7 +27,7 @@ impl StartedWith {
     /// (`etcdmain/config.go`, `parse`).
     ///
     /// # Errors
-    /// If the configuration file is no YAML, in words.
+    /// If the configuration file is not YAML.
     pub fn options(&self) -> Result<Options, String> {
         let mut options = match &self.file {
             Some(file) => from_file(file)?,
@@ -53,7 +52,7 @@ fn from_arguments(arguments: &[String]) -> Options {
         };
         match flag.split_once('=') {
             Some((name, value)) => options.insert(name.to_owned(), value.to_owned()),
-            // Go's flags of this type stand for true if they stand alone.
+            // In Go, a boolean flag without a value means true.
             None if find(flag).is_some_and(|option| option.kind == OptionKind::Bool) => {
                 options.insert(flag.to_owned(), "true".to_owned())
             }

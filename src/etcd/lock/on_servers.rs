@@ -23,9 +23,9 @@ pub struct Servers {
 /// The lock holder on one server.
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
-    /// A word that nobody else has.
+    /// A unique token.
     pub word: String,
-    /// In words.
+    /// A description for error messages.
     pub who: String,
 }
 
@@ -41,7 +41,7 @@ impl Holder {
 }
 
 impl Servers {
-    /// Takes it, or keeps it. `Err`: who has it, where somebody else does, since too few servers gave it.
+    /// Takes or renews the lock. `Err`: too few servers granted it; names the other lock holder, if there is one.
     pub(super) async fn hold(&self, holder: &Holder) -> Result<(), Option<String>> {
         let answers = self.ask(holder, OUTLIVES).await;
         let held = answers.iter().filter(|answer| answer.is_ok()).count();
@@ -55,7 +55,7 @@ impl Servers {
         self.ask(holder, Duration::ZERO).await;
     }
 
-    /// What each server says that says something in time: others may be busy with what the lock is for.
+    /// The answers that arrive in time. Other servers may be busy with the change that the lock protects.
     async fn ask(&self, holder: &Holder, hold: Duration) -> Vec<Result<(), String>> {
         let script = Script::new("holding the cluster's lock")
             .set("cluster", &self.cluster)

@@ -67,7 +67,7 @@ fn the_carried_sums_are_a_list_of_known_releases() {
     assert_eq!(carried_sum(&v("3.99.0"), Arch::Amd64), None);
 }
 
-/// What a file server answers.
+/// A response of the test's file server.
 enum Answer {
     Body(Vec<u8>),
     Redirect(String),
@@ -305,7 +305,7 @@ fn a_server_fetches_checks_and_unpacks() {
     );
     assert_eq!(Command::new(&etcd).output().unwrap().stdout, b"etcd\n");
 
-    // What is wrong is said, and leaves what is there.
+    // A failure is reported, and the existing files stay.
     let said = refusal(&fetch(None, &folder, &url, &"0".repeat(64), THREE), 65);
     assert!(
         said.contains(&sum(&good)) && said.contains("nothing was unpacked"),
@@ -346,7 +346,7 @@ fn wget_does_as_well_and_neither_is_said() {
     }
 }
 
-/// What fetches files, each in a folder for `PATH` without the others.
+/// One folder for `PATH` for each download program, without the other ones.
 fn fetchers(dir: &Path) -> Vec<PathBuf> {
     let of = |name: &str| {
         let (program, bin) = (Path::new("/usr/bin").join(name), dir.join(name));
@@ -422,7 +422,7 @@ fn no_more_is_read_than_a_release_has() {
     }
 }
 
-/// What the script needs, without what it fetches with.
+/// Links the tools that the script needs, except the download programs.
 fn tools_without_fetchers(bin: &Path) {
     fs::create_dir(bin).unwrap();
     let tools = [

@@ -1,7 +1,6 @@
-//! Calendar expressions of systemd's, as far as they can be checked without systemd: a wrong one is to show in the plan. What the server's
-//! systemd says of it counts.
+//! Checks systemd's calendar expressions without systemd, so that a wrong one fails in the plan. The server's systemd makes the final check.
 
-/// Names that stand for a whole expression (`calendar_spec_from_string` in systemd's `shared/calendarspec.c`).
+/// Short names for a whole expression (`calendar_spec_from_string` in systemd's `shared/calendarspec.c`).
 const SHORTHANDS: [&str; 12] = [
     "minutely",
     "hourly",
@@ -26,7 +25,7 @@ const WEEKDAYS: [&str; 7] = [
     "sunday",
 ];
 
-/// What is wrong with an expression, in words.
+/// A message that says why the expression is invalid.
 ///
 /// # Errors
 /// If systemd would not take it.
@@ -129,7 +128,7 @@ fn time(text: &str) -> Result<(), String> {
     SECOND.check(second)
 }
 
-/// What may stand at one place of a date or a time, as systemd has it (`chain_valid` in `shared/calendarspec.c`).
+/// The valid range of one field of a date or time (systemd's `chain_valid` in `shared/calendarspec.c`).
 #[derive(Clone, Copy)]
 struct Component {
     name: &'static str,
@@ -222,7 +221,7 @@ impl Component {
         if !digits(whole) || !digits(fraction) {
             return None;
         }
-        // What is too long for a u32 is too much for any of them.
+        // A number that overflows a u32 is too large for every field.
         let whole = u64::from(whole.parse::<u32>().ok()?);
         // The seventh digit rounds.
         let tenths = format!("{fraction:0<7}").get(..7)?.parse::<u64>().ok()?;
@@ -299,7 +298,7 @@ mod tests {
         "%H:00",
     ];
 
-    /// What systemd says of them, where it is installed.
+    /// Whether systemd accepts the expression, if systemd is installed.
     fn systemd(text: &str) -> Option<bool> {
         let output = Command::new("systemd-analyze")
             .arg("calendar")

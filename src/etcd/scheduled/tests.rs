@@ -65,7 +65,7 @@ impl Server {
             "echo '{\"hash\":1,\"revision\":42,\"totalKey\":5,\"totalSize\":1024}'",
         );
         server.program("systemctl", &format!("[ ! -e {root}/stopped ] && echo active"));
-        // Nobody waits in a test: each look at the clock is a minute later than the one before.
+        // The test must not wait, so each read of the clock advances it by a minute.
         server.program(
             "date",
             &format!(
@@ -294,7 +294,7 @@ fn the_folder_is_not_one_that_goes_with_the_member() {
     }
 }
 
-/// What systemd says of the units, where it is installed.
+/// Runs only if systemd is installed.
 #[test]
 fn systemd_reads_the_units() {
     let folder = tempfile::tempdir().unwrap();
@@ -327,7 +327,7 @@ fn systemd_reads_the_units() {
     let Ok(output) = verify else { return };
     let said = String::from_utf8(output.stderr).unwrap();
     let ours: Vec<&str> = said.lines().filter(|line| line.contains("etcd-snapshot@")).collect();
-    // That the script is not there is said in other words.
+    // The message about the missing script has two forms.
     assert!(
         ours.iter()
             .all(|line| line.contains("not executable") || line.contains("No such file")),

@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::*;
 
-/// The smallest database with what is looked at: two meta pages, and buckets that are small enough to stand in their parent.
+/// The smallest database that the reader accepts: two meta pages, and buckets that are inline in their parent.
 fn database() -> Vec<u8> {
     const PAGE: usize = 4096;
     let leaf_page = |elements: &[(u32, &[u8], Vec<u8>)]| {
@@ -124,7 +124,7 @@ proptest! {
             bytes[at] = byte;
         }
         let sum = Sha256::digest(&bytes);
-        // Whatever comes of it, it ends.
+        // Any result will do, as long as the reader returns.
         let _ = read_bytes(&[bytes.as_slice(), sum.as_slice()].concat());
     }
 

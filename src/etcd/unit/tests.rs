@@ -57,7 +57,7 @@ impl Machine {
             .unwrap()
     }
 
-    /// One start of the unit: what etcd was started with, or the refusal.
+    /// Starts the unit once. Returns etcd's arguments, or the refusal.
     fn start(&self) -> Result<String, String> {
         let prepared = self.guard(&["prepare"]);
         assert!(prepared.status.success(), "{prepared:?}");
@@ -224,7 +224,7 @@ fn the_names_are_there_before_each_start_whatever_wrote_the_file() {
         machine.start().unwrap();
         assert_eq!(read(), format!("{before}{block}"));
     }
-    // Other lines in the block are not the cluster's; what is right is not written.
+    // The guard replaces wrong lines in the block, and does not rewrite a correct file.
     fs::write(&hosts, block.replace("10.0.0.1", "10.9.9.9") + &other).unwrap();
     machine.start().unwrap();
     assert_eq!(read(), format!("{block}{other}"));
@@ -233,7 +233,7 @@ fn the_names_are_there_before_each_start_whatever_wrote_the_file() {
     machine.start().unwrap();
     assert_eq!(written(), before);
 
-    // What can't be edited is said, and no reason not to start.
+    // If the guard can't edit the file, it warns and still starts etcd.
     fs::write(&hosts, block.repeat(2)).unwrap();
     let said = String::from_utf8(machine.guard(&["prepare"]).stderr).unwrap();
     assert!(

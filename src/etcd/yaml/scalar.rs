@@ -1,4 +1,4 @@
-//! What a value is that stands in a file without a type: YAML's core schema.
+//! Resolves the type of an untagged value by YAML's core schema.
 
 use saphyr_parser::{ScalarStyle, Tag};
 use serde_json::{Number, Value};

@@ -173,7 +173,7 @@ proptest! {
         let _ = options(&text);
     }
 
-    /// What is JSON means the same here.
+    /// YAML is a superset of JSON.
     #[test]
     fn json_is_read_as_json(names in prop::collection::btree_map("[ -~é]{0,8}", "\\PC{0,8}", 0..8)) {
         let wanted: Options = names.into_iter().map(|(name, text)| (name, text.into())).collect();

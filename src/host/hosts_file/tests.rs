@@ -12,14 +12,14 @@ fn lines(text: &[&str]) -> Vec<String> {
     text.iter().map(|l| (*l).to_owned()).collect()
 }
 
-/// What a block has whose file had no newline at its end.
+/// The block has this note if the file had no final newline.
 const NO_NEWLINE_NOTE: &str = "# (the line above had no newline at its end)";
 
 /// A file whose marks are not what was written.
 #[derive(Debug, PartialEq)]
 struct Broken;
 
-/// The file with the block, or without it: what the script has to do.
+/// The expected result of the script: the file with or without the block.
 fn edited(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -> Result<Vec<u8>, Broken> {
     let found = find(file, cluster)?;
     let (mut new, rest, unended) = match &found {

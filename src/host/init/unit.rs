@@ -3,8 +3,7 @@
 /// The first comment of a unit, or of a script that stays on a server.
 pub const MANAGED: &str = "# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.";
 
-/// What services of this provider's are kept from, in their units. What differs from service to service stands between this and
-/// [`KEPT_FROM_TOO`].
+/// The sandbox settings of the provider's service units. A service's own settings go between this and [`KEPT_FROM_TOO`].
 pub const KEPT_FROM: &str = "\
 LockPersonality=yes
 MemoryDenyWriteExecute=yes

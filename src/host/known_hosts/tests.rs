@@ -84,7 +84,7 @@ fn revoked_keys() {
     let key = HostKey::from_line(ED).expect("a key");
     let verdict = |names: &str, host: &str, port| {
         let known = known(&format!("# the old key\n@revoked {names} {ED}"), host, port);
-        // Whatever else makes it right.
+        // A revocation wins even if the key is known or pinned.
         let judged = [known.judge(&key), known.pinned(key.clone(), "test").judge(&key)];
         let revoked =
             |verdict: &Verdict| matches!(verdict, Verdict::Revoked { known_from } if known_from == "known_hosts:2");

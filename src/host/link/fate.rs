@@ -1,16 +1,16 @@
-//! How a connection ended, and how much came over it that nobody was given.
+//! How a connection ended, and how many received bytes were never delivered.
 //!
-//! libssh2 keeps every packet that nobody asks for, without a limit: a peer that sends such packets would fill the memory, even before it has
-//! shown a host key. So what comes in is counted against what was handed on.
+//! libssh2 keeps unrequested packets without a limit. A peer could fill the memory with them, even before it shows a host key. So this module
+//! compares the bytes received with the bytes delivered.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::platform;
 
-/// What may come before the login is through. Handshake and authentication are some 10 kB.
+/// The limit on bytes received before the login completes. Handshake and authentication are some 10 kB.
 const MOST_BEFORE_LOGIN: u64 = 1 << 20;
-/// What may come after it and be handed to nobody: SSH's own packets, and what channels hold that nobody reads, 2 MiB each at most.
+/// The limit on undelivered bytes after login: SSH's own packets, and up to 2 MiB for each unread channel.
 const MOST_UNASKED: u64 = 16 << 20;
 
 /// After so many bytes too many the memory is looked at, and again after as many more. libssh2 may need four times as much for small packets.

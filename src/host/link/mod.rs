@@ -1,7 +1,7 @@
 //! One SSH connection: a thread that owns libssh2's session, and the handle to it.
 //!
-//! Every channel is a pair of local sockets: the thread carries bytes between its end and libssh2, the caller has the other end as an
-//! ordinary tokio stream. So flow control is the system's, and nobody but the thread touches libssh2, which isn't made for several hands.
+//! Every channel is a pair of local sockets: the thread carries bytes between its end and libssh2, the caller has the other end as an ordinary tokio
+//! stream. So the system does the flow control, and only that thread calls libssh2, which is not thread-safe.
 
 mod fate;
 mod libssh2;
@@ -37,7 +37,7 @@ pub(super) struct Link {
     forwards_none: AtomicBool,
 }
 
-/// What a channel leads to.
+/// The far end of a channel.
 #[derive(Debug)]
 enum Destination {
     Command(String),

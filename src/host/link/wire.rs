@@ -1,4 +1,4 @@
-//! What a session is connected by: a pair of local sockets. libssh2 has one end; the other is carried to and from the peer.
+//! A session's transport: a pair of local sockets. libssh2 has one end; the other is carried to and from the peer.
 //!
 //! libssh2 must get each packet out whole. A TCP connection that polls as writable may take half of one; one of these takes all of it.
 

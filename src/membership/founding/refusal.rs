@@ -5,7 +5,7 @@ use std::fmt;
 use crate::membership::k3s::K3sRefusal;
 use crate::membership::quorum;
 
-/// Why a server stands in the way of founding.
+/// Why a server prevents founding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoundingRefusal {
     /// A reason that only k3s has.

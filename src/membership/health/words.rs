@@ -1,4 +1,4 @@
-//! Problems and remarks in words.
+//! The messages for problems and remarks.
 
 use std::fmt;
 

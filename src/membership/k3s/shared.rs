@@ -1,5 +1,5 @@
-//! Options that all servers of a k3s cluster must have alike. k3s compares them when a server joins, and refuses one that differs from the
-//! server it joins through; one that has data it does not compare, and lets it misbehave.
+//! Options that must be equal on all servers of a k3s cluster. If a joining server differs from the server that it joins through, k3s refuses it. A
+//! server with data is not checked, and may misbehave.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,7 @@ const TEXTS: [(&str, &str); 5] = [
     ("egress-selector-mode", "agent"),
 ];
 
-/// What a server has of these options, as k3s compares it: defaults are in it.
+/// A server's values of these options, with defaults, as k3s compares them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shared(BTreeMap<&'static str, String>);
 
@@ -38,9 +38,9 @@ pub struct Shared(BTreeMap<&'static str, String>);
 pub struct Difference {
     /// Its name in k3s.
     pub option: &'static str,
-    /// What the server in question has.
+    /// This server's value.
     pub own: String,
-    /// What the other one has, or what it had before.
+    /// The other server's value, or this server's previous one.
     pub other: String,
 }
 
@@ -111,7 +111,7 @@ impl Shared {
         all
     }
 
-    /// What would be another cluster, not other options of the same: no restart brings it about.
+    /// The differences that need a new cluster: no restart can apply them.
     #[must_use]
     pub fn impossible(&self, before: &Self) -> Vec<Difference> {
         let mut all = self.differences(before);
@@ -142,8 +142,8 @@ pub enum Entry {
     Differs(String, Vec<Difference>),
 }
 
-/// Decides on joining with these options, by what the servers have that are in the cluster. Where nothing differs nobody is waited for: a
-/// restart may need the vote of the one that joins.
+/// Decides on joining by comparing these options with those of the cluster's servers. If nothing differs, the server does not wait: a restart may
+/// need its vote.
 #[must_use]
 pub fn entry(own: &Shared, others: &BTreeMap<String, Shared>, restarts_wait: bool) -> Entry {
     let differs = others
@@ -225,7 +225,7 @@ mod tests {
     }
 
     proptest! {
-        /// In what one differs from another the other differs from the one, and nobody from itself.
+        /// Differences are symmetric, and no server differs from itself.
         #[test]
         fn differences_have_two_sides(options in prop::collection::vec((0usize..4, "[a-c,]{0,3}"), 0..6)) {
             let names = ["cluster-dns", "flannel-backend", "disable", "service-cidr"];

@@ -1,4 +1,4 @@
-//! What is decided about k3s servers.
+//! Tests of the decisions about k3s servers.
 
 use proptest::prelude::*;
 
@@ -79,7 +79,7 @@ fn a_member_that_was_removed_joins_again_and_founds_nothing() {
     };
     let live = holding(Data::Etcd, false, true);
     assert_eq!(start("id", "a", &with(&[("b", live.clone())])), Start::SetAside);
-    // Nobody joins through it, and it is no reason to found.
+    // No server joins through it, and it is no reason to found.
     let empty = with(&[("b", holding(Data::Empty, true, false))]);
     for name in ["a", "b"] {
         assert_eq!(
@@ -115,7 +115,7 @@ fn any_seen() -> impl Strategy<Value = Seen> {
 }
 
 proptest! {
-    /// Nobody founds where anybody holds data or could not be asked.
+    /// No server founds if any server has data or is unreachable.
     #[test]
     fn nothing_is_founded_twice(seen in prop::collection::vec(any_seen(), 1..5), who in 0usize..5) {
         let all: BTreeMap<String, Seen> =

@@ -24,7 +24,7 @@ fn minor(version: &str) -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-/// Whether a server with data of one version may run another one. What is no version is let through.
+/// Whether a server with data of one version may run another one. A version that can't be parsed is allowed.
 ///
 /// # Errors
 /// [`Misstep`] if not.

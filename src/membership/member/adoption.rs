@@ -10,9 +10,9 @@ use crate::membership::member::Desired;
 pub enum Adoption {
     /// Its former service runs it.
     Runs,
-    /// Its former service does not run it, and nobody has begun to take it over.
+    /// Its former service is stopped, and the adoption has not begun.
     Stopped,
-    /// Its former service runs, and nobody has imported it.
+    /// Its former service runs, and the member was not imported.
     NotImported,
     /// All files are in place, and it was to be taken from its former service; its own does not run it yet.
     Begun,
@@ -26,7 +26,7 @@ pub(super) fn adopt(adoption: Adoption, memory: &Memory, desired: &Desired) -> S
         Adoption::Runs => before_restart(memory, desired).unwrap_or(Step::Perform(Operation::Adopt)),
         Adoption::Stopped => Step::Refuse(MemberRefusal::FormerStopped),
         Adoption::NotImported => Step::Refuse(MemberRefusal::NotImported),
-        // It is down as it is: what brings it back waits for nobody.
+        // The member is already down, so starting it need not wait for the others.
         Adoption::Begun => Step::Perform(Operation::Adopt),
         Adoption::Renaming => match memory.answers {
             None => Step::AwaitHealth,

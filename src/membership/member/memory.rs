@@ -1,18 +1,18 @@
-//! What a run remembers of one member. It begins empty, and ends with the run: the next one observes again.
+//! A run's memory of one member. It begins empty, and ends with the run: the next one observes again.
 
 use super::{Answer, Cluster};
 use crate::membership::damage::Damage;
 
-/// What a run has learned and done since it began.
+/// The answers and completed operations of this run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     /// The cluster as its other members see it. It is forgotten with every change.
     pub cluster: Option<Cluster>,
-    /// What the member answered when it was last asked.
+    /// The member's last answer.
     pub answers: Option<Answer>,
     /// How many founding members had started when they were counted, this one included.
     pub founders_started: Option<usize>,
-    /// What is wrong with the member's data, if it is another server's member's, or another server runs with it.
+    /// Set if the member has another server's data, or another server runs with this member's data.
     pub copied: Option<Damage>,
     /// Whether its log holds entries that the wanted version of etcd can't read, once that was looked at.
     pub old_entries: Option<bool>,

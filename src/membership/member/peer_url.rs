@@ -15,7 +15,7 @@ pub enum PeerUrl {
 }
 
 impl PeerUrl {
-    /// What `listed` amounts to where `wanted` is wanted.
+    /// Compares the listed peer URLs with the desired one.
     pub fn of(listed: &[String], wanted: &str) -> Self {
         match listed.iter().any(|url| url == wanted) {
             true if listed.len() == 1 => Self::Wanted,
@@ -25,7 +25,7 @@ impl PeerUrl {
     }
 }
 
-/// What comes before the restart that has the member listen at its wanted peer URL. A look at the cluster came before.
+/// The step before the restart that moves the member to its desired peer URL. The cluster must have been observed first.
 pub(super) fn before_restart(memory: &Memory) -> Option<Step> {
     match memory.cluster {
         Some(Cluster::Lives(lives)) if lives.peer_url == PeerUrl::Other => Some(Step::Perform(Operation::AddUrl)),
@@ -33,7 +33,7 @@ pub(super) fn before_restart(memory: &Memory) -> Option<Step> {
     }
 }
 
-/// What is left to do about the member list, once the member listens at its wanted peer URL; `None` if nothing is.
+/// The remaining step for the member list, if any, once the member listens at its desired peer URL.
 pub(super) fn settle(memory: &Memory) -> Option<Step> {
     let step = match (memory.answers, memory.cluster) {
         (None, _) => Step::AwaitHealth,

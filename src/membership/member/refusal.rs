@@ -1,4 +1,4 @@
-//! Why a member is not touched, in words.
+//! The reasons for refusing to change a member, and their messages.
 
 use std::fmt;
 
@@ -43,7 +43,7 @@ pub enum MemberRefusal {
         /// How many of the others are healthy.
         healthy: usize,
     },
-    /// A restart, and nobody answers as one of a cluster with a leader.
+    /// The member must restart, but no member reports a leader.
     NoQuorum,
     /// The same, and this run has started it as it was.
     StartedOnly,

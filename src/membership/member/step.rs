@@ -11,12 +11,12 @@ pub enum Start {
     Join,
     /// With the data that it has.
     Resume,
-    /// With the data and the files that it has. What is wanted of it needs more than its server: its log holds what the wanted version can't
-    /// read, or the others do not know its wanted peer URL.
+    /// With the data and the files that it has. The change must wait: the desired version can't read its log, or the others don't know its desired
+    /// peer URL.
     AsItIs,
-    /// Anew, with the data that it has: it runs, and what changes needs that.
+    /// Restart the running member with its data, because the change needs that.
     Restart,
-    /// Anew, as it is, to write a raft snapshot: the log before it holds what the wanted version can't read.
+    /// Restart it unchanged, to write a raft snapshot. The desired version can't read the older log entries.
     Snapshot,
     /// Not at all: it runs, and what changes needs no restart.
     No,
@@ -29,7 +29,7 @@ pub enum Step<O = Operation> {
     Perform(O),
     /// Bring files into place and start etcd so.
     Install(Start),
-    /// See whether the cluster lives, and how this member stands in its member list.
+    /// See whether the cluster lives, and this member's entry in its member list.
     LookAtCluster,
     /// Give up the turn until the other members of this process were restarted: the leader is the last.
     LetOthersFirst,
@@ -52,7 +52,7 @@ pub enum Step<O = Operation> {
     Leave,
     /// Everybody runs: verify every directed pair.
     Verify,
-    /// It answers; somebody else verifies when the last one has started.
+    /// It answers; another call verifies when the last one has started.
     Done,
     /// Not allowed.
     Refuse(MemberRefusal),

@@ -4,7 +4,7 @@ mod properties;
 use super::*;
 use crate::membership::damage::Damage;
 
-/// A member at one moment: what is seen on its server, and what the run remembers of it.
+/// A member at one moment: its observed state, and the run's memory.
 #[derive(Clone, Debug)]
 struct Case {
     permit: Option<String>,
@@ -289,7 +289,7 @@ fn a_stopped_member_goes_on_from_the_version_that_it_ran() {
     assert_eq!(step(7, false), Step::Refuse(newer));
 }
 
-/// With all members stopped and all ports changed, nobody would know at which port to reach anybody.
+/// If all members are stopped and all ports change, no member would know the ports of its peers.
 #[test]
 fn a_stopped_member_keeps_its_port_until_a_quorum_runs() {
     let desired = Desired {
@@ -489,7 +489,7 @@ fn a_port_for_peers_changes_with_two_urls_for_a_while() {
     assert_eq!(step(PeerUrl::Both, true), Step::Install(Start::Restart));
     assert_eq!(step(PeerUrl::Both, false), Step::Perform(Operation::SettleUrl));
     assert_eq!(step(PeerUrl::Wanted, false), Step::Done);
-    // What an earlier version of this provider left: it listens at the wanted port, and the list has the former one.
+    // An earlier provider version left this state: the member listens at the desired port, the list has the old one.
     assert_eq!(step(PeerUrl::Other, false), Step::Perform(Operation::AddUrl));
     // A port that another process has is no reason to stop the member.
     let taken = Case {

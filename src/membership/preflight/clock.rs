@@ -11,7 +11,7 @@ pub(super) const CHECK: Check = Check {
 
 /// etcd itself warns from here on (`rafthttp/probing_status.go`).
 const CLOCK_WARNS_MS: i64 = 1000;
-/// So far off is only a clock that nobody keeps.
+/// Only an unsynchronized clock is so far off.
 const CLOCK_REFUSED_MS: i64 = 10_000;
 /// A machine that has no name among the servers.
 const TERRAFORM: &str = "the machine that runs Terraform";

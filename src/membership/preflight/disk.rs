@@ -31,7 +31,7 @@ const MOST_WRITES: u16 = 1000;
 pub struct Disk {
     /// The directory that was looked at.
     pub place: String,
-    /// What is free there.
+    /// The free space there.
     pub free_mib: Option<u64>,
     /// How long each synchronous write took, in ms.
     pub writes_ms: Vec<f64>,

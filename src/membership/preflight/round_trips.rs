@@ -68,7 +68,7 @@ pub fn percent(lost: u64, sent: u64) -> Option<f64> {
 }
 
 impl Findings {
-    /// A round trip is as long from the one end as from the other; what one measured above that was its own doing.
+    /// A round trip takes equally long from both ends. If one end measured more, that was local delay.
     pub fn settle_round_trips(&mut self) {
         let trips: Vec<(String, String, f64)> = self
             .pairs

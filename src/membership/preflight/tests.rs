@@ -149,10 +149,10 @@ fn a_clock_that_is_off_is_named_and_not_the_others() {
     let ours = clocks(&[("a1", 30_000, 20), ("b1", 30_010, 20)]);
     assert!(refused(&ours).is_empty());
     assert!(warned(&ours)[0].starts_with("The clock of the machine that runs Terraform is 30.0 s behind the others"));
-    // With one server there is nobody else to believe.
+    // With one server, there is no other server to compare with.
     assert!(refused(&clocks(&[("a1", 20_000, 20)]))[0].starts_with("a1: its clock is 20.0 s ahead of the others"));
     assert!(warned(&clocks(&[("a1", 1500, 20), ("b1", 0, 20)]))[0].starts_with("The clock of a1 is 1.5 s ahead of"));
-    // What is not known for certain is nobody's fault.
+    // An uncertain measurement causes no warning.
     assert!(warned(&clocks(&[("a1", 1500, 600), ("b1", 0, 20)])).is_empty());
 }
 

@@ -1,4 +1,4 @@
-//! What an action is to the protocol: something to be done when the user asks for it, which leaves no state.
+//! The trait for actions. They run at the user's request, and leave no state.
 
 use async_trait::async_trait;
 use tokio::sync::mpsc::UnboundedSender;
@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
-/// What the user sees of an action while it runs.
+/// Sends a running action's progress to the user.
 #[derive(Clone, Debug)]
 pub struct Progress(UnboundedSender<String>);
 
@@ -19,7 +19,7 @@ impl Progress {
         Self(events)
     }
 
-    /// Shows the user a line. Nobody may be there to see it any more, which stops nothing.
+    /// Shows the user a line. If Terraform no longer listens, the action continues.
     pub fn say(&self, line: impl Into<String>) {
         let _ = self.0.send(line.into());
     }

@@ -1,4 +1,4 @@
-//! What an ephemeral resource is to the protocol: something that is there for as long as a run lasts, and is stored nowhere.
+//! The trait for ephemeral resources. They exist during a run, and are stored nowhere.
 
 use std::time::SystemTime;
 
@@ -9,7 +9,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
-/// What was opened.
+/// The result of opening an ephemeral resource.
 #[derive(Default)]
 pub struct Opened {
     /// The configuration with everything that was computed. Nothing in it may be unknown.
@@ -18,7 +18,7 @@ pub struct Opened {
     pub private: Vec<u8>,
     /// When it is to be renewed, if at all.
     pub renew_at: Option<SystemTime>,
-    /// Errors and warnings. What has errors is not open, and never closed.
+    /// Errors and warnings. With errors, the resource counts as not open, and is never closed.
     pub diagnostics: Diagnostics,
 }
 
@@ -31,7 +31,7 @@ impl From<Diagnostics> for Opened {
     }
 }
 
-/// What was renewed.
+/// The result of renewing an ephemeral resource.
 #[derive(Default)]
 pub struct Renewed {
     /// To be given to the next renew, and to close.

@@ -1,4 +1,4 @@
-//! What a list resource is to the protocol: it finds what could be imported as managed resources of the same name.
+//! The trait for list resources. They find things to import as managed resources of the same name.
 
 use async_trait::async_trait;
 use tokio::sync::mpsc::UnboundedSender;
@@ -27,7 +27,7 @@ pub struct Found {
     pub display_name: String,
     /// The managed resource's state, as far as it is known, where it was asked for.
     pub resource: Option<Value>,
-    /// What there is to say about this one. What has errors ends the list.
+    /// Errors and warnings about this result. An error ends the list.
     pub diagnostics: Diagnostics,
 }
 
@@ -63,6 +63,6 @@ pub trait List: Send + Sync {
         Diagnostics::new()
     }
 
-    /// Looks, and says what is there as it is found. What is said of the whole is returned.
+    /// Reports each result as soon as it is found. Returns the diagnostics about the whole list.
     async fn list(&self, context: &Context, request: ListRequest, findings: &Findings) -> Diagnostics;
 }

@@ -8,7 +8,7 @@ use crate::plugin::path::Path;
 use crate::plugin::schema::Type;
 use crate::plugin::value::{Number, Value};
 
-/// What becomes of attributes that the type doesn't have.
+/// How to treat attributes that the type doesn't have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extra {
     /// They are an error.

@@ -26,9 +26,9 @@ pub enum CodecError {
     Mismatch {
         /// Where it is.
         path: Place,
-        /// What the type asks for.
+        /// The kind of value that the type requires.
         expected: &'static str,
-        /// What is there.
+        /// The kind of value that was found.
         found: &'static str,
     },
     /// There is an attribute that the type doesn't have.
@@ -96,7 +96,7 @@ pub fn decode_state(json: &serde_json::Value, r#type: &Type) -> Result<Value, Co
     from_json(json, r#type, json::Extra::Drop)
 }
 
-/// Reads what a user wrote in JSON: what is missing becomes null, and what the type doesn't have is an error.
+/// Reads a user's JSON. Missing attributes become null, and unknown attributes are an error.
 ///
 /// # Errors
 /// If it is not of the type.
@@ -115,7 +115,7 @@ pub fn encode(value: &Value, r#type: &Type) -> Result<DynamicValue, CodecError> 
     })
 }
 
-/// What a value is, in words.
+/// Names the kind of a value, for error messages.
 fn form(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -128,7 +128,7 @@ fn form(value: &Value) -> &'static str {
     }
 }
 
-/// What a type asks for, in words.
+/// Names the kind of value that a type requires, for error messages.
 fn expectation(r#type: &Type) -> &'static str {
     match r#type {
         Type::Bool => "a bool",

@@ -205,7 +205,7 @@ fn write_number(out: &mut Vec<u8>, number: &Number, path: &Path) -> Result<(), C
         Number::Float(double) => match as_whole(*double) {
             Some(whole) => rmp::encode::write_sint(out, whole).map(drop).map_err(|_| MSGPACK),
             None if is_exact(*double) => rmp::encode::write_f64(out, *double).map_err(|_| MSGPACK),
-            // What was written as 0.1 has to come back as 0.1, not as the double next to it.
+            // A number written as 0.1 has to come back as 0.1, not as the double next to it.
             None => rmp::encode::write_str(out, &double.to_string()).map_err(|_| MSGPACK),
         },
         Number::Decimal(digits) => rmp::encode::write_str(out, digits).map_err(|_| MSGPACK),

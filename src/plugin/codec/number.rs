@@ -9,7 +9,7 @@ pub(super) fn from_text(text: &str) -> Option<Number> {
         return Some(Number::Int(whole));
     }
     let fraction: f64 = text.parse().ok().filter(|number: &f64| number.is_finite())?;
-    // A double stands for its shortest decimal text, which is what was written, as a rule.
+    // A double represents its shortest decimal text, which is usually the text that the user wrote.
     if fraction.to_string() == text {
         Some(Number::Float(fraction))
     } else {

@@ -170,7 +170,7 @@ fn what_is_nowhere_is_missing() {
     let state = state_of(Value::Null);
     assert_eq!(recall(&schema(), state.clone(), b"x").missing, Some("place"));
     assert_eq!(recall(&schema(), Value::Null, b"x").missing, None);
-    // What was cut off, or is no text of ours, is the block's own, or nothing.
+    // A damaged remembered value counts as missing. The block's own private state survives.
     for private in [&b"remembered=!!\nx"[..], b"remembered=e30=\nx"] {
         let recalled = recall(&schema(), state.clone(), private);
         assert_eq!((recalled.missing, recalled.own), (Some("place"), b"x".to_vec()));

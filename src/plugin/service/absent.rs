@@ -1,4 +1,4 @@
-//! What the provider's blocks don't do, said in words.
+//! The errors for features that the provider's blocks don't support.
 
 use super::Service;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};

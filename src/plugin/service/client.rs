@@ -1,4 +1,4 @@
-//! What is known of the Terraform that uses this process, and of values that it does not store.
+//! The capabilities of the calling Terraform, and the values that it does not store.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};

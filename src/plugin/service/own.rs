@@ -1,4 +1,4 @@
-//! The RPCs about the provider itself: what it has, its configuration, its functions.
+//! The RPCs about the provider itself: its schema, its configuration, its functions.
 
 use futures::FutureExt as _;
 

@@ -30,7 +30,7 @@ impl ResourceEntry {
         encode(value, &self.r#type).map_err(|error| misfit(self.name, what, &error))
     }
 
-    /// State has no write-only values and no unknowns. What was unknown is told.
+    /// State has no write-only values and no unknowns. Returns the paths that were unknown.
     pub(super) fn clean_state(&self, state: &mut Value) -> Vec<Path> {
         plan::null_write_only(&self.schema.attributes, state);
         text::clean_computed(&self.schema.attributes, state);
@@ -165,7 +165,7 @@ impl Service {
             serde_json::from_slice(&raw.json).map_err(|error| {
                 Diagnostic::error(
                     format!("{name}: the state can't be read"),
-                    // serde_json tells the place; what is there may be a secret.
+                    // Report only the position: the text there may be a secret.
                     format!("It is no JSON at line {}, column {}.", error.line(), error.column()),
                 )
             })?
@@ -347,7 +347,7 @@ impl Service {
             None => {}
         }
         let (before, wish, own) = (prior.clone(), planned.clone(), private.clone());
-        // What is kept if the block panics: for a create what was planned, for it may be there.
+        // The state to keep if the block panics. A create keeps the plan, since the resource may exist.
         let fallback = if prior.is_null() {
             planned.clone()
         } else {

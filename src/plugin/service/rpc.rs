@@ -1,5 +1,4 @@
-//! The service trait of the protocol, RPC by RPC: what comes in goes to where the work is, and a failure becomes
-//! the diagnostics of the answer.
+//! The protocol's service trait. Each RPC calls its handler, and turns a failure into diagnostics.
 
 use tonic::{Request, Response, Status};
 
@@ -138,7 +137,7 @@ impl Provider for Service {
         let request = request.into_inner();
         let (state, private) = (request.prior_state.clone(), request.planned_private.clone());
         let (identity, result) = (request.planned_identity.clone(), self.apply(request).await);
-        // Whatever failed, what Terraform knew before is not to be lost.
+        // After any failure, Terraform must keep its prior state.
         answer(result.unwrap_or_else(|failed| apply_resource_change::Response {
             new_state: state,
             private,

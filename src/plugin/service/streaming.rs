@@ -35,7 +35,7 @@ where
                 ended = &mut work => break ended,
             }
         };
-        // What was sent before the end and not seen yet.
+        // Forward the events that are still queued.
         while let Ok(one) = coming.try_recv() {
             let _ = sender.send(Ok(event(one)));
         }

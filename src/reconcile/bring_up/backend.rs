@@ -1,4 +1,4 @@
-//! What performs the steps of bringing a member up.
+//! The trait that performs the steps of bringing a member up.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::membership::member_list::MemberList;
 use crate::reconcile::limits::Limits;
 use crate::reconcile::turn::Lock;
 
-/// What a look at the connections between members found.
+/// The result of checking the connections between members.
 pub enum Links<V, L> {
     /// Every directed pair is connected.
     Connected(V),
@@ -23,19 +23,19 @@ pub enum Links<V, L> {
 /// Performs the steps that every kind of member has. It decides nothing.
 #[async_trait]
 pub trait Backend: Sync {
-    /// What was seen on the member's server.
+    /// The observed state of the member's server.
     type Seen: Send + Sync;
-    /// What the members say, with what it takes to ask them for more.
+    /// The members' answers, with a client for further requests.
     type Survey: Send + Sync;
     /// The cluster's lock.
     type Lock: Lock;
-    /// What the member says of itself.
+    /// The member's own status.
     type Status: Send + Sync;
     /// Why the member does not answer as one of a cluster with a leader.
     type NoAnswer: Send;
-    /// What a successful look at the connections between members found.
+    /// The result of a successful check of the connections between members.
     type Verified: Send;
-    /// What such a look missed.
+    /// The connections that such a check found missing.
     type Lacks: Send;
     /// Why a step could not be performed.
     type Error: Send;
@@ -103,8 +103,8 @@ pub trait Backend: Sync {
     /// The member did not answer for so long.
     async fn is_silent(&self, waited: Duration, last: Self::NoAnswer) -> Self::Error;
 
-    /// Looks whether every member reaches every other one, as far as they are in `scope`, this one included. `last`: what the look before
-    /// this one missed.
+    /// Looks whether every member reaches every other one, as far as they are in `scope`, this one included. `last`: the connections that the
+    /// previous check found missing.
     async fn links(
         &self,
         scope: Option<&BTreeSet<String>>,

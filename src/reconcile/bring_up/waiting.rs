@@ -21,12 +21,12 @@ impl<B: Backend> Run<'_, B> {
         Ok(())
     }
 
-    /// Looks at the cluster when it is this member's turn: what is seen then stays true as long as the turn does.
+    /// Takes the turn and observes the cluster. No other call changes the cluster until the turn ends.
     pub(super) async fn look(&mut self) -> Result<(), Obstacle<B::Error>> {
         let (backend, limits) = (self.backend, self.limits);
         self.take_turn().await?;
         let mut survey = backend.survey().await?;
-        // What has no quorum has no lock either, and nothing is done then that would need one.
+        // Without a quorum there is no lock, and no step runs that would need one.
         if let (Some(found), Some(turn)) = (&survey, &mut self.turn)
             && turn.lock(backend.lock(found, limits)).await?
         {
@@ -94,7 +94,7 @@ impl<B: Backend> Run<'_, B> {
             }
         };
         tracing::debug!(%refusal, "not yet");
-        // What is waited for may be at the other end of a stale connection.
+        // A stale connection may be the reason for the wait.
         patience.waited.mend(self.backend.mend()).await;
         self.patience = Some(patience);
         self.limits.pause(AGAIN).await.map_err(|_| self.stopped())

@@ -1,4 +1,4 @@
-//! What is decided before anything is written.
+//! The decisions before the first write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ impl<B: Backend> Establishing<'_, B> {
         } else {
             snapshot = None;
         }
-        // What may have been founded is not risked.
+        // If in doubt, treat the cluster as founded.
         let votes = founded != Some(false) || done.founded;
         let vacating = self.vacate(votes, &places, &fleet, look).await?;
         self.try_out(&fleet.staying, look, done).await?;
@@ -134,7 +134,7 @@ impl<B: Backend> Establishing<'_, B> {
         Ok(done.founders.is_some())
     }
 
-    /// What becomes of the servers that leave. `votes`: whether their members may have a vote.
+    /// Decides about the servers that leave. `votes`: whether their members may have a vote.
     async fn vacate(
         &self,
         votes: bool,
@@ -213,7 +213,7 @@ impl<B: Backend> Establishing<'_, B> {
     }
 }
 
-/// What the decision on founding needs to know of servers.
+/// The servers in the form that the decision on founding takes.
 fn seen(servers: &Each) -> BTreeMap<String, Seen> {
     let seen = servers.iter().map(|(name, seen)| {
         let seen = match seen {

@@ -270,7 +270,7 @@ async fn a_cluster_is_founded_after_everything_was_looked_at() {
     assert!(matches!(done.obstacle, Some(Obstacle::Snapshot(_))));
 }
 
-/// Each of these is enough for nothing to be written. What listens for the preflight ends.
+/// Each of these is enough for nothing to be written. The preflight's listeners are stopped.
 #[tokio::test]
 async fn what_is_refused_changes_nothing() {
     let refused = async |backend: &Scripted, change: &Change| {
@@ -324,7 +324,7 @@ async fn what_is_refused_changes_nothing() {
     assert!(matches!(obstacle, Obstacle::Vacating(refused) if refused.keys().eq(["c1"])));
 }
 
-/// What is left of a member is taken only under the lock, after another look at the list.
+/// A leftover member is cleared only under the lock, after the member list is read again.
 #[tokio::test]
 async fn a_server_leaves_after_the_others_have_their_views() {
     let mut backend = Scripted {

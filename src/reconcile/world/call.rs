@@ -37,7 +37,7 @@ pub(super) enum Why {
     Vacating(Vec<vacating::VacatingRefusal>),
     /// Something else is in the way of the cluster.
     Cluster(String),
-    /// What the core says.
+    /// A refusal by the decisions in `membership`.
     Member(member::MemberRefusal),
     Leaving(leaving::LeavingRefusal),
     Founding(Vec<founding::FoundingRefusal>),

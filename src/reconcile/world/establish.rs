@@ -26,7 +26,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// A change of the cluster that was planned.
 #[derive(Clone, Debug)]
 pub(super) enum Establish {
-    /// It is made. What could not be made before is cleared first.
+    /// Creates the cluster, after clearing the leftovers of a failed create.
     Create { ports: Ports, cleared: Option<Former> },
     /// It is changed.
     Update {
@@ -40,7 +40,7 @@ pub(super) enum Establish {
     Delete(Former),
 }
 
-/// What a change has of places, beside the servers.
+/// The servers that swap their machines in a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Places {
     /// Two servers that got each other's addresses.
@@ -71,10 +71,10 @@ pub(super) struct Former {
     pub recovers: bool,
 }
 
-/// What was done, for the state.
+/// The outcome that goes into the state.
 #[derive(Debug, Default)]
 pub(super) struct Made {
-    /// What could not be made before was cleared.
+    /// The leftovers of a failed create were cleared.
     pub cleared: bool,
     pub wrote: bool,
     pub founded: bool,
@@ -85,7 +85,7 @@ pub(super) struct Made {
     pub kept: Servers,
 }
 
-/// What the decision on founding sees of servers.
+/// The servers in the form that the decision on founding takes.
 pub(super) fn seen(world: &World, servers: &Servers, ports: &Ports) -> BTreeMap<String, Seen> {
     let seen = |server: &Server| match &world.machines[*server] {
         machine if machine.up => Seen::Reached(holding(machine, ports)),

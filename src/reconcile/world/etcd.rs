@@ -1,4 +1,4 @@
-//! The clusters as they live: starts, elections, commits, and what etcd refuses. What it can't do without us is not in here.
+//! The simulated clusters: starts, elections, commits, and etcd's refusals. The provider's operations are elsewhere.
 
 mod addresses;
 mod changes;
@@ -14,7 +14,7 @@ use super::machine::{Log, Machine, Process, Server, Wanted};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::quorum;
 
-/// What must never be, in words.
+/// The description of a broken invariant.
 pub(super) type Violation = String;
 
 /// All servers, and all clusters that were ever founded on them.
@@ -22,7 +22,7 @@ pub(super) struct World {
     pub machines: Vec<Machine>,
     pub histories: Vec<History>,
     pub chance: Chance,
-    /// How often something happened that nobody asked for.
+    /// The number of faults so far.
     pub faults: usize,
     /// Whether something happened that not everybody has noticed.
     pub unsettled: bool,
@@ -43,13 +43,13 @@ pub(super) struct World {
     next_id: Id,
     /// How often each thing was seen, so that it is known that the stories are about something.
     pub seen: BTreeMap<&'static str, usize>,
-    /// What happened, in words, for a story that ended badly.
+    /// The log of events, to explain a story that failed.
     pub told: Option<Vec<String>>,
     /// The first thing that happened and must never be.
     pub violation: Option<Violation>,
 }
 
-/// What the members say when all of them are asked (`shared/members/survey.rs`).
+/// The answers of all members (`shared/members/survey.rs`).
 #[derive(Clone, Debug)]
 pub(super) struct Survey {
     pub history: usize,
@@ -125,7 +125,7 @@ impl World {
         *self.seen.entry(what).or_default() += 1;
     }
 
-    /// Tells what happens, where somebody listens.
+    /// Logs an event, if logging is on.
     pub(super) fn tell(&mut self, what: impl FnOnce() -> String) {
         if let Some(told) = &mut self.told {
             let what = what();
@@ -318,7 +318,7 @@ impl World {
         Ok(())
     }
 
-    /// Those that the leader reaches get its log; who was taken out ends; who is new says its name.
+    /// The leader sends its log to the members that it reaches. Removed members exit, and new ones publish their names.
     fn replicate(&mut self, history: usize) {
         let reached: Vec<bool> = { 0..self.machines.len() }
             .map(|server| self.reaches_leader(history, server))

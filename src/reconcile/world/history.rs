@@ -1,5 +1,5 @@
-//! What the members of one cluster agree on: etcd's replicated log as far as its members and its length go. Only what is committed
-//! is in it; a leader that is elected without all of it has lost writes.
+//! A model of one cluster's replicated log: its length and its member lists. It has only committed entries, so a leader without all of it has lost
+//! writes.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ impl History {
         }
     }
 
-    /// The member list that a member with so much of the log goes by.
+    /// The member list that a member with so much of the log uses.
     pub(super) fn list_at(&self, length: usize) -> &List {
         let known = self.lists.iter().rev().find(|(from, _)| *from <= length);
         &known.unwrap_or(&self.lists[0]).1

@@ -1,4 +1,4 @@
-//! One server and the etcd on it: what lies on its disk, how a start goes, and what may happen to it.
+//! One simulated server and its etcd: its disk, its starts, and its faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +16,12 @@ pub(super) type Addresses = BTreeMap<Server, u8>;
 /// The ports at which the members of servers listen for peers.
 pub(super) type Ports = BTreeMap<Server, u8>;
 
-/// What a member is to run: etcd's minor version, and its options.
+/// A member's desired minor version, options and port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Wanted {
     /// 6 for etcd 3.6.
     pub minor: u64,
-    /// Stands for everything whose change needs a restart.
+    /// Represents all options whose change needs a restart.
     pub options: u32,
     /// Where it listens for peers.
     pub port: u8,
@@ -42,7 +42,7 @@ pub(super) struct Log {
     pub old_entries: bool,
 }
 
-/// What the service manager has of it.
+/// The state of the member's service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Process {
     /// Nothing.
@@ -108,7 +108,7 @@ pub(super) struct Machine {
     /// The mark that an adoption has begun.
     pub adopting: bool,
     pub process: Process,
-    /// What its etcd believes; it takes a while to notice that a leader is gone.
+    /// Whether its etcd believes that there is a leader. It notices a lost leader only after a while.
     pub knows_leader: bool,
 }
 
@@ -159,7 +159,7 @@ impl Machine {
         matches!(self.process, Process::Running(_))
     }
 
-    /// What its etcd was started from.
+    /// The files that its running etcd was started with.
     pub(super) fn files_run(&self) -> Option<Wanted> {
         match self.process {
             Process::Running(files) => Some(files),

@@ -5,8 +5,8 @@
 //! * [`establish`], [`bring_up`], [`leave`], [`recover`]: perform the steps of the loops.
 //! * [`turn`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
-//! * [`rules`]: what must hold whenever the provider acts.
-//! * [`story`]: what the user wants, what happens meanwhile, and how it ends. [`shared`]: time.
+//! * [`rules`]: the invariants that must hold whenever the provider acts.
+//! * [`story`]: the user's changes, the faults between them, and the end. [`shared`]: time.
 //!
 //! `WORLD_STORIES=100000 cargo test --lib reconcile::world` tells that many new ones.
 
@@ -212,7 +212,7 @@ fn the_stories_tell_of_everything() {
         "k3s promoted",
         "k3s started without a quorum",
     ];
-    // What is rare takes more stories.
+    // Rare cases need more stories.
     while told < 400 || (told < 10000 && wanted.iter().any(|what| !seen.contains_key(what))) {
         let story = any_story().new_tree(&mut runner).unwrap().current();
         let mut stage = Stage::new(&story);

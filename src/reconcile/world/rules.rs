@@ -1,4 +1,4 @@
-//! What must hold whenever the provider acts. It is asked for before etcd is, which refuses some of it by itself.
+//! The invariants that must hold whenever the provider acts. They are checked before etcd's own checks, which would hide some violations.
 
 use super::etcd::{Survey, Violation, World};
 use super::history::{History, Id, voters};
@@ -7,7 +7,7 @@ use crate::membership::quorum;
 use crate::reconcile::establish::{Change, Established, Fleet, Obstacle};
 
 impl World {
-    /// Whether a decision rests on all that has happened. A server that goes down after it was looked at is nobody's doing.
+    /// Whether a decision rests on all that has happened. The provider is not at fault if a server fails after it was observed.
     fn is_current(&self, survey: &Survey) -> bool {
         survey.settled && survey.faults == self.faults
     }
@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// Before a running member is restarted. `survey`: what the others said before.
+    /// Before a running member is restarted. `survey`: the other members' last answers.
     pub(super) fn may_restart(
         &mut self,
         server: Server,
@@ -180,7 +180,7 @@ impl World {
         }
     }
 
-    /// Before views are written. `look`: what was seen of the servers before, `former`: the servers that the cluster had.
+    /// Before views are written. `look`: the observed state of the servers. `former`: the cluster's previous servers.
     pub(super) fn may_write(
         &mut self,
         change: &Change,

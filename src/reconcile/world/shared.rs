@@ -1,5 +1,5 @@
-//! The world as all calls share it, and its time. The clock of the tests stands still while anything can go on, and jumps to the next moment
-//! that something waits for: hours pass in milliseconds, in the same order every time.
+//! The world as all calls share it, and its time. The test clock pauses while any task can run, then jumps to the next timer. So hours pass in
+//! milliseconds, always in the same order.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Shared {
         tokio::time::sleep(time).await;
     }
 
-    /// What comes about by itself, until something happened that must never be.
+    /// Runs the world's background events until an invariant breaks.
     pub(super) async fn nature(&self) {
         loop {
             let time = self.lock().chance.duration(2, 13);

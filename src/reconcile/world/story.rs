@@ -1,4 +1,4 @@
-//! Stories: what a user wants one after the other, and what happens meanwhile.
+//! Stories: sequences of a user's changes, with faults between them.
 
 mod any;
 mod ending;
@@ -22,7 +22,7 @@ use crate::membership::quorum;
 pub(super) use any::any_story;
 pub(super) use events::Event;
 
-/// Something that nobody asked for.
+/// A failure, or the end of one, that the story injects.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Down(Server),
@@ -31,7 +31,7 @@ pub(super) enum Fault {
     Cut(Server),
     /// Its etcd ends, and systemd starts it again.
     Crash(Server),
-    /// Somebody stops the service.
+    /// An operator stops the service.
     Stop(Server),
     /// The data directory is gone.
     Wipe(Server),
@@ -46,7 +46,7 @@ pub(super) enum Fault {
     Port(Server),
 }
 
-/// What the user does next, each as bits of servers.
+/// The user's next change. Sets of servers are bit masks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Act {
     pub event: Option<Event>,
@@ -179,7 +179,7 @@ impl Stage {
         self.world().tell(what);
     }
 
-    /// What happened in a story, in words.
+    /// Replays a story and returns its log.
     pub(super) fn told(story: &Story) -> String {
         let mut stage = Self::new(story);
         stage.world().told = Some(Vec::new());
@@ -426,7 +426,7 @@ impl Stage {
         })
     }
 
-    /// Killed after so many steps; what the state has then.
+    /// Kills the run after so many steps, and returns its state.
     async fn run_and_kill(&self, run: Run, steps: usize) -> Result<State, Violation> {
         let run = RefCell::new(run);
         let cut = async {

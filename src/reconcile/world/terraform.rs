@@ -1,5 +1,5 @@
-//! What Terraform and the blocks make of a configuration: refresh and plan (`resource/member/mod.rs`, `resource/cluster/mod.rs` and
-//! `plan.rs`), and the calls in any order that Terraform may choose.
+//! A model of Terraform and the blocks. It refreshes and plans like `resource/member/mod.rs`, `resource/cluster/mod.rs` and `plan.rs`. It makes the
+//! calls in any order that Terraform may choose.
 
 mod calls;
 mod refresh;
@@ -19,7 +19,7 @@ use crate::membership::leaving::Fate;
 pub(super) use state::State;
 use state::{ClusterState, MemberState, Phase};
 
-/// What the user wrote.
+/// The user's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Config {
     /// `servers` of the cluster.
@@ -34,7 +34,7 @@ pub(super) struct Config {
 }
 
 impl Config {
-    /// What the member of a server is to run.
+    /// The desired state of this server's member.
     pub(super) fn wanted_on(&self, server: Server) -> Wanted {
         Wanted {
             port: self.ports.get(&server).copied().unwrap_or_default(),
@@ -274,7 +274,7 @@ impl Run {
         let before = self.state.cluster.clone();
         let Some(before) = before.clone().filter(|before| !before.tainted) else {
             self.token = token;
-            // What could not be created is deleted first.
+            // Terraform first deletes a resource whose create failed.
             self.todo.push(Planned::Cluster(Establish::Create {
                 ports: config.ports(),
                 cleared: before.map(|before| before.former(self.founded)),
@@ -326,13 +326,13 @@ impl Run {
         self.todo.is_empty() && self.active.is_empty()
     }
 
-    /// Terraform is interrupted: what runs is asked to stop, and nothing is begun any more.
+    /// Interrupts Terraform: running calls are asked to stop, and no new ones begin.
     pub(super) fn stop(&mut self) {
         self.todo.clear();
         self.processes.iter().for_each(|process| process.stop.cancel());
     }
 
-    /// Killed. What was done is in the state.
+    /// Kills Terraform. The state has the calls that completed.
     pub(super) fn kill(self, world: &mut World) -> State {
         world.killed.extend(self.processes.iter().map(|process| process.number));
         self.state
@@ -365,7 +365,7 @@ impl Run {
         }
     }
 
-    /// A delete failed: what waits for it is not begun.
+    /// Skips the calls that wait for a failed delete.
     fn skip_after(&mut self, delete: &Delete) {
         let updates = |planned: &Planned| matches!(planned, Planned::Cluster(Establish::Update { .. }));
         if !delete.orphan || !self.todo.iter().any(updates) {
@@ -373,7 +373,7 @@ impl Run {
         }
     }
 
-    /// What rests on a delete or on a change of the cluster that failed is not begun.
+    /// Skips the calls that depend on a failed delete or a failed change of the cluster.
     fn skip(&mut self, rests_on_it: impl Fn(Server) -> bool) {
         let cluster = self.todo.iter().any(|planned| matches!(planned, Planned::Cluster(_)));
         self.todo.retain(|planned| match planned {

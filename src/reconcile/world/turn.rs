@@ -14,7 +14,7 @@ use crate::reconcile::session::Session;
 pub(super) struct Process {
     /// Its number, which the lock in a cluster is held by.
     pub number: u32,
-    /// What it knows of the cluster.
+    /// The process's memory of the cluster.
     pub session: Arc<Session>,
     /// The objects that it has created, or creates.
     newest: Arc<Mutex<BTreeMap<Server, Incarnation>>>,

@@ -21,7 +21,7 @@ use crate::shared::model::reference::remember_cluster;
 use crate::shared::schema::certificate::{CERTIFICATE, resource_attributes};
 use crate::shared::servers::connections::Connections;
 
-/// What is computed when one is issued.
+/// The attributes that are computed when a certificate is issued.
 const ISSUED: [Field<String>; 4] = [
     CERTIFICATE.certificate_pem(),
     CERTIFICATE.private_key_pem(),
@@ -129,7 +129,7 @@ impl Resource for ClientCertificateResource {
             planned.set(name, value);
         }
         if !due {
-            // What clients are to trust changes with the cluster, while a rotation is under way.
+            // During a rotation, the authorities that clients must trust change with the cluster.
             let trusted = planned
                 .get(CERTIFICATE.cluster().certificate_authorities().client().trusted())
                 .clone();

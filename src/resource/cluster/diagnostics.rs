@@ -1,4 +1,4 @@
-//! What a user reads of a cluster that was made, changed or taken off its servers.
+//! The errors and warnings from creating, changing or deleting a cluster.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -25,7 +25,7 @@ use crate::shared::schema::server::SERVER;
 use crate::shared::servers::{mounted, whereabouts};
 use crate::topology::{ClusterName, Topology};
 
-/// What was found and done, but for the servers that leave: see [`left`].
+/// The diagnostics of a change. For the servers that leave, see [`left`].
 pub(super) fn established(change: &Establishing<'_>, done: &Established<Restoring>) -> Diagnostics {
     let cluster = &change.cluster.name;
     let mut diagnostics: Diagnostics = set_aside(Kind::Etcd, cluster, &done.aside).into_iter().collect();
@@ -111,7 +111,7 @@ fn former(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
     Diagnostic::error(summary, detail).at(CLUSTER.servers())
 }
 
-/// One error for the whole decision, with all servers that stand in its way.
+/// One error for the whole decision, with all servers that prevent it.
 fn refusals(
     cluster: &ClusterName,
     servers: &BTreeMap<String, ServerModel>,
@@ -201,7 +201,7 @@ fn vacating(
     Some(Diagnostic::error(summary, detail).at(CLUSTER.servers()))
 }
 
-/// What became of servers that the cluster was to be taken off. `cluster` is its name.
+/// The diagnostics for the servers that were to leave the cluster named `cluster`.
 pub(super) fn left(cluster: &str, left: &[(String, Left)]) -> Diagnostics {
     let said = left.iter().map(|(name, left)| match left {
         Left::Cleared(found) => cleared(name, found),

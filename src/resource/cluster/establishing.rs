@@ -1,4 +1,4 @@
-//! What performs the steps of making or changing a cluster. [`crate::reconcile::establish`] says which and when.
+//! Performs the steps of making or changing a cluster. [`crate::reconcile::establish`] says which and when.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -48,7 +48,7 @@ pub(super) struct Establishing<'a> {
     within: Duration,
 }
 
-/// What all servers said.
+/// The observed state of all servers.
 pub(super) struct Look {
     staying: Each<Observation>,
     leaving: Each<Observation>,

@@ -1,4 +1,4 @@
-//! The attribute `failure_domains`: what the cluster stands, if every server runs a voting member.
+//! The attribute `failure_domains`: the losses that the cluster tolerates, if every server runs a voting member.
 
 use crate::plugin::declare::object;
 use crate::plugin::value::Value;

@@ -48,7 +48,7 @@ impl ClusterResource {
         founded
     }
 
-    /// What the servers of a cluster hold now.
+    /// Observes all servers of a cluster.
     pub(super) async fn observed(&self, cluster: &ClusterModel, topology: &Topology) -> Each<Observation> {
         let observed = on_each(
             &self.connections,

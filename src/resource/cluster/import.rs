@@ -15,7 +15,7 @@ use crate::shared::model::founding::FOUNDED;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::identity::IDENTITY;
 
-/// What identifies a cluster.
+/// The attributes of a cluster's identity.
 pub(super) fn identity() -> Vec<Attribute> {
     vec![
         IDENTITY.name().attribute(),
@@ -51,7 +51,7 @@ impl ClusterResource {
         state.set(CLUSTER.id(), given.cluster.as_str());
         state.set(CLUSTER.members(), plan::members(&topology));
         let foreign = given.adopted_from.is_some();
-        // What runs was founded, wherever its data is. For the rest, the read that follows looks at the servers.
+        // A running cluster was founded, wherever its data is. For the rest, the read that follows looks at the servers.
         state.set(CLUSTER.founding(), if foreign { FOUNDED.into() } else { Value::Null });
         let keys = self.connections.authority_keys(&given.cluster);
         let secured = !state.get(CLUSTER.certificate_authorities()).is_null();

@@ -1,4 +1,4 @@
-//! What preflights measured between the servers, and what follows from it: etcd's timing, and addresses that nobody gave.
+//! The preflight's measurements between servers, and the values derived from them: etcd's timing, and addresses that the configuration lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `etcd_cluster`: what the servers of a cluster share. Writes every server's view into its hosts file and, when
-//! it is new, leaves a founding permit on each.
+//! `etcd_cluster`: the settings that the servers of a cluster share. Writes every server's view into its hosts file and, when it is new, leaves a
+//! founding permit on each.
 
 mod authorities;
 mod clearing;

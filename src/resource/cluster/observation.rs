@@ -20,7 +20,7 @@ pub struct Observation {
     pub runs: bool,
     /// Its clock against ours.
     pub clock: Option<ClockOffset>,
-    /// Whether it answers a preflight: what kind of machine it is, or why it does not. `None` where it was not to.
+    /// The kind of machine if it listens for the preflight, or why it does not. `None` if it was not asked to.
     pub listening: Option<Result<String, String>>,
     /// The facts that the scripts of the preflight's checks found.
     pub checked: Server,
@@ -28,8 +28,7 @@ pub struct Observation {
     pub machine: Machine,
     /// A certificate to talk to the members with, if it was asked for one.
     pub lent: Option<Lent>,
-    /// The addresses that the names of the servers have on this one. What else is in its block is under the name that it
-    /// has there.
+    /// The addresses that the names of the servers have on this one. Other entries of its block keep the name that they have there.
     pub addresses: BTreeMap<String, String>,
     /// Services by which members find each other, and which are stopped.
     pub stopped: Vec<String>,

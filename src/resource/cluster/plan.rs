@@ -1,4 +1,4 @@
-//! What a plan says of a cluster: every server's view, as far as addresses are known.
+//! Plans a cluster: every server's view, as far as addresses are known.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::shared::model::renamed::renames;
 use crate::shared::schema::cluster::{CLUSTER, VIEW};
 use crate::topology::{ClusterName, Domain, ServerName, Topology, timing};
 
-/// The computed `members` for a topology: what each server will see.
+/// The computed `members` for a topology: each server's view.
 pub fn members(topology: &Topology) -> Value {
     let members = topology
         .servers()
@@ -127,7 +127,7 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
     let after = planned
         .known(CLUSTER.servers())
         .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
-    // What may have been founded is not risked.
+    // If in doubt, treat the cluster as founded.
     if founded != Some(false) {
         diagnostics.append(refuse_refounding(prior, planned));
         if let (Some(before), Some(after)) = (&before, &after)
@@ -154,8 +154,8 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
     }
 }
 
-/// A change of what makes the cluster may write down that it is founded. Terraform plans again when it applies, in a process that has not refreshed:
-/// what that one may not see is left open.
+/// A change of the cluster's identity may record that it is founded. Terraform plans again at apply, in a process that has not refreshed. So values
+/// that this process may not see stay unknown.
 pub fn note_founded(prior: &Value, planned: &mut Value, founded: Option<bool>) {
     let before = prior.known(CLUSTER.founding());
     if founded == Some(true)
@@ -182,7 +182,7 @@ fn nobody_stays(before: &[String], renames: bool) -> Diagnostic {
     Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
 }
 
-/// What makes a cluster another one would found that one on servers that hold the first one's data.
+/// Refuses to change the cluster's identity. That would found a new cluster on servers with the old one's data.
 pub(super) fn refuse_refounding(prior: &Value, planned: &Value) -> Diagnostics {
     let tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
@@ -328,7 +328,7 @@ mod tests {
         assert_eq!(planned(grown(), Some(true)), (Value::Unknown, false));
         assert_eq!(planned(grown(), Some(false)), (Value::Unknown, false));
         assert_eq!(planned(grown(), None), (Value::Unknown, false));
-        // What is not known to be empty is taken to be founded.
+        // A cluster counts as founded unless it is known to be empty.
         let refused = |founded| planned(cluster("other", &["a", "b"]), founded).1;
         assert_eq!([Some(true), None, Some(false)].map(refused), [true, true, false]);
     }

@@ -1,5 +1,5 @@
-//! The preflight: servers listen where their members will, dial each other, and measure their disks, before anything is changed. What listens
-//! ends with the step that follows, or by itself.
+//! The preflight: servers listen where their members will, dial each other, and measure their disks, before anything is changed. The next step stops
+//! the listeners, or they time out.
 
 mod reading;
 
@@ -207,8 +207,8 @@ impl<'a> Preflight<'a> {
             .collect()
     }
 
-    /// Whom a server dials, and whether the preflight answers there: where members run already, their etcd does. What can't be tried is
-    /// noted in the pairs.
+    /// The servers that `from` connects to, and whether the preflight listens there instead of a running etcd. Connections that can't be tried are
+    /// noted in `pairs`.
     fn targets(
         &self,
         from: &str,
@@ -338,7 +338,7 @@ impl<'a> Preflight<'a> {
     }
 }
 
-/// Puts what stands in the way into words, as one error, and what may be lived with as one warning.
+/// Renders the obstacles as one error, and the tolerable findings as one warning.
 pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let at = CLUSTER.servers().to_path();

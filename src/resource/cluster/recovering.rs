@@ -1,5 +1,5 @@
-//! A cluster that lost its quorum goes on from what one member has, as a new cluster with a token of its own: nobody of the old one can
-//! come back into it, and none of its data is deleted.
+//! Recovers a cluster without a quorum from one member's data, as a new cluster with its own token. No old member can rejoin it, and no data is
+//! deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -103,7 +103,7 @@ pub(super) fn is_made(cluster: &str, recovery: &Planned) -> Diagnostic {
     Diagnostic::warning(format!("Cluster {cluster} is recovered"), detail).at(at())
 }
 
-/// The recovery that a plan or an apply is to make, if it is one: what stands in the state already has been made.
+/// The recovery to plan or apply, if any. A recovery that is already in the state is done.
 pub(super) fn of(prior: &Value, planned: &Value) -> Option<Planned> {
     if prior.is_null() || prior.get(CLUSTER.recovery()) == planned.get(CLUSTER.recovery()) {
         return None;

@@ -27,7 +27,7 @@ pub(super) fn value(facts: &Facts) -> Value {
     })
 }
 
-/// Refines the plan: what the file is, where a cluster is to be founded from it; and that it is of no use to one that is there.
+/// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no effect.
 pub(super) async fn refine(stores: &Stores, prior: &Value, planned: &mut Value) -> Diagnostics {
     if !prior.is_null() {
         planned.set(CLUSTER.restored(), prior.get(CLUSTER.restored()).clone());
@@ -103,12 +103,11 @@ impl Restoring {
         }))
     }
 
-    /// What it is.
     pub(super) fn facts(&self) -> &Facts {
         &self.snapshot.facts
     }
 
-    /// What the servers are told.
+    /// The instructions for restoring that the servers get.
     pub(super) fn order(&self, cluster: &ClusterModel, topology: &Topology) -> Order {
         Order {
             token: cluster.token().to_owned(),
@@ -145,7 +144,7 @@ impl Restoring {
     }
 
     async fn bring_to(&self, host: &Host, cluster: &ClusterName) -> Result<(), String> {
-        // What is there, and what is made of it, perhaps on the same disk.
+        // The snapshot and the restored data may be on the same disk.
         let needed = (self.snapshot.facts.size / 1024 + 1) * 2;
         let prepare = Script::new("making room for the snapshot")
             .set("folder", snapshot_folder(cluster))

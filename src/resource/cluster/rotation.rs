@@ -10,7 +10,7 @@ use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
 
-/// Moves `rotation` on, if every server has done the step that the state stands for.
+/// Moves `rotation` on, if every server has done the step that the state records.
 pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, state: &mut Value) {
     let Some(step) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
         return;

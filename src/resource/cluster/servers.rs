@@ -1,5 +1,5 @@
-//! What `etcd_cluster` does on its servers: observe, write every server's view, leave permits, clear up. All
-//! servers at once, one script each.
+//! The operations of `etcd_cluster` on its servers: observe, write every server's view, leave permits, clear up. All servers at once, one script
+//! each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -52,7 +52,7 @@ pub async fn observe_and_borrow(
         .unwrap_or_default();
     let mut script = Script::new("observing the server");
     if let Some(preflight) = preflight {
-        // What an earlier one left has the port.
+        // A listener from an earlier preflight may still hold the port.
         script = preflight.ending(script);
     }
     script = script.set("cluster", cluster.as_str()).set("ports", ports);
@@ -138,7 +138,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
     }
 }
 
-/// What the founding decision needs to know of the servers.
+/// The servers in the form that the decision on founding takes.
 pub fn seen(observations: &Each<Observation>) -> BTreeMap<String, Seen> {
     observations
         .iter()
@@ -184,7 +184,7 @@ pub async fn prepare(
             .line("umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"")
     });
     if let Some(Permit { snapshot: order, .. }) = permit {
-        // The token first: a permit never stands without it.
+        // Write the token first: a permit must never exist without it.
         script = script
             .line(HAS_LOG)
             .line(include_str!("not_founded.sh"))
@@ -206,7 +206,7 @@ pub async fn prepare(
     host.run_checked(&script).await.map(drop)
 }
 
-/// What the script that clears a server calls it.
+/// The argument for the script that clears a server.
 fn word(members: Members) -> &'static str {
     match members {
         Members::Refuse => "refuse",

@@ -1,4 +1,4 @@
-//! What a k3s cluster says about its servers.
+//! The errors and warnings about a k3s cluster's servers.
 
 use std::collections::BTreeMap;
 

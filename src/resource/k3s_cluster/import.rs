@@ -11,7 +11,7 @@ use crate::shared::k3s::import::find;
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 
-/// What identifies a cluster.
+/// The attributes of a cluster's identity.
 pub(super) fn identity() -> Vec<Attribute> {
     vec![IDENTITY.name().attribute(), IDENTITY.servers().attribute()]
 }

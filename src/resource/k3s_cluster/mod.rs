@@ -1,5 +1,5 @@
-//! `etcd_k3s_cluster`: what the servers of a k3s cluster share: its token, the addresses of its members, and on every server the translation
-//! that makes them reach each other. When it is new it leaves the permit to found it on one server.
+//! `etcd_k3s_cluster`: the shared token and member addresses of a k3s cluster. It installs the address translation on every server. When it is new it
+//! leaves the permit to found it on one server.
 
 mod answering;
 mod clearing;
@@ -55,7 +55,7 @@ const READ: Duration = Duration::from_secs(20);
 
 /// It has got a permit. Whether a server has used it, only the servers know: a refresh leaves it as it is.
 const PREPARED: &str = "prepared";
-/// The permit is gone, and nobody holds data.
+/// The permit is gone, and no server holds data.
 const STRANDED: &str = "stranded";
 
 /// The block.
@@ -63,7 +63,7 @@ pub struct K3sClusterResource {
     connections: Arc<Connections>,
 }
 
-/// What is to become of it, everything known.
+/// The desired cluster, with no unknown values.
 struct WholeResource {
     cluster: K3sClusterModel,
     /// The same cluster for the code that etcd's clusters use.
@@ -186,7 +186,7 @@ fn whole(block: &Value, kept: &Value, diagnostics: &mut Diagnostics) -> Option<W
     }
 }
 
-/// What follows from the servers.
+/// Sets the attributes that are computed from the servers.
 fn fill(block: &mut Value, whole: &WholeResource) {
     let map = |of: &dyn Fn(&Translation, &ServerName) -> String| {
         let all = whole.translation.iter().flat_map(|all| {
@@ -294,7 +294,7 @@ impl Resource for K3sClusterResource {
         let founding = prior.known(K3S_CLUSTER.founding());
         let now = self.founded_for(&prior, &planned).await;
         let known = as_known(&prior, now);
-        // What may have been founded is not risked.
+        // If in doubt, treat the cluster as founded.
         let founded = now != Some(false);
         planned.set(
             K3S_CLUSTER.founding(),
@@ -350,7 +350,7 @@ impl Resource for K3sClusterResource {
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             self.connections.session(id).keep_cluster();
         }
-        // Terraform plans again when it applies, in a process that has not refreshed: what that one may not see is left open.
+        // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.
         if now == Some(true) && founding != Some(FOUNDED) && is_at_stake(&prior, &planned) {
             planned.set(K3S_CLUSTER.founding(), Value::Unknown);
         }

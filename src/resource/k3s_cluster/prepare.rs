@@ -1,4 +1,4 @@
-//! What is written on a server of a k3s cluster, before k3s is there.
+//! Writes a k3s cluster's files on a server, before k3s is installed.
 
 use super::WholeResource;
 use crate::host::{Host, PRIVILEGE, RunError, Script};
@@ -15,7 +15,7 @@ pub(super) async fn prepare(host: &Host, whole: &WholeResource, server: &str, pe
         .line(PRIVILEGE)
         .line("umask 022; mkdir -p \"$etc\"; only_roots \"$etc\"")
         .write_file(&root_file(format!("{etc}/id"), cluster.id()))
-        // Whose k3s the machine holds.
+        // Records which of the cluster's servers this machine is.
         .write_file(&root_file(format!("{etc}/server"), server));
     if let (Some(all), Ok(name), Ok(of)) = (
         &whole.translation,

@@ -51,7 +51,7 @@ pub(super) struct BringUp<'a> {
 
 /// One that runs.
 pub(super) struct Up {
-    /// What is on the server.
+    /// The observed state of the server.
     pub installed: Installed,
     /// The program there.
     pub program: Program,

@@ -1,4 +1,4 @@
-//! What a refresh says of a k3s server beside its attributes.
+//! The warnings of a k3s server's refresh.
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;

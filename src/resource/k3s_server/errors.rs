@@ -71,7 +71,7 @@ pub(super) enum BringUpError {
     Copied {
         /// The server.
         server: String,
-        /// What that means, what to do, and whether that is safe now.
+        /// The explanation, the repair, and whether that is safe now.
         advice: String,
     },
     /// Not now.
@@ -112,7 +112,7 @@ pub(super) enum BringUpError {
     NotReady {
         /// The server.
         server: String,
-        /// What it did.
+        /// How it failed, as the end of a sentence.
         what: String,
         /// From the journal.
         log: String,
@@ -122,9 +122,9 @@ pub(super) enum BringUpError {
     Membership {
         /// The server.
         server: String,
-        /// What was tried.
+        /// The operation that was tried.
         what: &'static str,
-        /// What the last try gave.
+        /// The error of the last attempt.
         last: Box<EtcdClientError>,
     },
     /// Some directed pairs are not connected.

@@ -43,7 +43,7 @@ impl K3sServerResource {
             let further = further.into_iter().map(|(option, value)| (option, value.into()));
             state.set(K3S_SERVER.config(), Value::Map(further.collect()));
         }
-        // What follows from it, as a plan would say; the read that comes next says what is there.
+        // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
         let (state, diagnostics) = refine(&Value::Null, state);
         if diagnostics.has_errors() {
             return Err(diagnostics);

@@ -1,4 +1,4 @@
-//! What is on a server of k3s, and how it gets there.
+//! Observes and installs k3s on a server.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,13 +21,13 @@ const PLACE_OF: &str = include_str!("place.sh");
 pub(super) struct Program {
     /// Where it is on the server.
     pub path: String,
-    /// What it says it is.
+    /// The version that it reports.
     pub version: String,
     /// Its SHA-256.
     pub sum: Option<String>,
 }
 
-/// What was seen on the server.
+/// The observed state of the server.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Installed {
     /// The options.
@@ -36,11 +36,11 @@ pub(super) struct Installed {
     pub files: (Option<String>, Option<String>),
     /// The program.
     pub binary: Option<String>,
-    /// What the program that was asked for says it is.
+    /// The version that the requested program reports.
     pub version: Option<String>,
     /// The SHA-256 of that program.
     pub sum: Option<String>,
-    /// What of that program others than root can change.
+    /// A path of that program that users other than root can change.
     pub loose: Option<String>,
     /// systemd's word for the service.
     pub active: Option<String>,
@@ -52,7 +52,7 @@ pub(super) struct Installed {
     pub pending: bool,
     /// Its member was removed from the cluster, by k3s' own word.
     pub removed: bool,
-    /// The certificates of its etcd that have ended: what they are for, and when that was.
+    /// The purpose and expiry time of each expired certificate of its etcd.
     pub ended: BTreeMap<&'static str, OffsetDateTime>,
     /// Whether it has a write-ahead log of etcd.
     pub has_data: bool,
@@ -60,7 +60,7 @@ pub(super) struct Installed {
     pub data_id: Option<u64>,
     /// Whether it has the password of its node.
     pub node_password: bool,
-    /// What `kubectl` needs.
+    /// The configuration for `kubectl`.
     pub kubeconfig: Option<Secret>,
     /// The token with the authority's checksum.
     pub join_token: Option<Secret>,
@@ -293,7 +293,7 @@ pub(super) fn version_text(text: &str) -> String {
     format!("v{}", text.trim_start_matches('v'))
 }
 
-/// What lets a server start that has no data.
+/// The right of a server without data to start.
 #[derive(Clone, Debug)]
 pub(super) enum Permit {
     /// None: it has data, or needs none.
@@ -323,7 +323,7 @@ pub(super) fn guard(cluster: &str) -> Script {
         .write_file(&FileSpec::of_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
 }
 
-/// Files, permits and start, in one script. What runs is restarted.
+/// Files, permits and start, in one script. A running k3s is restarted.
 pub(super) fn start(
     server: &K3sServerModel,
     configuration: &str,

@@ -1,5 +1,5 @@
-//! What performs the steps of a k3s server's leaving: its etcd member out of the cluster first, then k3s off the server.
-//! [`crate::reconcile::leave`] says which step and when.
+//! Performs the steps of a k3s server's leaving: its etcd member out of the cluster first, then k3s off the server. [`crate::reconcile::leave`] says
+//! which step and when.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -282,7 +282,7 @@ impl<'a> Leave<'a> {
         Ok(refusal.map_or_else(Diagnostics::new, |detail| self.failed(detail)))
     }
 
-    /// Nobody else tells Kubernetes that the node is no more. That it did not hear of it is no reason to stay.
+    /// Deletes the node from Kubernetes, since nothing else does. If that fails, the server still leaves.
     async fn delete_node(&self) {
         let cluster = &self.server.cluster;
         let others: Vec<&String> = cluster

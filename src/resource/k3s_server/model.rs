@@ -1,4 +1,4 @@
-//! What a configuration says about a k3s server, and the files that follow from it.
+//! A k3s server's configuration, and the files that are rendered from it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -88,7 +88,7 @@ const OWNED: &[(&str, &str)] = &[
     ("vpn-auth-file", "addresses would be those of the VPN"),
 ];
 
-/// The file with k3s' options, without secrets. `None` where the server is none of the topology's.
+/// The file with k3s' options, without secrets. `None` if the server is not in the topology.
 pub fn configuration(
     server: &K3sServerModel,
     topology: &Topology,
@@ -181,7 +181,7 @@ pub const TOKEN: &str = "/etc/rancher/k3s/etcd-k3s.token";
 /// Where the options are.
 pub const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml";
 
-/// What of a file of options all servers must have alike.
+/// The shared options in a configuration file.
 pub fn shared(configuration: &str) -> Shared {
     Shared::of(&read(configuration))
 }
@@ -235,7 +235,7 @@ fn listed(value: &str) -> Vec<String> {
     all.iter().map(text).collect()
 }
 
-/// A text in YAML: what JSON makes of it.
+/// Quotes a text for YAML, as a JSON string.
 fn yaml(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
@@ -249,7 +249,7 @@ pub fn schema() -> Schema {
     }
 }
 
-/// What the configuration alone tells.
+/// Runs the checks that need only the configuration.
 pub fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let at = K3S_SERVER.install().to_path();

@@ -1,4 +1,4 @@
-//! What a plan says about options that all servers of a k3s cluster must have alike.
+//! The plan's checks of the options that must be equal on all servers of a k3s cluster.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ pub(super) fn check(connections: &Connections, before: Option<&WholeResource>, n
     )
 }
 
-/// What sets the cluster apart from others in plans, also before it has an ID.
+/// Identifies the cluster in plans, even before it has an ID.
 fn key(cluster: &K3sClusterModel) -> String {
     let addresses = cluster.servers.values().map(|server| {
         let public = server.public_address.as_deref().unwrap_or_default();

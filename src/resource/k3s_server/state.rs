@@ -1,4 +1,4 @@
-//! What the state says of a k3s server.
+//! Builds the state of a k3s server.
 
 use super::WholeResource;
 use super::bring_up::Up;
@@ -9,7 +9,7 @@ use crate::shared::model::reference;
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::k3s::K3S_SERVER;
 
-/// What the look says, on attributes.
+/// Writes the observed state into the attributes.
 pub(super) fn observed(state: &mut Value, whole: &WholeResource, seen: &Installed) {
     let service = match seen.active.as_deref() {
         Some("active" | "reloading") => ServiceState::Running,
@@ -38,7 +38,7 @@ pub(super) fn state_of(planned: Value, whole: &WholeResource, up: &Up) -> Value 
     let sum = state.get(K3S_SERVER.binary_sha256()).clone();
     state.set(K3S_SERVER.binary_sha256(), up.program.sum.clone());
     observed(&mut state, whole, &up.installed);
-    // What was planned as it was stays so.
+    // Values that the plan left unchanged must stay unchanged.
     for (name, before) in [
         (K3S_SERVER.join_token(), token),
         (K3S_SERVER.kubeconfig(), kubeconfig),

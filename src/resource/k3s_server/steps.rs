@@ -28,7 +28,7 @@ impl<'a> BringUp<'a> {
     /// Takes the right to found from a server. Returns whether it was still there.
     pub(super) async fn take_permit(&self, other: &str) -> Result<bool, BringUpError> {
         let host = self.host(other).await?;
-        // What is renamed was there, and is nobody else's: the start of k3s there removes it too.
+        // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
         let script = Script::new("taking the permit to found")
             .set("etc", directory(&self.server.cluster.name))
             .line("if mv -T \"$etc/founding-permit\" \"$etc/founding-permit.taken\" 2>/dev/null; then rm -f \"$etc/founding-permit.taken\"; sync \"$etc\" 2>/dev/null || sync; tell taken yes; fi");
@@ -65,7 +65,7 @@ impl<'a> BringUp<'a> {
     /// Waits until k3s says that it is ready.
     pub(super) async fn until_ready(&self, host: &Host) -> Result<(), BringUpError> {
         let etc = directory(&self.server.cluster.name);
-        // That the cluster is founded is a mark that outlives the data.
+        // This mark records that the cluster was founded, even if the data is lost later.
         let done = Script::new("noting that k3s runs")
             .set("etc", &etc)
             .line("rm -f \"$etc/restart-pending\" \"$etc/joining-permit\"")
@@ -139,7 +139,7 @@ impl<'a> BringUp<'a> {
         Ok(())
     }
 
-    /// What a server still has that lost its data is kept aside: the name of a member that is no more, and whatever else lies there.
+    /// Sets aside the leftovers on a server that lost its data, such as the old member's name.
     pub(super) async fn forget(&self, host: &Host) -> Result<(), BringUpError> {
         let script = Script::new("clearing what the old member left")
             .set("etcd", format!("{DATA}/server/db/etcd"))

@@ -21,7 +21,7 @@ use crate::shared::servers::dialling::{self, Target};
 use crate::shared::servers::each::{StepError, on_each, root_file};
 use crate::topology::{Address, Dialled};
 
-/// What is being done where its name becomes its peer URL.
+/// Describes, for errors, the step that makes the member's name its peer URL.
 const RENAMING: &str = "making its name its peer URL";
 /// How long the other servers may take to dial the member by its name.
 const DIALLING: u64 = 5;
@@ -40,7 +40,7 @@ impl BringUp<'_> {
         if seen.token.is_some() {
             return None;
         }
-        // A server that is new to the cluster may have a service of that name, which is nobody's member.
+        // A new server may have a service of that name which runs no member of the cluster.
         if !self.existed {
             return (seen.foreign_runs() && seen.port_taken.is_some()).then_some(Adoption::NotImported);
         }
@@ -63,7 +63,7 @@ impl BringUp<'_> {
             .set("adopting", self.layout.adopting().as_str())
             .line(PRIVILEGE)
             .line(include_str!("prepare.sh"));
-        // Where it has begun, all files are there, and nobody may be left to ask.
+        // Once the adoption has begun, all files are there, and perhaps no member can answer.
         if self.adoption(seen) != Some(Adoption::Begun) {
             let survey = survey.ok_or_else(|| self.refused(MemberRefusal::NoQuorum))?;
             let data = self.still_the_same(host, survey, &service).await?;
@@ -141,7 +141,7 @@ impl BringUp<'_> {
         Ok(true)
     }
 
-    /// As it was: what does not reach it by its name reaches it by its address.
+    /// Restores the previous peer URLs, so peers that can't reach the member by name use its address.
     pub(super) async fn undo_rename(&self, survey: &Survey) {
         if let Some(own) = own_entry(survey)
             && let Err(error) = self.update_urls(RENAMING, survey, own.id, &own.peer_urls).await

@@ -46,7 +46,7 @@ pub(crate) enum BinaryError {
     Arch {
         /// The server.
         server: String,
-        /// What `uname -m` says.
+        /// The output of `uname -m`.
         machine: String,
     },
     /// There is no etcd at the path on the server.
@@ -64,9 +64,9 @@ pub(crate) enum BinaryError {
         server: String,
         /// The path.
         path: String,
-        /// What it says it is; empty if it says nothing.
+        /// The version that it reports; empty if it reports none.
         found: String,
-        /// What is wanted.
+        /// The desired version.
         wanted: Version,
     },
     /// It is another program.
@@ -78,9 +78,9 @@ pub(crate) enum BinaryError {
         server: String,
         /// The program, here or on the server.
         path: String,
-        /// What it is.
+        /// The actual checksum.
         found: String,
-        /// What is wanted.
+        /// The expected checksum.
         wanted: String,
     },
     /// Nothing says what the archive is to be.
@@ -119,7 +119,7 @@ pub(crate) enum BinaryError {
         user: String,
         /// The program.
         path: String,
-        /// What the system says.
+        /// The operating system's error.
         why: String,
     },
     /// Others can change it.
@@ -170,14 +170,14 @@ fn is_as_given(member: &MemberModel, version: &Version, seen: &Seen) -> Result<(
     }
 }
 
-/// What is known of the program that a member is to run, beyond its version.
+/// The checksum and origin of the program that a member is to run.
 #[derive(Debug, Default)]
 pub(super) struct Known {
-    /// What the last apply left there, or what the user says that it is.
+    /// The checksum that the user gives, or else the one from the last apply.
     sum: Option<String>,
     /// Whether it is to come from elsewhere now, though its version stays.
     elsewhere: bool,
-    /// Whether it was brought to the server in this run. What is there then is right.
+    /// Whether this run installed it. If so, the file on the server is right.
     brought: AtomicBool,
 }
 
@@ -189,7 +189,7 @@ impl Known {
         let of_program = on_server || binary.known(BINARY.upload()).is_some();
         let same = |name: Field| prior.get(name) == planned.get(name);
         let given = binary.known(BINARY.sha256()).filter(|_| of_program);
-        // What lies on the server is the user's: another program of the same version is taken as it is.
+        // The user manages a preinstalled program, so another build of the same version is accepted.
         let left = prior.known(MEMBER.binary_sha256());
         let left = left.filter(|_| !on_server && same(MEMBER.version().any()) && same(MEMBER.binary().any()));
         Self {
@@ -247,7 +247,7 @@ fn folder(version: &Version, seen: &Seen) -> ServerPath {
 /// The executable on the server, as the unit names it.
 ///
 /// # Errors
-/// If its path can't stand in a unit.
+/// If its path can't be used in a unit.
 pub(super) fn executable(member: &MemberModel, version: &Version, seen: &Seen) -> Result<ServerPath, PathError> {
     let chosen = place(member, version, seen);
     let within = format!("{}/etcd", chosen.trim_end_matches('/'));

@@ -20,7 +20,7 @@ use crate::shared::ownership::claim::Claim;
 use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 
-/// What a member is brought up with.
+/// The inputs for bringing a member up.
 pub(super) struct BringUp<'a> {
     /// The connections to the servers.
     pub connections: &'a Connections,
@@ -40,9 +40,9 @@ pub(super) struct BringUp<'a> {
     pub existed: bool,
     /// Whether the last refresh saw that its data is another server's member's.
     pub suspect: bool,
-    /// What is known of the program that it is to run.
+    /// The checksum and origin of its program.
     pub program: Known,
-    /// What has another address than before.
+    /// The addresses that have changed.
     pub moved: Moved,
     /// All of it must be done by then.
     pub deadline: Instant,

@@ -1,8 +1,8 @@
 //! Before a dead member is taken out, the others hang up on it.
 //!
-//! A member that applies the removal of another one closes its streams to that one, in the loop that sends its heartbeats too
-//! (etcd `rafthttp/peer.go`, `stop`). A stream whose far end has gone silent, full of what it did not take, is closed only when a write has
-//! timed out, 5 s and more (`rafthttp`, `ConnWriteTimeout`): as long the leader sends nothing to anybody, and the cluster stands still.
+//! A member that applies the removal of another one closes its streams to that one, in the loop that sends its heartbeats too (etcd
+//! `rafthttp/peer.go`, `stop`). A full stream to a silent peer closes only when a write times out (`rafthttp`, `ConnWriteTimeout`). For those 5 s or
+//! more, the leader sends nothing, and the cluster stalls.
 
 use futures::future::join_all;
 
@@ -38,7 +38,7 @@ pub(super) async fn close_stale_connections(
                 .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        // Without it the cluster may stand still for some seconds, and nothing more.
+        // If this fails, the cluster at worst stalls for some seconds.
         match outcome {
             Ok(closed) => tracing::debug!(server = name, closed = closed.len(), "hung up"),
             Err(error) => tracing::debug!(server = name, error, "could not hang up"),

@@ -1,4 +1,4 @@
-//! What a refresh says of a member and its cluster beside the attributes: no quorum, alarms, a process that ends again and again.
+//! The warnings of a member's refresh: no quorum, alarms, a process that keeps exiting.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const QUESTION: Duration = Duration::from_secs(5);
 /// How long a process that was started a moment ago may take to answer, or to end.
 const STARTING: Duration = Duration::from_secs(5);
 
-/// What became of a process that did not answer at first.
+/// The outcome of waiting for a process that did not answer at first.
 pub(super) enum Settled {
     /// It answers.
     Answers(Box<(Api, Status)>),
@@ -33,7 +33,7 @@ pub(super) enum Settled {
     Silent,
 }
 
-/// What is looked at.
+/// The member to check for warnings.
 pub(super) struct Complaints<'a> {
     /// The connections to the servers.
     pub connections: &'a Connections,
@@ -59,7 +59,7 @@ impl Complaints<'_> {
         self.of_cluster().of_status(api, status).await
     }
 
-    /// Of a member that runs and does not answer: what its service is then, if that is more than its cluster's lack of a quorum.
+    /// Examines a running member that does not answer. Returns its service's state, unless a lost quorum explains the silence.
     pub(super) async fn of_silent(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
         let of_cluster = self.of_cluster();
         let standing = of_cluster.standing().await;

@@ -24,7 +24,7 @@ impl BringUp<'_> {
     }
 }
 
-/// What is wrong with the data that a member goes on from, or runs with.
+/// Detects whether a member's data is a copy, or runs on another server too.
 pub(super) fn of_data(
     member: &MemberModel,
     topology: &Topology,

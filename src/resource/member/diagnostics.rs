@@ -1,4 +1,4 @@
-//! What is said of a member, and on which attribute.
+//! A member's errors and warnings, each with its attribute.
 
 use super::errors::BringUpError;
 use super::model::MemberModel;
@@ -11,7 +11,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::schema::member::MEMBER;
 use crate::topology::ClusterName;
 
-/// What this provider did not take over is not its to take away.
+/// The provider does not remove a member that it has not adopted.
 pub(super) fn not_ours(member: &MemberModel) -> Diagnostic {
     let service = member.cluster.adopted_from.as_deref().unwrap_or_default();
     let detail = format!(

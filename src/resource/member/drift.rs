@@ -1,5 +1,4 @@
-//! What differs on a server from what the last apply left there, beyond what has an attribute of its own: the attribute
-//! `drift`, which a plan shows and an apply empties.
+//! The attribute `drift`: changes on a server since the last apply that no other attribute shows. A plan shows it, and an apply empties it.
 
 pub(super) mod difference;
 
@@ -135,14 +134,14 @@ pub(super) fn note_peer_url(state: &mut Value, listed: &[String], wanted: &str) 
     }
 }
 
-/// What a state has of a server that can't be reached, and that does not have the last changes.
+/// The drift of an unreachable server that lacks the last changes.
 pub(super) fn of_unreached() -> Value {
     let mut drift = Drift::default();
     drift.note(SERVER, Kind::Unreached);
     drift.into_value()
 }
 
-/// What a state has after an import of a member that still runs as this service.
+/// The drift of an imported member that still runs as this service.
 pub(super) fn of_import(service: &str) -> Value {
     let mut drift = Drift::default();
     drift.note(service, Kind::NotAdopted);

@@ -33,7 +33,7 @@ pub(crate) enum BringUpError {
     /// A path can't be used.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// Its server is none of the cluster's.
+    /// The server is not part of the cluster.
     #[error(transparent)]
     View(#[from] ViewError),
     /// The member's user can't use a path.
@@ -61,7 +61,7 @@ pub(crate) enum BringUpError {
     Copied {
         /// Its server.
         server: String,
-        /// What that means, what to do, and whether that is safe now.
+        /// The explanation, the repair, and whether that is safe now.
         advice: String,
     },
     /// etcd does not accept its configuration.
@@ -74,7 +74,7 @@ pub(crate) enum BringUpError {
         server: String,
         /// The version of etcd.
         version: String,
-        /// What it says.
+        /// The cause that it reports.
         cause: String,
     },
     /// The same was said of another member of the cluster a moment ago.
@@ -104,7 +104,7 @@ pub(crate) enum BringUpError {
         server: String,
         /// How long it was waited for.
         waited: Duration,
-        /// What the last try gave.
+        /// The error of the last attempt.
         last: Box<EtcdClientError>,
         /// From the journal.
         log: String,
@@ -114,9 +114,9 @@ pub(crate) enum BringUpError {
     Membership {
         /// Its server.
         server: String,
-        /// What was tried.
+        /// The operation that was tried.
         what: &'static str,
-        /// What the last try gave.
+        /// The error of the last attempt.
         last: Box<EtcdClientError>,
     },
     /// It was not its turn.
@@ -192,7 +192,7 @@ pub(crate) enum BringUpError {
         server: String,
         /// The attribute that it is about.
         at: Path,
-        /// What it is.
+        /// The reason.
         why: String,
     },
     /// No certificate to talk to the members with.

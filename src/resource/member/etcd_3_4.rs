@@ -1,4 +1,4 @@
-//! What a plan refuses for etcd 3.4: it compares the address that a peer comes from with that peer's certificate.
+//! The plan's checks for etcd 3.4, which compares a peer's source address with that peer's certificate.
 
 use crate::etcd::version::{Minor, Version};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};

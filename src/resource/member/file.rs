@@ -14,7 +14,7 @@ pub struct WantedFile {
     pub path: String,
     /// Permission bits.
     pub mode: u32,
-    /// What it holds.
+    /// The bytes of the file.
     pub contents: Vec<u8>,
 }
 

@@ -17,7 +17,7 @@ use crate::shared::import::{FoundMember, find, given, refused, response};
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::schema::member::{BINARY, MEMBER};
 
-/// What identifies a member.
+/// The attributes of a member's identity.
 pub(super) fn identity() -> Vec<Attribute> {
     let mut identity = given::on_server_identity();
     identity.push(IDENTITY.adopted_from().attribute());
@@ -46,7 +46,7 @@ impl MemberResource {
             None => member_state(&given.server, found.cluster, &member),
         };
         let state = with_defaults(state.map_err(|problem| refused(&what, &problem))?);
-        // What follows from it, as a plan would say; the read that comes next says what is there.
+        // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
         let (state, diagnostics) = plan::refine(&Value::Null, state);
         if diagnostics.has_errors() {
             return Err(diagnostics);
@@ -107,7 +107,7 @@ fn foreign_state(server: &str, cluster: Value, found: &FoundMember) -> Value {
     })
 }
 
-/// Where the provider brings releases and uploads there is nothing to say; what lies elsewhere was there before.
+/// The attribute `binary`. A program in the provider's own folders needs none; any other was preinstalled.
 fn binary(executable: &str, version: &Version) -> Value {
     let folder = executable.trim_end_matches("/etcd");
     if folder == binaries_dir(version).as_str() || folder == other_binaries_dir(version).as_str() {
@@ -125,7 +125,7 @@ fn options(extra: BTreeMap<String, String>) -> Value {
     }
 }
 
-/// The state as far as the server tells; in words why there is no member.
+/// The member's state as read from the server. The error says why there is no member.
 fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Value, String> {
     let (Some(configuration), Some(executable)) = (&found.configuration, &found.executable) else {
         return Err(

@@ -1,4 +1,4 @@
-//! What is to be on a member's server, and bringing it there in one script.
+//! A member's desired files, and the script that installs them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,12 +25,12 @@ use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::each::root_file;
 use crate::topology::timing;
 
-/// What the start of a process may take longer on one server than on another.
+/// How much longer a process may take to start on one server than on another.
 const LEEWAY: Duration = Duration::from_millis(50);
 /// The longest that founders let the first one start before them.
 const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
 
-/// What is to be on the server, and how it differs from what was seen.
+/// The server's desired state, and its differences from the observed state.
 pub(super) struct Plan {
     pub(super) files: Vec<WantedFile>,
     pub(super) certificates: Certificates,
@@ -68,13 +68,13 @@ impl BringUp<'_> {
         Ok(seen)
     }
 
-    /// What the member itself says that it runs.
+    /// The version that the running member reports.
     async fn running_version(&self) -> Option<String> {
         let api = self.etcd_client().ok()?.to(&self.member.server, QUESTION).await.ok()?;
         Some(api.status(QUESTION).await.ok()?.version)
     }
 
-    /// What is to be on the server, compared with what was seen.
+    /// Compares the server's desired state with the observed one.
     pub(super) fn plan(&self, seen: &Seen) -> Result<Plan, BringUpError> {
         self.plan_for(seen, &[])
     }
@@ -181,8 +181,7 @@ impl BringUp<'_> {
         Ok(host.run_checked(&script).await?.value("old-entries").is_some())
     }
 
-    /// Restarts the member as it is, with a configuration that has it write a raft snapshot at once: what is in the log
-    /// before that is not read again.
+    /// Restarts the member with a configuration that makes it write a raft snapshot at once. It never reads older log entries again.
     pub(super) async fn restart_for_snapshot(&self, host: &Host, seen: &Seen) -> Result<Seen, BringUpError> {
         let before = seen.configuration.as_deref().unwrap_or_default();
         let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));

@@ -1,4 +1,4 @@
-//! What performs the steps of a member's leaving. [`crate::reconcile::leave`] says which and when.
+//! Performs the steps of a member's leaving. [`crate::reconcile::leave`] says which and when.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -327,7 +327,7 @@ impl<'a> Leave<'a> {
             .line(REMOVE_MEMBER)
     }
 
-    /// What becomes of the member on its server.
+    /// Does the part of leaving that happens on the member's server.
     async fn take_off(&self, host: &Host, how: &Leaving) -> Result<Diagnostics, RunError> {
         let script = self
             .removing()

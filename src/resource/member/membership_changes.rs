@@ -24,7 +24,7 @@ impl BringUp<'_> {
     /// Which peer URLs the member list has of this member.
     pub(super) fn listed_url(&self, survey: &Survey) -> PeerUrl {
         match (own_entry(survey), self.own_peer_url()) {
-            // What is taken over has its former peer URLs until the end of that.
+            // A member keeps its former peer URLs until its adoption is complete.
             (Some(own), Ok(wanted)) if self.member.cluster.adopted_from.is_none() || self.moved.peer_url => {
                 PeerUrl::of(&own.peer_urls, &wanted)
             }
@@ -119,7 +119,7 @@ impl BringUp<'_> {
             .map_err(|_| BringUpError::Stopped { runs: false })
     }
 
-    /// Waits until the other members see what stands in their hosts files. A server that does not say since when that stands there is given all of the time.
+    /// Waits until the other members have read their hosts files again. If a server does not report its file's age, this waits the full time.
     async fn until_resolved(&self) -> Result<(), ConnectionError> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
@@ -135,8 +135,8 @@ impl BringUp<'_> {
         self.connections.pause(wait).await
     }
 
-    /// Makes a voter of a learner, when it has caught up. The leader knows whether it has; a follower asks it in nobody's name, and
-    /// is refused where access control is on (before 3.5.28 and 3.6.6).
+    /// Makes a voter of a learner, when it has caught up. Only the leader knows whether it has. A follower forwards the request without credentials,
+    /// which fails with access control (before 3.5.28 and 3.6.6).
     pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
         let what = match Some(id) == survey.list.own {
             true => "making a voter of it",
@@ -176,7 +176,7 @@ impl BringUp<'_> {
     }
 }
 
-/// What the member list has of the member itself.
+/// The member's own entry in the member list.
 pub(super) fn own_entry(survey: &Survey) -> Option<&Member> {
     survey.members.iter().find(|one| Some(one.id) == survey.list.own)
 }

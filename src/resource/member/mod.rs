@@ -108,7 +108,7 @@ impl MemberResource {
             Ok(claim) => claim,
             Err(diagnostic) => return ApplyResponse::refused(prior, request.private, diagnostic.into()),
         };
-        // What the state says of an update that failed is what it said before, and so is the private state.
+        // A failed update keeps the prior state and private state.
         let private = PrivateState::read(&request.private);
         let keep = |diagnostics| ApplyResponse::refused(prior.clone(), claim.kept_with(&private).write(), diagnostics);
         let mut whole = match whole(&request.planned) {
@@ -122,7 +122,7 @@ impl MemberResource {
         let session = self.connections.session(whole.member.cluster.token());
         session.announce_coming(&whole.member.server);
         let keys = self.keys(&request.config, &whole.member);
-        // A change of a member that runs and was verified before is none of its links'.
+        // Changing a running, verified member does not affect its connections to peers.
         let verified = ServiceState::Running.is_in(&prior) && !private.has(Note::Unverified);
         // One that may have joined again is asked who it is now.
         let verify = !verified || request.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&prior);
@@ -167,7 +167,7 @@ impl MemberResource {
                 state: state_of(request.planned, &up),
                 private: claim.kept().write(),
             },
-            // What runs belongs into the state, and an error would make Terraform replace it.
+            // A running member belongs in the state, and an error would make Terraform replace it.
             Err(error @ BringUpError::Stopped { runs: true }) => {
                 let state = request.planned.unknown_as_null();
                 let warning = Diagnostic::warning(
@@ -228,7 +228,7 @@ impl MemberResource {
     }
 }
 
-/// The member as it is to be once its server can be reached again. What it lacks until then is how it sees the others.
+/// The member as it is to be once its server can be reached again. Until then, its view of the others is out of date.
 fn unreached(
     member: &MemberModel,
     prior: &Value,
@@ -419,7 +419,7 @@ impl Resource for MemberResource {
             }
             Err(diagnostics) => diagnostics,
         };
-        // What tells a replacement is the plan's, and not to be kept.
+        // The mark of a replacement belongs to the plan, and must not be stored.
         let mut private = if replaced {
             PrivateState::of(private.object)
         } else {

@@ -1,4 +1,4 @@
-//! What a configuration says about a member.
+//! A member's configuration.
 
 use std::collections::BTreeSet;
 
@@ -220,7 +220,7 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
     }
 }
 
-/// Whether a path can stand in a unit file and a shell script without doubt.
+/// Whether a path can be used in a unit file and a shell script without doubt.
 fn is_plain_absolute(path: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte);
     path.len() > 1 && path.starts_with('/') && path.bytes().all(plain) && !path.split('/').any(|part| part == "..")

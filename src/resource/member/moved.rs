@@ -17,7 +17,7 @@ pub(super) struct Moved {
     pub peers: BTreeMap<String, Endpoint>,
     /// Those of them that may be at their former port still, or at the wanted one already, and their former ports.
     pub former_ports: BTreeMap<String, u16>,
-    /// Whether it has moved itself: what it dialled from its old address, or through a NAT that had it, may be dead.
+    /// Whether its own address changed. Connections from the old address, or through a NAT with it, may be stale.
     pub itself: bool,
     /// Whether the member list may have another peer URL of it than the wanted one.
     pub peer_url: bool,

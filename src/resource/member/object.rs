@@ -14,7 +14,7 @@ use crate::shared::ownership::objects::Members;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::member::MEMBER;
 
-/// What this process calls a member, whichever object of Terraform's it belongs to.
+/// A member's key in this process, independent of the Terraform object that owns it.
 pub(super) fn thing(token: &str, server: &str) -> String {
     format!("member {token}/{server}")
 }

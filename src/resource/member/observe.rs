@@ -1,4 +1,4 @@
-//! What one server holds of its member.
+//! Observes a member's files and service on its server.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::shared::servers::ports;
 const SEVERAL: f64 = 3.0;
 const YOUNG: f64 = 60.0;
 
-/// What was seen on the server.
+/// The observed state of the server.
 #[derive(Clone, Debug)]
 pub struct Seen {
     /// The token of the founding permit.
@@ -52,13 +52,13 @@ pub struct Seen {
     pub restart_pending: bool,
     /// `net.ipv4.tcp_retries2`, where an apply has set it.
     pub tcp_retries2: Option<i64>,
-    /// What it has for snapshots by a timer.
+    /// The state of its scheduled snapshots.
     pub scheduled: SeenScheduled,
     /// Whether it was to be taken over from its former service, and that has not come to its end yet.
     pub adopting: bool,
-    /// What its former service is to it, if there is one of that name.
+    /// The state of its former service, if one of that name exists.
     pub former: Option<ForeignService>,
-    /// Whether it was stopped when nobody of its cluster was left, with its data in place.
+    /// Whether it was stopped when no other member of its cluster was left, with its data in place.
     pub resting: bool,
     /// Whether its delete left it running, since its cluster may stay.
     pub left_running: bool,
@@ -90,7 +90,7 @@ pub struct Seen {
     pub binary_sum: Option<String>,
     /// The SHA-256 of what the process runs, where that was started from the binary's place.
     pub running_sum: Option<String>,
-    /// What of the binary, the programs beside it and the folders above them others than root can change: path, owner and mode.
+    /// The path, owner and mode of a program or parent folder that users other than root can change.
     pub loose: Option<String>,
     /// Whether the provider's binaries go to their second place on this server.
     pub other_place: bool,
@@ -114,7 +114,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// What systemd says of it; `None` if there is none.
+    /// Reads systemd's properties of the process; `None` if there is no process.
     pub fn of(output: &Output) -> Option<Self> {
         let text = |key: &str| output.value(key).map(str::to_owned);
         Some(Self {
@@ -137,7 +137,7 @@ impl Seen {
         self.former.is_some_and(|former| former.runs)
     }
 
-    /// With what was seen of the binary and the processor before, where this time nobody looked.
+    /// Fills in the binary and the processor from `before`, if this observation skipped them.
     pub fn after(self, before: &Seen) -> Self {
         Self {
             binary_path: self.binary_path.or_else(|| before.binary_path.clone()),
@@ -175,7 +175,7 @@ impl Seen {
     }
 }
 
-/// What to look at, beside what is always looked at.
+/// The optional parts of an observation.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Look<'a> {
     /// Where the binaries are to be; none of them is looked at where this is empty.
@@ -260,7 +260,7 @@ pub struct SeenScheduled {
 }
 
 impl SeenScheduled {
-    /// What an observing script found.
+    /// Parses the output of the observing script.
     pub fn of(output: &Output) -> Self {
         let obstacle = |answer, at: Path| Some((at, output.value(answer)?.to_owned()));
         let wrong = obstacle("snapshots.schedule", MEMBER.snapshots().schedule().into())
@@ -275,7 +275,7 @@ impl SeenScheduled {
     }
 }
 
-/// What an observing script needs to know. Whether something on the server is in the way is looked at where it is asked for.
+/// Sets the observing script's variables for snapshots. The script checks for obstacles only if `look` asks for that.
 fn for_snapshots(script: Script, member: &MemberModel, layout: &Layout, look: Look<'_>) -> Script {
     let model = member.snapshots.as_ref();
     let schedule = model.filter(|_| look.obstacles).map(|model| model.schedule.as_str());
@@ -305,7 +305,7 @@ fn ends_again(output: &Output) -> bool {
     several && (output.value("unit.SubState") == Some("auto-restart") || young(output))
 }
 
-/// What an observing script found.
+/// Parses the output of the observing script.
 pub(super) fn seen(output: &Output) -> Seen {
     let text = |key: &str| output.value(key).map(str::to_owned);
     let decoded = |key: &str| output.text(key).map(str::to_owned);

@@ -1,4 +1,4 @@
-//! What a plan says of a member, before anything is touched.
+//! Plans a member.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     }
     ServiceState::Running.set(&mut planned);
     planned.set(MEMBER.drift(), BTreeMap::new());
-    // What is wrong with the servers is the cluster's to say, once.
+    // The cluster reports problems with the servers, so they appear only once.
     let topology = cluster::topology_in(&planned, MEMBER.cluster(), &mut Diagnostics::new());
     diagnostics.append(metrics::refine(&mut planned, topology.as_ref()).into_iter().collect());
     if let Some(topology) = &topology {
@@ -120,7 +120,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         MEMBER.initial_cluster(),
         topology.view(&name).ok().map(|view| view.initial_cluster),
     );
-    // What is measured when servers come is not known before, nor may be what the user writes.
+    // Timing is unknown until new servers are measured. The user's values may be unknown too.
     let measured =
         [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()].map(|name| planned.get(MEMBER.cluster()).get(name));
     let written = [
@@ -217,7 +217,7 @@ fn same_version(one: &Value, other: &Value) -> bool {
     version(one).is_some_and(|one| version(other) == Some(one))
 }
 
-/// What is to be known before a member goes to another minor version.
+/// The warning before a member goes to another minor version.
 pub(super) fn no_way_back(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
     let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()))?;
@@ -310,10 +310,10 @@ fn forget_authorities(block: &mut Value) {
     block.set(MEMBER.cluster().certificate_authorities(), Value::Null);
 }
 
-/// What can't become of a member that is there.
+/// Refuses the changes that are impossible for an existing member.
 fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
-    // What its data was written by: what runs, or what ran last.
+    // The version that wrote its data: the running one, or the one that ran last.
     let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
     if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
         && let Err(refusal) = before.change_to(&after)

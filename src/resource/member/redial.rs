@@ -14,15 +14,15 @@ use crate::topology::Endpoint;
 const PATIENCE: u32 = 100;
 
 impl BringUp<'_> {
-    /// Closes connections to addresses that are no longer those of peers, and sees that the peers that moved are dialled
-    /// where they are now. Returns what did not come about, in words.
+    /// Closes connections to addresses that are no longer those of peers, and sees that the peers that moved are dialled where they are now. Returns
+    /// a message for each part that failed.
     ///
     /// # Errors
     /// If the script can't run, or Terraform asks to stop.
     pub(super) async fn redial(&self, host: &Host) -> Result<Vec<String>, BringUpError> {
         let look = Script::new("looking how old the hosts file is").line(HOSTS_AGE);
         let age = hosts_age(&host.run_checked(&look).await?);
-        // What was dialled before etcd sees the new file would be dialled at the old address.
+        // Until etcd reads the new file, it would connect to the old address again.
         let wait = RESOLVER.saturating_sub(age);
         if self.connections.pause(wait).await.is_err() {
             return Err(BringUpError::Stopped { runs: true });

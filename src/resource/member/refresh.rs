@@ -1,4 +1,4 @@
-//! What a refresh sees of a member, as its state.
+//! Refreshes a member's state.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::member::{CERTIFICATES, MEMBER};
 use crate::shared::servers::blind::{self, Unseen};
 
-/// The certificates of a member that have ended: what they are for, and when that was.
+/// The purpose and expiry time of each expired certificate of a member.
 fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
     let purposes = [
         ("peer", "peers that dial it"),
@@ -129,11 +129,11 @@ impl MemberResource {
             state.set(MEMBER.certificate_serials(), revoked::serials(&seen.certificates));
         }
         let ended = ended(&seen);
-        // What is there is compared with at the next refresh; a state of an older provider has nothing to compare with.
+        // An older provider's state has no checksum. Record one for the next refresh to compare with.
         if state.get(MEMBER.binary_sha256()).is_null() {
             state.set(MEMBER.binary_sha256(), seen.binary_sum.clone());
         }
-        // What a stopped member goes on from.
+        // A stopped member reports the version that it ran last.
         if let Some(last) = &seen.last {
             state.set(MEMBER.running_version(), last.as_str());
         }
@@ -207,7 +207,7 @@ impl MemberResource {
         (state, diagnostics)
     }
 
-    /// What a member that answers says of itself.
+    /// Writes the status of a member that answers into the state.
     async fn of_answer(
         state: &mut Value,
         whole: &WholeResource,

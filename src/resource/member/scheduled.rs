@@ -22,7 +22,7 @@ use model::paths;
 /// The key of a timer that does nothing, in `drift`.
 const TIMER: &str = "snapshot timer";
 
-/// What is to be on the server.
+/// The desired files and directory on the server.
 pub(crate) struct Wanted {
     files: Vec<WantedFile>,
     /// A file whose contents only the configuration has, which a refresh does not see.
@@ -30,7 +30,7 @@ pub(crate) struct Wanted {
     directory: String,
 }
 
-/// What is to be on the server, if the member is to have any.
+/// The desired files, if the member has scheduled snapshots.
 ///
 /// # Errors
 /// If something on the server is in the way.
@@ -214,7 +214,7 @@ pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
         .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
-        // Enabling has systemd read its units again, and only a timer that is started again goes by another schedule at once.
+        // Enabling makes systemd reload its units. A timer uses a new schedule at once only if it is restarted.
         .line("service_enable \"$timer\" 2>/dev/null")
         .line("services_reload")
         .line("service_do restart \"$timer\"");

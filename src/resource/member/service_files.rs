@@ -14,7 +14,7 @@ use crate::topology::Topology;
 /// The guard and the service unit, and the units that keep the cluster's names.
 ///
 /// # Errors
-/// If etcd is not built for the server's processor, or the executable's path can't stand in a unit.
+/// If etcd is not built for the server's processor, or the executable's path can't be used in a unit.
 pub(super) fn service_files(
     member: &MemberModel,
     topology: &Topology,

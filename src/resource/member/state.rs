@@ -1,4 +1,4 @@
-//! What a member's state says after an apply.
+//! A member's state after an apply.
 
 use std::collections::BTreeMap;
 
@@ -31,9 +31,9 @@ pub(super) struct Up {
     pub certificates: BTreeMap<String, String>,
     /// When its certificates end.
     pub expiry: BTreeMap<&'static str, OffsetDateTime>,
-    /// What its verification saw.
+    /// The result of its verification.
     pub verified: Verified,
-    /// What was left undone about peers that moved, in words.
+    /// Messages about the moved peers that it could not connect to again.
     pub left: Vec<String>,
 }
 
@@ -86,7 +86,7 @@ impl BringUp<'_> {
     pub(super) fn founding_ids(&self) -> (Option<MemberId>, Option<ClusterId>) {
         let founders = self.member.founders();
         if founders.is_empty() {
-            // Nobody can compute the IDs of a cluster that was made by other means.
+            // The provider can't compute the IDs of a cluster that was made by other means.
             return (None, None);
         }
         let servers = self

@@ -30,16 +30,16 @@ const HEALTH: Duration = Duration::from_secs(5);
 /// How long a server may take to say whether its founder has started: ten seconds of it to wait for that. One that is cut off says nothing.
 const STARTS: Duration = Duration::from_secs(15);
 
-/// What came of it.
+/// The result of a successful verification.
 #[derive(Default)]
 pub(super) struct Verified {
     /// Listed members whose connections were not verified, as they did not answer before either.
     pub outside: Vec<String>,
-    /// What is remarkable about the member, though it is up.
+    /// Warnings about the member, although it is up.
     pub remarks: Vec<Remark>,
 }
 
-/// What a look at the directed pairs missed.
+/// The directed pairs that a check could not confirm.
 pub(super) struct Lacks {
     /// The servers whose members the next look asks.
     asked: Vec<String>,
@@ -48,14 +48,14 @@ pub(super) struct Lacks {
 
 /// Why a look at the directed pairs was not the last one.
 pub(super) enum Missing {
-    /// Some are not connected, in words.
+    /// Descriptions of the pairs that are not connected.
     Links(Vec<String>),
     /// The member list.
     Answer(EtcdClientError),
 }
 
 impl BringUp<'_> {
-    /// Connects to the founders while they start, which takes them seconds: what verifies them then waits for their answers only.
+    /// Connects to the founders during the seconds that they take to start. The verification then waits only for their answers.
     pub(super) async fn connect_early(&self) {
         self.founding.notified().await;
         let Ok(etcd_client) = self.etcd_client() else { return };
@@ -86,7 +86,7 @@ impl BringUp<'_> {
         1 + started.values().flatten().filter(|started| **started).count()
     }
 
-    /// What the member says of itself, if it answers as one of a cluster with a leader.
+    /// The member's status, if it answers and knows a leader.
     async fn answer(&self, etcd_client: &EtcdClient<'_>) -> Result<Status, EtcdClientError> {
         let api = etcd_client.to(&self.member.server, HEALTH).await?;
         match api.status(HEALTH).await? {
@@ -293,7 +293,7 @@ impl BringUp<'_> {
         format!("{}{}", found.lines, self.advice(&damage).await)
     }
 
-    /// What can be done about damaged data, and whether that is safe now.
+    /// How to repair damaged data, and whether that is safe now.
     pub(super) async fn advice(&self, damage: &Damage) -> String {
         let (others, well) = self.who_is_down().await.without(&self.member.server);
         let server = &self.member.server;

@@ -1,4 +1,4 @@
-//! What is said of a member that waits, or that is refused.
+//! The messages about a member that waits or is refused.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ impl BringUp<'_> {
         !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
     }
 
-    /// What may keep the members from getting well, and would for minutes.
+    /// Stale connections could keep the members unhealthy for minutes.
     pub(super) async fn end_stale_connections(&self) {
         stale_connections::end(
             self.connections,

@@ -1,4 +1,4 @@
-//! What is to be on the server for a member: configuration, certificates, unit.
+//! A member's desired files: configuration, certificates, unit.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,7 +29,7 @@ use crate::topology::{Domain, Server, ServerName, Topology, ViewError, timing};
 /// Why it can't be said what is to be on the server.
 #[derive(Debug, thiserror::Error)]
 pub enum WantedError {
-    /// The server is none of the cluster's.
+    /// The server is not part of the cluster.
     #[error(transparent)]
     View(#[from] ViewError),
     /// The configuration would not do.
@@ -43,7 +43,7 @@ pub enum WantedError {
     Key(#[from] KeyError),
 }
 
-/// The two configuration files: the one that stands, and the one that founds.
+/// The two configuration files: one for normal starts, and one for founding.
 pub struct Configurations {
     /// With the asymmetric `initial-cluster`, and `existing`.
     pub standing: String,
@@ -235,7 +235,7 @@ pub fn certificates(
     Ok(certificates)
 }
 
-/// What is wrong with the certificate files on the server, by path: needs no keys, issues nothing.
+/// The drift of the certificate files on the server, by path. Needs no keys, and issues nothing.
 pub fn certificate_drift(
     member: &MemberModel,
     topology: &Topology,
@@ -315,7 +315,7 @@ fn leaves(
             "server",
             LeafRequest::client_server(server, domain),
         ),
-        // Lent to root on the server, and to nobody else: a refresh and a delete have no keys of authorities.
+        // Only root on the server can read it. A refresh or a delete borrows it, since they have no keys of authorities.
         WantedLeaf {
             mode: 0o600,
             ..leaf(
@@ -327,7 +327,7 @@ fn leaves(
     ])
 }
 
-/// What the certificates of a member say, and who issues them.
+/// The desired fields and the issuer of each of a member's certificates.
 ///
 /// # Errors
 /// If its server is not one of the cluster's.

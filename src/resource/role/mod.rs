@@ -1,4 +1,4 @@
-//! `etcd_role`: what somebody may do with which keys.
+//! `etcd_role`: permissions on ranges of keys.
 
 mod permissions;
 
@@ -76,7 +76,7 @@ impl RoleResource {
         let work = async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| self.make(api, &state, ours, claim).await;
         let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
         let what = format!("The role {}", name(&state));
-        // What was not begun is not there. What was is made whole by the next apply.
+        // After a failure, keep the prior state. The next apply completes a partial change.
         let state = if outcome.is_ok() { state } else { request.prior };
         changed(
             &what,

@@ -7,7 +7,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::schema::access::{PERMISSION, ROLE};
 
-/// What the attribute `permissions` says, as far as it is known.
+/// Parses the known entries of the attribute `permissions`.
 pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
     let mut all = Permissions::new();
     for one in permissions.as_list().unwrap_or_default() {
@@ -54,7 +54,7 @@ fn words(one: &Value) -> String {
     format!("{{ {} }}", said.join(", "))
 }
 
-/// What etcd has, in the words of `before` where these say the same.
+/// The observed permissions, written as in `before` if they mean the same.
 pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
     let known = before.as_list().unwrap_or_default();
     if observed.is_empty() && known.is_empty() {

@@ -265,7 +265,7 @@ impl Observed {
             None if !state.get(FACTS.sandbox_omits()).is_unknown() => {}
             _ => state.set(FACTS.sandbox_omits(), Value::Null),
         }
-        // These would be drift though nobody has changed the server.
+        // These would show as drift on an unchanged server.
         let own: Option<IpAddr> = server.private_address.parse().ok();
         let is_its = |address: &IpAddr| Some(*address) == own || !facts.passing.contains(address);
         let all = facts.addresses.iter().copied();

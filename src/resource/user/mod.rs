@@ -1,4 +1,4 @@
-//! `etcd_user`: somebody who comes with a certificate of this name, or with a password.
+//! `etcd_user`: a user that logs in with a certificate of this name, or with a password.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use crate::shared::schema::access::{AUTH, USER};
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::servers::connections::Connections;
 
-/// What identifies one; with a name where a cluster has several.
+/// The attributes of the identity. They include a name if a cluster can have several such resources.
 pub fn identity(name: Option<&'static str>) -> Vec<Attribute> {
     let cluster = IDENTITY.cluster().attribute();
     let name = name.map(|description| IDENTITY.name().attribute().describe(description));
@@ -65,7 +65,7 @@ async fn found(
     Ok((state, Diagnostics::new()))
 }
 
-/// What of a value the attribute has a place for.
+/// Keeps the parts of a value that the attribute's schema has.
 fn known_to(attribute: &Attribute, value: &Value) -> Value {
     match (&attribute.kind, value) {
         (Kind::Single(nested), Value::Map(_)) => {

@@ -1,4 +1,4 @@
-//! What `etcd_role`, `etcd_user` and `etcd_auth` share: their cluster, the way to it as its root, and how calls are performed.
+//! The code that `etcd_role`, `etcd_user` and `etcd_auth` share: connecting to their cluster as root, and performing calls.
 
 pub mod import;
 pub mod objects;
@@ -40,13 +40,13 @@ pub enum AccessError {
     /// The configuration of the cluster can't be used.
     #[error("{0}")]
     Cluster(String),
-    /// Nobody answers.
+    /// No member of a quorum answers.
     #[error(
         "no member of a quorum answered ({0}). The cluster itself stores users and roles, so its members have to run first: depends_on = \
          [etcd_member.<name>]"
     )]
     Nobody(String),
-    /// What is wanted must not be.
+    /// The change is refused.
     #[error(transparent)]
     Refused(#[from] AccessRefusal),
     /// etcd refused.
@@ -161,7 +161,7 @@ impl<'a> Cluster<'a> {
         Err(why)
     }
 
-    /// The servers that have a certificate to lend, and not root's: nobody could look at their members with it.
+    /// The servers whose certificate to lend is not root's. The provider could not observe their members with it.
     pub async fn without_root(&self) -> Vec<String> {
         let asked = self.model.servers.keys().map(|name| async move {
             let lent = lent(self.connections, &self.model, name, QUESTION * 3).await.ok()?;
@@ -210,8 +210,8 @@ fn id_of(block: &Value) -> Value {
     }
 }
 
-/// What the plan of each of the blocks says: its ID, and that another cluster needs another one. One of the same name that was recovered or
-/// founded from a snapshot has its users and roles from before: they are looked at there, and not taken away from where nobody answers.
+/// Plans the ID of a block, and a replacement if its cluster changes. A recovered or restored cluster of the same name keeps its users and roles. So
+/// they are observed there, and not deleted from the dead cluster.
 pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
     let mut planned = request.planned;
     let (before, now) = (Thing::of(kind, &request.prior), Thing::of(kind, &planned));
@@ -281,7 +281,7 @@ fn refuse_moved(
     Diagnostic::error(format!("A block etcd_{kind} has another address"), detail).into()
 }
 
-/// What the plan of a delete keeps for it.
+/// Plans a delete, and returns the private state for it.
 pub fn plan_destroy(connections: &Connections, kind: &str, prior: &Value, private: &[u8]) -> (Vec<u8>, Diagnostics) {
     let token = prior.known(AUTH.cluster().token());
     let stays = token.is_some_and(|token| connections.session(token).cluster_stays());
@@ -292,7 +292,7 @@ pub fn plan_destroy(connections: &Connections, kind: &str, prior: &Value, privat
     (kept.write(), refused)
 }
 
-/// What a delete of the object with this private state begins with.
+/// The first check of a delete: whether another Terraform object owns the thing now.
 ///
 /// # Errors
 /// [`AccessError`].
@@ -353,7 +353,7 @@ async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagno
     blind::refuse_alone(connections, &cluster.name, &cluster.servers, QUESTION * 3).await
 }
 
-/// What a change came to. `state`: what there is now.
+/// Builds the response to a change. `state` is the current state.
 pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (Path, AccessError)>) -> ApplyResponse {
     let diagnostics = match outcome {
         Ok(()) => Diagnostics::new(),
@@ -371,7 +371,7 @@ pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (
     }
 }
 
-/// What a delete came to. Where the cluster goes too, it takes its users and roles with it, whether it answers or not.
+/// Builds the response to a delete. Where the cluster goes too, it takes its users and roles with it, whether it answers or not.
 pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), AccessError>) -> ApplyResponse {
     let private = PrivateState::read(private);
     let (state, diagnostics) = match outcome {

@@ -163,7 +163,7 @@ impl Thing {
         api.put(&self.key, LEFT.as_bytes(), QUESTION).await
     }
 
-    /// The thing is gone, and belongs to nobody.
+    /// Removes the claim on a thing that is gone.
     ///
     /// # Errors
     /// If etcd does not answer.
@@ -185,7 +185,7 @@ pub struct Claim<'a> {
     creating: Option<Creating<'a>>,
     /// Whether its private state had an identity, or the thing has got one.
     known: bool,
-    /// What was written down in etcd before, where it was changed.
+    /// The previous claim in etcd, if it was changed.
     before: Option<Option<Incarnation>>,
 }
 

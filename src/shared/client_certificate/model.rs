@@ -1,4 +1,4 @@
-//! What a configuration says about a client's certificate.
+//! The configuration of a client's certificate.
 
 use time::Duration;
 

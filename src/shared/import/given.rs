@@ -1,4 +1,4 @@
-//! What an import is given: an ID in JSON, or an identity (Terraform 1.12 and later).
+//! The input of an import: an ID in JSON, or an identity (Terraform 1.12 and later).
 
 use super::refused;
 use crate::plugin::block::ImportRequest;
@@ -13,7 +13,7 @@ use crate::shared::schema::identity::IDENTITY;
 use crate::shared::schema::member::MEMBER;
 use crate::shared::schema::server::{SERVER, arguments};
 
-/// What a user says of a cluster, and of which of its members.
+/// The cluster and the member that the user wants to import.
 #[derive(Debug)]
 pub struct Given {
     /// The cluster's name.
@@ -26,7 +26,7 @@ pub struct Given {
     pub adopted_from: Option<String>,
 }
 
-/// What identifies something that runs on one server of a cluster.
+/// The identity attributes of a resource that runs on one server of a cluster.
 pub(crate) fn on_server_identity() -> Vec<Attribute> {
     vec![
         IDENTITY.cluster().attribute(),
@@ -44,7 +44,7 @@ pub(crate) fn on_server_identity_of(state: &Value) -> Value {
     })
 }
 
-/// What is given for an `etcd_server`: its arguments.
+/// Parses the import of an `etcd_server`: its arguments.
 ///
 /// # Errors
 /// If the ID is none.
@@ -64,7 +64,7 @@ pub(crate) fn server(request: &ImportRequest) -> Result<Value, Diagnostics> {
     Ok(given)
 }
 
-/// What is given for a cluster: `what` is `etcd_cluster` or `etcd_k3s_cluster`.
+/// Parses the import of a cluster: `what` is `etcd_cluster` or `etcd_k3s_cluster`.
 ///
 /// # Errors
 /// If ID or identity is none.
@@ -79,10 +79,10 @@ pub(crate) fn cluster(request: &ImportRequest, what: &str) -> Result<Given, Diag
     })
 }
 
-/// What is given for one server of a cluster: `what` is `etcd_member` or `etcd_k3s_server`.
+/// Parses the import of one server of a cluster: `what` is `etcd_member` or `etcd_k3s_server`.
 ///
 /// # Errors
-/// If ID or identity is none, or the server is none of the servers.
+/// If the ID or identity is invalid, or the server is not among the servers.
 pub(crate) fn member(request: &ImportRequest, what: &str) -> Result<Given, Diagnostics> {
     let example = r#"jsonencode({ cluster = "main", server = "a1", servers = local.servers })"#;
     let given = whole(request, &[IDENTITY.cluster(), IDENTITY.server()], what, example)?;
@@ -99,7 +99,7 @@ pub(crate) fn member(request: &ImportRequest, what: &str) -> Result<Given, Diagn
     Ok(given)
 }
 
-/// What is given for something in a cluster: with a name, where a cluster has several.
+/// Parses the import of something in a cluster: with a name, where a cluster has several.
 ///
 /// # Errors
 /// If ID or identity is none.

@@ -1,4 +1,4 @@
-//! Import: what the user says of a cluster that exists, and what its servers say themselves.
+//! Import: reads an existing cluster back from the servers that the user names.
 //!
 //! Addresses and networks are the user's knowledge: no server knows how others see it. All else is on the servers: the
 //! token, the domain, the options, the founding set, the authorities' certificates. Their private keys are not.
@@ -30,15 +30,15 @@ use crate::topology::timing;
 /// How long a server may take to answer.
 const READ: Duration = Duration::from_secs(20);
 
-/// What the servers say of a cluster.
+/// A cluster as read from its servers.
 pub(crate) struct Found {
     /// The attributes that `etcd_cluster` has and `etcd_member.cluster` takes from it.
     pub cluster: Value,
-    /// What each server says of its own member.
+    /// The member of each server.
     pub members: BTreeMap<String, FoundMember>,
 }
 
-/// What a server says of its member.
+/// A member as read from its server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FoundMember {
     /// Its host key and that of its bastion, as `etcd_server` pins them.
@@ -66,7 +66,7 @@ pub(crate) struct FoundMember {
     pub peer_url: Option<String>,
     /// As the member list has it.
     pub client_url: Option<String>,
-    /// What its old certificate for clients is valid for, and a new one will not be.
+    /// The names in the member's old certificate for clients that the new one will lack.
     pub lost_names: Vec<String>,
     adopted_from: Option<String>,
     /// The member's `snapshots`.
@@ -196,7 +196,7 @@ pub(crate) fn refused(what: &str, problem: &str) -> Diagnostics {
     Diagnostic::error(format!("{what} can't be imported"), problem).into()
 }
 
-/// What the servers say together; in words why that makes no cluster.
+/// Combines the servers' answers. The error says why they are not one cluster.
 fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>) -> Result<Value, String> {
     let tokens: BTreeSet<&String> = members.values().filter_map(|member| member.token.as_ref()).collect();
     let names = || members.keys().cloned().collect::<Vec<_>>().join(", ");
@@ -279,7 +279,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         Value::from(number.unwrap_or_else(|| i64::from(default)))
     };
     let adopted_from = members.values().find_map(|member| member.adopted_from.clone());
-    // Nobody founded here what was taken over.
+    // An adopted cluster has no founders.
     let founders = match adopted_from {
         Some(_) => Vec::new(),
         None => founders(members).into_iter().map(Value::from).collect(),
@@ -299,7 +299,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
     }))
 }
 
-/// The founding set: what the founders once started with, or all that there are.
+/// The founders according to the founding configuration, or else all members.
 fn founders(members: &BTreeMap<String, FoundMember>) -> Vec<String> {
     let founding = members
         .values()

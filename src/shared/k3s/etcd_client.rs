@@ -51,7 +51,7 @@ pub async fn borrowed(connections: &Connections, cluster: &K3sClusterModel, pref
     join_all(asked).await.into_iter().flatten().next()
 }
 
-/// What each of these servers' etcd measures; who does not answer is left out.
+/// The etcd metrics of each of these servers that answers.
 pub async fn metrics_of(
     connections: &Connections,
     cluster: &K3sClusterModel,
@@ -77,7 +77,7 @@ pub async fn metrics_of(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// What may keep the members from getting well is closed, as [`silence`] says. `names` are those of the servers by the IDs of their members.
+/// Closes stale connections, which could keep the members unhealthy. `names` are those of the servers by the IDs of their members.
 pub async fn end_stale_connections(
     connections: &Connections,
     cluster: &K3sClusterModel,

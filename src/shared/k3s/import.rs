@@ -1,4 +1,4 @@
-//! Import of k3s clusters and servers of this provider: what their servers say.
+//! Imports this provider's k3s clusters and servers by reading them from the servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -20,15 +20,15 @@ use crate::shared::servers::connections::Connections;
 use crate::shared::servers::ssh_settings::ShownKeys;
 use crate::topology::Pool;
 
-/// What the servers say of a cluster.
+/// A cluster as read from its servers.
 pub struct Found {
     /// The attributes that `etcd_k3s_cluster` has and `etcd_k3s_server.cluster` takes from it.
     pub cluster: Value,
-    /// What each server says of its own k3s.
+    /// The k3s of each server.
     pub servers: BTreeMap<String, FoundServer>,
 }
 
-/// What one server says.
+/// A k3s server as read from its machine.
 #[derive(Clone, Debug, Default)]
 pub struct FoundServer {
     keys: ShownKeys,
@@ -93,7 +93,7 @@ pub async fn find(connections: &Connections, given: &Given) -> Result<Found, Dia
     Ok(Found { cluster, servers })
 }
 
-/// What the servers say together, or why that makes no cluster.
+/// Combines the servers' answers. The error says why they are not one cluster.
 fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) -> Result<Value, String> {
     let ids: BTreeSet<&String> = servers.values().filter_map(|server| server.id.as_ref()).collect();
     let names = || servers.keys().cloned().collect::<Vec<_>>().join(", ");

@@ -1,4 +1,4 @@
-//! What the blocks for k3s share: a cluster as both have it, what is on a server, and the way to the etcd in k3s.
+//! The code that the k3s blocks share: the cluster's model, observing a server, and connecting to the etcd in k3s.
 
 pub mod etcd_client;
 pub mod import;
@@ -12,7 +12,7 @@ pub const DATA: &str = "/var/lib/rancher/k3s";
 /// Where k3s listens for other servers, agents and `kubectl`.
 pub const API_PORT: u16 = 6443;
 
-/// What is kept on servers for a cluster.
+/// The folder for a cluster's files on its servers.
 pub fn directory(cluster: &str) -> String {
     format!("/etc/etcd-k3s/{cluster}")
 }

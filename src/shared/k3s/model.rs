@@ -72,7 +72,7 @@ impl K3sClusterModel {
 
 /// The topology of a cluster block, or of a server's `cluster`. `None` while something is unknown, or where there are errors.
 pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
-    // The names of etcd's members are none here; whatever the domain is nobody sees.
+    // Members of k3s have no DNS names, so the domain doesn't matter.
     let as_cluster = object!(CLUSTER {
         name: block.get(K3S_CLUSTER.name()).clone(),
         servers: block.get(K3S_CLUSTER.servers()).clone()

@@ -1,4 +1,4 @@
-//! What is on a server of a k3s cluster, seen with one script.
+//! Observes a server of a k3s cluster with one script.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::shared::servers::each::Each;
 use crate::shared::servers::whereabouts;
 use crate::topology::{ClusterName, translation};
 
-/// What one server has.
+/// The observed state of one server.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     /// For the decisions.
@@ -56,7 +56,7 @@ pub async fn observe(host: &Host, cluster: &K3sClusterModel) -> Result<Observati
     Ok(observation(&host.run_checked(&script(cluster)).await?, cluster))
 }
 
-/// What the script said.
+/// Parses the output of the observing script.
 pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
     let data = match (cluster.datastore.is_some(), output.value("data")) {
         (_, None) | (true, _) => Data::Empty,
@@ -106,7 +106,7 @@ fn lacking(what: &str) -> String {
     }
 }
 
-/// What the decisions need to know of all servers.
+/// The servers in the form that the decisions take.
 pub fn seen(observations: &Each<Observation>) -> BTreeMap<String, Seen> {
     let seen = observations.iter().map(|(name, outcome)| {
         let seen = match outcome {

@@ -16,7 +16,7 @@ fn of_cluster(text: &str, cluster: &ClusterName, table: &str) -> String {
     text.replace("@CLUSTER@", cluster.as_str()).replace("@TABLE@", table)
 }
 
-/// What the services may do that put the translation into place: root's rules and addresses, and nothing else of root's.
+/// The sandbox of the translation's services. They may set rules and addresses, and have no other privilege of root.
 fn limits() -> String {
     format!(
         "CapabilityBoundingSet=CAP_NET_ADMIN\n{KEPT_FROM}\nReadWritePaths=/run\nRestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX\n\
@@ -24,7 +24,7 @@ fn limits() -> String {
     )
 }
 
-/// What starts k3s.
+/// The script that starts k3s.
 pub fn guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
     format!(
@@ -32,7 +32,7 @@ pub fn guard(cluster: &str) -> String {
     )
 }
 
-/// The translation of one server: rules, address, and the units that put them into place at boot and when somebody took them away.
+/// One server's translation: its rules and address, and the units that restore them at boot or after removal.
 pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation, service: &str) -> Vec<FileSpec> {
     let etc = directory(cluster.as_str());
     let unit = name(cluster.as_str());

@@ -120,7 +120,7 @@ pub(super) fn reaches_unit(cluster: &str, peer: &str) -> String {
     format!("etcd-reach-{peer}@{cluster}.service")
 }
 
-/// The settings of a relay's sshd. It is no root's, and nobody can do anything there but what links need.
+/// The settings of a relay's sshd. It does not run as root, and allows only the forwarding that links need.
 pub(super) fn sshd_config(cluster: &str, port: u16, links: &Links) -> String {
     // Either all who keep links may connect to others, or none: see the test.
     let open: BTreeSet<String> = { links.takes.values() }
@@ -139,7 +139,7 @@ pub(super) fn sshd_config(cluster: &str, port: u16, links: &Links) -> String {
     )
 }
 
-/// Whom a relay lets in, and for what.
+/// The keys that a relay accepts, each with its permissions.
 pub(super) fn authorized_keys(links: &Links, key: impl Fn(&str) -> Vec<String>) -> String {
     links.takes.iter().fold(String::new(), |mut text, (name, rights)| {
         for key in key(name.as_str()) {

@@ -13,7 +13,7 @@ use crate::topology::Topology;
 /// Talks to the members with the certificate that one of them has on its server, whichever is reached first.
 ///
 /// # Errors
-/// If none of the servers was reached, or none has a certificate; in words.
+/// If none of the servers was reached, or none has a certificate.
 pub async fn borrow<'a>(
     connections: &'a Connections,
     cluster: &'a ClusterModel,
@@ -48,10 +48,10 @@ pub async fn borrow<'a>(
     Err(reasons.join("; "))
 }
 
-/// What the server of this name lends.
+/// Borrows a certificate from the server of this name.
 ///
 /// # Errors
-/// If it was not reached, or has no certificate; in words.
+/// If it was not reached, or has no certificate.
 pub async fn lent(
     connections: &Connections,
     cluster: &ClusterModel,

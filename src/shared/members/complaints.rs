@@ -1,5 +1,5 @@
-//! What every plan says of a cluster beside the attributes of its blocks: no quorum, alarms, a process that ends again and again. The same for
-//! etcd as a service of its own and for the etcd in k3s.
+//! The warnings about a cluster in every plan: no quorum, alarms, a process that keeps exiting. The same for etcd as a service of its own and for the
+//! etcd in k3s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::shared::servers::connections::Connections;
 
 const QUESTION: Duration = Duration::from_secs(5);
 
-/// What runs the members.
+/// The program that runs the members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A service for each member.
@@ -64,7 +64,7 @@ impl Kind {
         }
     }
 
-    /// The block that stands for it.
+    /// The resource type of such a member.
     pub fn block(self) -> &'static str {
         match self {
             Self::Etcd => "etcd_member",
@@ -98,7 +98,7 @@ impl Kind {
     }
 }
 
-/// What is looked at.
+/// The cluster to check for warnings.
 pub struct ClusterComplaints<'a> {
     /// The connections to the servers.
     pub connections: &'a Connections,
@@ -110,7 +110,7 @@ pub struct ClusterComplaints<'a> {
     pub etcd_client: &'a EtcdClient<'a>,
     /// The service that runs the member on each server.
     pub unit: String,
-    /// What that is.
+    /// The program that runs the members.
     pub kind: Kind,
 }
 
@@ -250,7 +250,7 @@ impl ClusterComplaints<'_> {
         Diagnostic::warning(summary, detail).at(MEMBER.server())
     }
 
-    /// What can be done about the data of the member on this server, and whether that is safe now.
+    /// How to repair the data of the member on this server, and whether that is safe now.
     pub async fn replacing(&self, server: &str, damage: &Damage) -> String {
         let (others, well) = self.standing().await.without(server);
         let block = self.kind.block();

@@ -30,7 +30,7 @@ pub struct Down {
 pub enum Why {
     /// Its server was not reached.
     Unreached(String),
-    /// Its service does not run: what systemd calls its state.
+    /// Its service does not run, and has this state in systemd.
     Service(String),
     /// It runs, and does not answer.
     Silent(String),
@@ -41,7 +41,7 @@ pub enum Why {
 }
 
 impl Down {
-    /// Whether a longer wait is of no use. What runs may be on its way, and so are the members of `coming`, which this run brings up.
+    /// Whether a longer wait is of no use. A running member may still recover, and this run brings up the members of `coming`.
     pub fn stays_down(&self, coming: &BTreeSet<String>) -> bool {
         match &self.why {
             Why::Unreached(_) | Why::Copied(_) => true,
@@ -82,7 +82,7 @@ pub(crate) fn not_well(all: &[Down]) -> String {
 pub struct Standing {
     /// Those that take no part.
     pub down: Vec<Down>,
-    /// The servers of those that vote. One that is none of the configuration's has no name.
+    /// The servers of those that vote. A voter that is not in the configuration has no name.
     voters: Vec<Option<String>>,
     /// Whether a member that answers knows a leader.
     led: bool,

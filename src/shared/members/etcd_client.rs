@@ -37,8 +37,8 @@ pub enum EtcdClientError {
     View(#[from] ViewError),
 }
 
-/// A certificate that a server lends to root there: `operator.crt`, whose user may do everything, or the member's own
-/// where that one has ended or an earlier version of this provider left no other. That one does as long as nobody has to be a user.
+/// A certificate that root borrows from a server. Normally it is `operator.crt`, whose user may do everything. If that has expired or is missing, it
+/// is the member's own, which works only without access control.
 #[derive(Clone, Debug)]
 pub struct Lent {
     /// The certificate in PEM.
@@ -48,7 +48,7 @@ pub struct Lent {
 }
 
 impl Lent {
-    /// What a script with `lend.sh` answered.
+    /// Parses the output of a script with `lend.sh`.
     pub fn of(output: &Output) -> Option<Self> {
         let lent = |whose: &str| {
             let decoded = |what: &str| output.text(&format!("lent-{whose}-{what}")).map(str::to_owned);
@@ -93,7 +93,7 @@ pub struct EtcdClient<'a> {
     in_doubt: AtomicBool,
 }
 
-/// What there is to one member. A caller waits for a connection that another one is making.
+/// The open connections to one member. A caller waits for a connection that another one is making.
 struct OpenApis {
     elsewhere: Elsewhere,
     api: tokio::sync::Mutex<Option<Api>>,
@@ -206,8 +206,8 @@ impl<'a> EtcdClient<'a> {
         Arc::clone(open.entry(name.to_owned()).or_insert_with(fresh))
     }
 
-    /// Connects to a member as soon as something listens where its clients come in, and goes on trying as long as nobody
-    /// stops it. The handshake ends when the member serves, and the first question is answered a round trip later.
+    /// Connects to a member as soon as its client port is open, and retries until cancelled. The handshake ends when the member serves, and the first
+    /// question is answered a round trip later.
     pub async fn connect_early(&self, name: &str, api: bool) {
         loop {
             let connected = async {
@@ -272,7 +272,7 @@ impl<'a> EtcdClient<'a> {
         open_apis.pages.get_or_try_init(|| making).await
     }
 
-    /// What the member on this server measures. Not over the API's connection: it answers where the API does not.
+    /// The metrics of the member on this server. They use a separate connection, which answers even if the API does not.
     ///
     /// # Errors
     /// If it does not answer within the time.
@@ -285,7 +285,7 @@ impl<'a> EtcdClient<'a> {
         Ok(Metrics::parse(&pages.get("/metrics", left).await?))
     }
 
-    /// What each of these members measures; who does not answer within the time is left out.
+    /// The metrics of each of these members that answers in time.
     pub async fn metrics_of(&self, members: &[String], within: Duration) -> BTreeMap<String, Metrics> {
         let asked =
             { members.iter() }.map(|name| async move { Some((name.clone(), self.metrics(name, within).await.ok()?)) });

@@ -1,4 +1,4 @@
-//! A look at a member that another service runs: what it was started with, and where its data is. Changes nothing.
+//! Observes a member that another service runs: its options, and the place of its data. Changes nothing.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use crate::shared::model::server::ServerModel;
 use crate::shared::schema::server::SERVER;
 use crate::topology::ClusterName;
 
-/// What a server says of it.
+/// The observed state of such a member.
 #[derive(Clone, Debug, Default)]
 pub struct Sight {
     /// The token that this provider has left there.
@@ -25,7 +25,7 @@ pub struct Sight {
     pub executable: Option<String>,
     /// The version that this says it is; empty where it is no etcd.
     pub version: String,
-    /// What it was started with.
+    /// Its arguments, environment and configuration file.
     pub started_with: StartedWith,
     /// Its data directory, links followed.
     pub data: Option<String>,
@@ -101,10 +101,10 @@ fn sight(output: &Output) -> Sight {
 }
 
 impl Sight {
-    /// The member, if it can be taken over: a list of what stands in the way, else.
+    /// The member, if it can be adopted.
     ///
     /// # Errors
-    /// All obstacles, in words.
+    /// A message for each obstacle.
     pub fn member(&self, service: &str, server: &ServerModel) -> Result<(Former, Version), Vec<String>> {
         if !self.loaded && !self.ours {
             return Err(vec![format!("there is no service {service}")]);
@@ -140,7 +140,7 @@ impl Sight {
 }
 
 impl Sight {
-    /// Where its data is to be: where it is, or where the provider would have it. In words why neither will do.
+    /// The data directory after the adoption: the current one, or the provider's default. The error says why neither works.
     ///
     /// # Errors
     /// If it can't stay and can't be renamed.

@@ -1,4 +1,4 @@
-//! A member's leaving, as the blocks of etcd and of k3s have it in common: what may fail, and what a user reads of it.
+//! The errors and messages of a member's leaving, for both etcd and k3s.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,13 +72,13 @@ pub async fn try_to_hand_over(etcd_client: Option<&EtcdClient<'_>>, survey: &Sur
     }
 }
 
-/// What a user reads of a delete that left `what` running for another object of Terraform's. `reached`: whether its server was.
+/// The diagnostics of a delete that left `what` running for another Terraform object. `reached`: whether its server was reachable.
 pub fn left_to_successor(what: &str, server: &str, reached: bool) -> Diagnostics {
     tracing::info!(
         server,
         "it belongs to a newer object of Terraform's, and stays as it is"
     );
-    // Only this process or a server that is down can have said so late. What this process made is in the state.
+    // Only this process or a server that is down can have said so late. An object that this process made is in the state.
     let owner = if reached { Owner::Successor } else { Owner::Another };
     owner.remark(what, server).into_iter().collect()
 }

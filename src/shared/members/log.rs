@@ -1,13 +1,13 @@
-//! What a member's log says of its end.
+//! Reads a member's log to find out why it exited.
 
 use crate::host::{Host, Script};
 use crate::membership::damage::Damage;
 
-/// What was found in the log.
+/// The findings from the log.
 pub(crate) struct Found {
     /// The lines that say most.
     pub lines: String,
-    /// What is wrong with the data, if that is what ended it.
+    /// The damage to the data, if that made it exit.
     pub damage: Option<Damage>,
 }
 

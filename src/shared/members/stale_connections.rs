@@ -119,7 +119,7 @@ pub async fn close_stale_connections(
     }
 }
 
-/// Whom the members say that they have lost. One that does not answer says nothing.
+/// The peers that the members report as lost. Members that don't answer are left out.
 async fn lost(etcd_client: &EtcdClient<'_>, topology: &Topology) -> Lost {
     let all: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let lists = all.iter().map(|name| async move {

@@ -19,7 +19,7 @@ use crate::topology::Topology;
 /// How long a member or its server may take to answer.
 pub const QUESTION: Duration = Duration::from_secs(5);
 
-/// What the members say.
+/// The members' answers.
 pub struct Survey {
     /// One that answers, not this member's own if another one does.
     pub api: Api,
@@ -39,7 +39,7 @@ pub struct Survey {
     pub voters: Vec<Api>,
     /// Whether this member's own is among them.
     own_votes: bool,
-    /// The servers that answer as the member of another one, and the IDs that they answer with. They count as nobody.
+    /// The servers that answer as the member of another one, and the IDs that they answer with. They don't count as members.
     pub copies: BTreeMap<String, u64>,
     /// The servers of the voters, as far as they are reached.
     pub servers: Servers,
@@ -51,7 +51,7 @@ impl Survey {
         &self.voters[..self.voters.len() - usize::from(self.own_votes)]
     }
 
-    /// What is wrong with the data of the member that the survey is for. `runs`: whether its process runs.
+    /// The damage, if any, to the data of the member that the survey is for. `runs`: whether its process runs.
     pub fn damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<Damage> {
         by_list((server, runs), data_id, self.list.own, &self.names, &self.copies)
     }

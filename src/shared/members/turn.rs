@@ -79,7 +79,7 @@ pub async fn take_lock(survey: &Survey, deadline: Instant) -> Result<Lock, TurnE
     Ok(lock)
 }
 
-/// Which data are right nobody can say: those of the members that raised no alarm are not touched.
+/// After a corruption alarm, it is unknown which data is right. So members without the alarm are not touched.
 async fn may_disturb(survey: &Survey) -> Result<(), TurnError> {
     let alarms = survey.api.alarms(QUESTION).await.map_err(LockError::from)?;
     let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);

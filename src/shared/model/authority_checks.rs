@@ -1,5 +1,4 @@
-//! What a plan says of the authorities that a user gives, and of those that are there: whether they are authorities, whether what the one signs is
-//! believed by who trusts the other, and whether they end soon. PURE.
+//! The plan's checks of configured and existing certificate authorities: validity, trust in each other's certificates, and expiry. PURE.
 
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};

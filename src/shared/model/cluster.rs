@@ -1,4 +1,4 @@
-//! What a configuration says about a cluster. `etcd_member` takes the same, through its `cluster`.
+//! A cluster's configuration. `etcd_member` takes the same, through its `cluster`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +13,13 @@ pub use crate::shared::schema::cluster::{Authorities, Authority, ClusterModel, R
 use crate::shared::schema::cluster::{CLUSTER, TLS};
 use crate::topology::{ClusterName, Domain, Scheme, Topology, ViewError};
 
-/// What a run has said if it could not write to this server: the cluster's update says it, or else the member's.
+/// The key of the warning that this server was not written to. The cluster's update warns, or else the member's.
 pub fn not_written(server: &str) -> String {
     format!("{server} was not written to")
 }
 
 impl Authority {
-    /// What members and clients are to trust, in PEM.
+    /// The certificates that members and clients trust, in PEM.
     pub fn trusted(&self) -> &str {
         self.trusted.as_deref().unwrap_or(&self.certificate)
     }

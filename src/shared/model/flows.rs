@@ -19,7 +19,7 @@ const SSH_PORT: i64 = 22;
 /// The kubelet's port, and that of flannel's WireGuard. Source: <https://docs.k3s.io/installation/requirements>.
 const KUBELET_PORT: i64 = 10250;
 
-/// What listens on a server.
+/// A service that listens on a server.
 pub(crate) struct Service {
     /// The word for it in a flow's `purpose`.
     pub(crate) purpose: &'static str,
@@ -73,7 +73,7 @@ pub(crate) const K3S: [Service; 6] = [
     },
 ];
 
-/// What others than the servers connect to.
+/// The services that machines outside the cluster connect to.
 pub(crate) const ACCESS: [Service; 3] = [
     tcp("client", Port::Of(SERVER.client_port(), CLIENT_PORT)),
     tcp("kubernetes", Port::Fixed(API_PORT as i64)),

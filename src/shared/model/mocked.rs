@@ -1,4 +1,4 @@
-//! What a mocked provider puts in the place of computed values: 0 for a port.
+//! A mocked provider's placeholders for computed values, such as 0 for a port.
 //!
 //! With `mock_provider "etcd" {}`, `terraform test` makes up the values of `etcd_server` and has this provider validate what takes them. It asks for no
 //! plan and no apply. So a port 0 counts as left out where a configuration is only validated, and the addresses are checked all the same. A plan

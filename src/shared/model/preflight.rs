@@ -1,4 +1,4 @@
-//! What is looked at, and when: the attribute `preflight`.
+//! The attribute `preflight`: which checks run, and when.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ pub use crate::shared::schema::cluster::PreflightModel;
 use crate::shared::schema::server::SERVER;
 
 impl PreflightModel {
-    /// What a configuration or a plan says of it.
+    /// Reads it from a configuration or a plan.
     pub fn of(block: &Value) -> Self {
         from_value(&block.get(CLUSTER.preflight()).unknown_as_null()).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Private state: what Terraform keeps for a block beside its state, and brings back with each request. No user sees it.
+//! Private state: data that Terraform stores next to a block's state, and sends with each request. No user sees it.
 //!
 //! It is JSON with a version. Earlier providers wrote words with spaces between them. Both forms are read, and the next change writes JSON.
 
@@ -70,7 +70,7 @@ impl Note {
     }
 }
 
-/// What is kept for a member, a k3s server, a snapshot, a role, a user or access control.
+/// The private state of a member, a k3s server, a snapshot, a role, a user or access control.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrivateState {
     /// The identity of Terraform's object. Objects of the first versions of the provider have none.
@@ -180,7 +180,7 @@ impl PrivateState {
     }
 }
 
-/// What is kept for a cluster.
+/// The private state of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterPrivateState {

@@ -1,4 +1,4 @@
-//! What a configuration says about a server, and its way into the topology.
+//! A server's configuration, and its conversion for the topology.
 
 use std::net::IpAddr;
 

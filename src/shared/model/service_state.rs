@@ -1,9 +1,9 @@
-//! The attribute `service` of a member and of a k3s server: what its service does.
+//! The attribute `service` of a member and of a k3s server.
 
 use crate::plugin::value::Value;
 use crate::shared::schema::member::MEMBER;
 
-/// What a service does.
+/// The state of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceState {
     /// It runs.

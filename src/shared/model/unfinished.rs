@@ -1,5 +1,5 @@
-//! What a cluster's state says after an update that failed half-way: what is so. A server that was not written to has what it had, and one
-//! that the cluster could not be taken off is still the cluster's. The next plan shows both.
+//! Keeps a cluster's state true after an update that failed half-way. A server that was not written to has what it had, and one that the cluster
+//! could not be taken off is still the cluster's. The next plan shows both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +67,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever failed, the state has the former entry of what was not done, and the new one of what was.
+        /// After any failure, the state has the prior entries for unfinished work, and the new ones for finished work.
         #[test]
         fn a_failed_update_keeps_what_was_not_done(before in some(), after in some(), failed in some(), refused in some()) {
             let (prior, planned) = (state(&before, "before"), state(&after, "after"));

@@ -152,7 +152,7 @@ impl InCluster<'_> {
         }
     }
 
-    /// Whether a member belongs to another object than `own`. `thing`: what this process calls it. `survey`: only if its server can't be asked.
+    /// Whether a member belongs to another object than `own`. `thing`: its key in this process. `survey`: only if its server can't be asked.
     ///
     /// # Errors
     /// If the cluster does not answer.
@@ -178,7 +178,7 @@ impl InCluster<'_> {
 
 /// Something on a server that may belong to another object.
 pub struct OnServer<'a> {
-    /// What this process calls it.
+    /// Its key in this process.
     pub thing: String,
     /// Its server.
     pub server: &'a ServerModel,

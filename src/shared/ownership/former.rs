@@ -1,4 +1,4 @@
-//! What is said of a cluster that was on the servers before: how to keep it if it is there, and how to get its data back if it is not.
+//! Advice about a cluster that was on the servers before: how to keep it, or get its data back.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>
     Some(Diagnostic::warning(summary, detail).at(CLUSTER.servers()))
 }
 
-/// What to write if the cluster that is on the servers is the one that is wanted.
+/// Advice on keeping the cluster that is already on the servers.
 pub fn how_to_keep(kind: Kind, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
     let (cluster, member) = (kind.cluster_block(), kind.block());
     let each = { servers.iter() }.fold(String::new(), |text, (name, server)| {

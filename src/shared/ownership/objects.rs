@@ -1,5 +1,5 @@
-//! The identities of Terraform's objects: made at their create, kept in their private state, and known to this process for what it has
-//! created or planned. What decides is [`crate::membership::incarnation`].
+//! The identities of Terraform's objects. A create makes one, and private state keeps it. This process knows those that it has created or planned.
+//! The decisions are in [`crate::membership::incarnation`].
 
 use super::other_aliases;
 use super::random::random_text;

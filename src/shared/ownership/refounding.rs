@@ -1,4 +1,4 @@
-//! What a plan says if a cluster is to be made in the place of a founded one. What decides is [`crate::membership::refounding`].
+//! The plan's messages if a new cluster would replace a founded one. The decisions are in [`crate::membership::refounding`].
 
 use super::objects::refuse_twice;
 use super::other_aliases::{Event, opposite};

@@ -14,7 +14,7 @@ use crate::shared::model::server::ServerModel;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::server::SERVER;
 
-/// What a refresh could not be told by a server.
+/// A server that a refresh could not observe.
 pub struct Unseen<'a> {
     /// The connections to the servers.
     pub connections: &'a Connections,
@@ -22,7 +22,7 @@ pub struct Unseen<'a> {
     pub name: &'a str,
     /// How it is reached.
     pub server: Option<&'a ServerModel>,
-    /// What is not known now, in one sentence.
+    /// One sentence that names the missing information.
     pub what: String,
 }
 
@@ -74,8 +74,8 @@ impl<'a> Unseen<'a> {
     }
 }
 
-/// An error for each server that stays where it is and plainly refused this run: what is known of it can't be trusted, and no apply mends that. A
-/// server that is to be reached in another way, or to be looked at as a new one (`-replace`), or that goes, is none.
+/// An error for each unchanged server that refused this run. Its state can't be trusted, and no apply repairs that. A server is exempt if it leaves,
+/// is replaced (`-replace`), or is reached in another way.
 pub fn refuse_refusing(
     connections: &Connections,
     prior: &BTreeMap<String, &Value>,

@@ -1,4 +1,4 @@
-//! What the blocks share in one process: SSH connections, and the coordination of each cluster.
+//! Shared provider state: SSH connections, and the coordination of each cluster.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
@@ -24,7 +24,7 @@ use crate::shared::ownership::newest::Newest;
 pub use crate::shared::schema::provider::AuthorityKeys;
 use crate::shared::snapshot::stores::Stores;
 
-/// What the provider was configured with, shared by its blocks. Empty until then.
+/// The provider's configuration and connections, shared by its blocks. Empty until the provider is configured.
 #[derive(Default)]
 pub struct Connections {
     configured: RwLock<Option<Arc<Configured>>>,
@@ -34,7 +34,7 @@ pub struct Connections {
     stores: RwLock<Stores>,
 }
 
-/// What is said once in a run, by the first block to see it.
+/// A problem that is reported once in a run, by the first block that sees it.
 #[derive(PartialEq, Eq, Hash)]
 enum Saying {
     Configuration,
@@ -58,7 +58,7 @@ struct Configured {
     clusters: Mutex<HashMap<&'static str, Clusters>>,
     newest: Arc<Newest>,
     shared_connections: Arc<SharedConnections>,
-    /// What this run has said already.
+    /// The problems that this run has reported.
     said: Mutex<HashSet<Saying>>,
     allow_unreachable: bool,
 }
@@ -124,8 +124,7 @@ impl Connections {
         self.stores.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Another run begins in this process: what the last one has said of members, and what its plans did, is no longer true. What was measured
-    /// and created is.
+    /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the objects that it created.
     pub fn new_run(&self) {
         self.sessions.new_run();
         if let Ok(configured) = self.configured() {
@@ -270,7 +269,7 @@ impl Connections {
         self.configured().is_ok_and(|configured| configured.allow_unreachable)
     }
 
-    /// Whether nobody answered there a moment ago.
+    /// Whether the server was unreachable a moment ago.
     pub fn is_unreached(&self, server: &ServerModel) -> bool {
         let own = server.ssh.clone().unwrap_or_default();
         let target = self.configured().ok().and_then(|configured| {
@@ -283,7 +282,7 @@ impl Connections {
         target.is_some()
     }
 
-    /// What this process knows of the cluster with this token.
+    /// The coordination of the cluster with this token.
     pub fn session(&self, token: &str) -> Arc<Session> {
         self.sessions.of(token)
     }
@@ -322,7 +321,7 @@ impl Connections {
             .unwrap_or_default()
     }
 
-    /// Notes what a plan gives to a server that all of its cluster must have alike, and says what plans of this process give to the others.
+    /// Records a server's planned shared options, and returns those that this process has planned for the others.
     pub fn shared_options(&self, cluster: &str, server: &str, own: &Shared) -> BTreeMap<String, Shared> {
         self.configured()
             .map(|configured| configured.shared_options.note(cluster, server, own))

@@ -41,7 +41,7 @@ pub fn words(targets: &[Target]) -> String {
     words.join(" ")
 }
 
-/// What came of it, by the names of the servers.
+/// The result of each connection attempt, by server name.
 pub fn outcomes(output: &Output, seconds: u64) -> BTreeMap<String, Dialled> {
     let outcomes = output.values("dial").filter_map(|line| {
         let (name, outcome) = line.split_once(' ')?;

@@ -1,4 +1,4 @@
-//! What is mounted below a folder that was to be deleted: the answer `mounted` of [`crate::host::MOUNTS`], and what a user reads of it.
+//! The message about mounts below a folder to delete, from the answer `mounted` of [`crate::host::MOUNTS`].
 
 use crate::host::Output;
 use crate::host::shell::quote;

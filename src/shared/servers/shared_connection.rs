@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::etcd::api::Api;
 
-/// Which cluster it is, and what its members trust: a certificate from before an authority was replaced lets nobody in.
+/// Identifies a cluster and its trusted authorities. After an authority is replaced, older certificates no longer work.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClusterKey {
     /// The cluster's token.
@@ -16,7 +16,7 @@ pub struct ClusterKey {
     pub trusted: Option<String>,
 }
 
-/// What the last try to connect to a cluster came to.
+/// The result of the last attempt to connect to a cluster.
 #[derive(Default)]
 pub struct SharedConnection {
     /// The member that answered.

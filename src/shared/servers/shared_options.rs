@@ -1,5 +1,5 @@
-//! What plans of this process give the servers of a cluster that all of them must have alike. Terraform plans server by server; the one that is
-//! planned later learns of the others.
+//! The shared options that this process has planned for the servers of a cluster. Terraform plans server by server; the one that is planned later
+//! learns of the others.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};

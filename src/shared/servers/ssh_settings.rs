@@ -39,7 +39,7 @@ pub struct ShownKeys {
 }
 
 impl ShownKeys {
-    /// What a connected server and its bastion showed.
+    /// The host keys of a connected server and its bastion.
     pub fn of(host: &Host) -> Self {
         let bastion = host.target().bastion.as_deref().zip(host.bastion_key());
         Self {
@@ -71,7 +71,7 @@ pub enum ConfigError {
     Value {
         /// Attribute or variable.
         name: &'static str,
-        /// What it is.
+        /// The invalid value.
         value: String,
         /// Why that is wrong.
         problem: &'static str,
@@ -81,7 +81,7 @@ pub enum ConfigError {
     OpenSsh {
         /// The machine's name.
         host: String,
-        /// What ssh said.
+        /// The error message of ssh.
         detail: String,
     },
     /// An attribute has a duration that it can't have.
@@ -152,8 +152,7 @@ impl SshConfig {
         Ok(self)
     }
 
-    /// What is wrong with the credentials. A key file that is not there yet may be made by the same apply, so only an attempt to
-    /// connect says that it is missing.
+    /// Checks the credentials. A key file that is not there yet may be made by the same apply, so only an attempt to connect says that it is missing.
     pub fn faults(&self) -> Option<ConfigError> {
         let of = |ssh: &Self| match ssh.credentials(None) {
             Err(ConfigError::KeyFile { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => None,
@@ -168,7 +167,7 @@ impl SshConfig {
         duration(self.connect_timeout.as_deref(), CONNECT)
     }
 
-    /// The way to a server: what it says itself, then what the provider says.
+    /// How to connect to a server. Its own settings win over the provider's.
     ///
     /// # Errors
     /// If a private key file can't be read, or an attribute has a value that it can't have.
@@ -225,7 +224,7 @@ impl SshConfig {
         Ok(reached)
     }
 
-    /// What the configuration of OpenSSH's client says about a machine, if it is to be read.
+    /// A machine's settings from the configuration of OpenSSH's client, if `config_file` is set.
     fn openssh(&self, host: &str, port: Option<u16>, user: Option<&str>) -> Result<Option<HostSettings>, ConfigError> {
         let Some(file) = &self.config_file else { return Ok(None) };
         let asked = Asked {
@@ -262,7 +261,7 @@ impl SshConfig {
         self
     }
 
-    /// One machine: what is written about it, then what the provider's `ssh` says, then OpenSSH's configuration. `jumps` led here.
+    /// Resolves one machine. Its own settings come first, then the provider's `ssh`, then OpenSSH's configuration. `jumps` led here.
     fn machine(
         &self,
         host: String,

@@ -10,7 +10,7 @@ use crate::host::{ConnectError, Target};
 /// How long a server that did not answer counts as one that does not.
 const FOR: Duration = Duration::from_secs(30);
 
-/// What the last tries to connect came to, where nobody answered.
+/// The recent connection attempts that got no answer.
 #[derive(Default)]
 pub struct Unreached {
     tries: Mutex<HashMap<Target, (Instant, ConnectError)>>,
@@ -24,7 +24,7 @@ impl Unreached {
         tries.get(target).map(|(_, error)| error.clone())
     }
 
-    /// Keeps that it did not answer. Whatever it said itself, such as that it lets nobody in, it is asked again.
+    /// Records that the server did not answer. A server that answered, even with a refused login, is tried again.
     pub fn note(&self, target: &Target, error: &ConnectError) {
         if matches!(error, ConnectError::Unreachable { .. } | ConnectError::TimedOut { .. }) {
             let mut tries = self.tries.lock().unwrap_or_else(PoisonError::into_inner);

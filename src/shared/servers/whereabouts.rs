@@ -1,4 +1,4 @@
-//! The machines that answer for the servers of a map: what `who.sh` asks every machine, and what is said if it is the wrong one.
+//! Identifies the machine behind each server with `who.sh`, and reports a wrong one.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,7 +15,7 @@ use crate::topology::Topology;
 /// Asks a machine who it is. Its answers are for [`machine`]. Given: `member_name`.
 pub const SCRIPT: &str = include_str!("who.sh");
 
-/// What a machine answered. `name_of` gives the name of the server that its member is of.
+/// Parses a machine's answer. `name_of` gives the name of the server that its member is of.
 pub fn machine(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> Machine {
     Machine {
         system: output.value("system").map(str::to_owned),

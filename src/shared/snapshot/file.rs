@@ -1,4 +1,4 @@
-//! The file that a snapshot is written to: beside its place until it is whole, and for nobody else to read.
+//! A snapshot's file. It has a temporary name until it is complete, and only its owner can read it.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -10,7 +10,7 @@ use crate::platform::{create_private, create_private_folder, delete_left_over, i
 /// A file that is being written. Dropped before it is kept it goes away.
 pub struct Draft {
     path: PathBuf,
-    /// Locked as long as it is open: what a killed run left is taken over, what another run writes is not.
+    /// Locked while open, so that a run reuses a killed run's file, but never one in use.
     file: File,
     kept: bool,
 }
@@ -150,7 +150,7 @@ mod tests {
         let place = Place::File(path.display().to_string());
         drop(Draft::begin(&place, "main").unwrap());
         assert_eq!(fs::read_dir(folder.path().join("new")).unwrap().count(), 0);
-        // What a killed run has left is taken over.
+        // The leftover file of a killed run is reused.
         fs::write(folder.path().join("new/.main.db.partial"), "left over, and longer").unwrap();
         let draft = Draft::begin(&place, "main").unwrap();
         assert!(Draft::begin(&place, "main").is_err(), "another one writes it");

@@ -1,4 +1,4 @@
-//! What a configuration says about a snapshot.
+//! A snapshot's configuration.
 
 use crate::membership::snapshot::Retention;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -59,7 +59,7 @@ pub fn schema() -> Schema {
     }
 }
 
-/// What the schema computes again with each snapshot.
+/// The attributes that are computed again for each snapshot.
 pub const TAKEN: [Field; 8] = [
     SNAPSHOT.id().any(),
     SNAPSHOT.file().any(),

@@ -27,10 +27,10 @@ use crate::topology::Topology;
 const QUESTION: Duration = Duration::from_secs(10);
 /// How long a member may take for one piece. The first one comes when it has opened its database.
 const PIECE: Duration = Duration::from_secs(60);
-/// What is gathered before it is written.
+/// The size of the write buffer.
 const BUFFER: usize = 1024 * 1024;
 
-/// What a snapshot is taken with.
+/// The inputs for taking a snapshot.
 pub struct Taking<'a> {
     /// The connections to the servers.
     pub connections: &'a Connections,
@@ -66,7 +66,7 @@ pub struct Taken {
     pub file: String,
     /// Tells it from other snapshots of the same path.
     pub written: Option<Incarnation>,
-    /// What it is.
+    /// Its size, checksum and revision.
     pub facts: Facts,
     /// The server whose member sent it.
     pub member: String,
@@ -76,7 +76,7 @@ pub struct Taken {
     pub cluster_id: u64,
     /// When it was asked for.
     pub taken_at: OffsetDateTime,
-    /// Whether the member knew no leader: what it has may be old.
+    /// Whether the member knew no leader. If so, its data may be stale.
     pub without_leader: bool,
 }
 
@@ -127,7 +127,7 @@ pub enum TakeError {
         /// How many bytes it announced.
         announced: u64,
     },
-    /// What came is no snapshot.
+    /// The received data is not a snapshot.
     #[error("what the member on {member} sent is of no use: {source}")]
     Useless {
         /// The server.
@@ -216,7 +216,7 @@ impl Taking<'_> {
         })
     }
 
-    /// All members at once; who does not answer is left out.
+    /// Asks all members at once, and leaves out those that don't answer.
     async fn ask(&self, etcd_client: &EtcdClient<'_>) -> Vec<(String, Api, Status)> {
         let names = self.topology.servers().keys().map(ToString::to_string);
         let asked = names.map(|name| async move {
@@ -279,7 +279,7 @@ impl Taking<'_> {
     }
 }
 
-/// What is sent behind the announced size: the checksum.
+/// The length of the checksum, which follows the announced size.
 const BEHIND: u64 = 32;
 
 #[derive(Debug, PartialEq, Eq)]

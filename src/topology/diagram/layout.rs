@@ -1,6 +1,6 @@
-//! Where things stand in the SVG picture. The first network is a column at the left, the second one at the right, the third
-//! a row at the bottom, the fourth one at the top; further ones go on the two columns. Lines between networks run
-//! through the free space in the middle, those within a network along its outer side: none runs behind a server.
+//! The layout of the SVG picture. The first network is a column at the left, the second one at the right, the third a row at the bottom, the fourth
+//! one at the top; further ones go on the two columns. Lines between networks run through the free space in the middle, those within a network along
+//! its outer side: none runs behind a server.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ pub(super) struct NetworkBox<'a> {
 #[derive(Debug)]
 pub(super) struct Layout<'a> {
     pub(super) width: f64,
-    /// Without what stands below the networks.
+    /// Excludes the part below the networks.
     pub(super) height: f64,
     pub(super) boxes: Vec<NetworkBox<'a>>,
 }
@@ -129,7 +129,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// A server's card, and the side that its network stands at.
+    /// A server's card, and the side that its network is on.
     pub(super) fn card(&self, server: &str) -> Option<(Side, Area)> {
         self.boxes.iter().find_map(|network| {
             let card = network.cards.iter().find(|(place, _)| place.name == server)?;
@@ -147,7 +147,7 @@ impl<'a> NetworkBox<'a> {
     }
 
     fn row(name: &'a str, side: Side, area: Area, places: &'a [Place], width: f64) -> Self {
-        // The lines within a row run at its outer side; its heading stands there too.
+        // The lines within a row run at its outer side; its heading is there too.
         let y = if side == Side::Bottom {
             area.y + MARGIN * 0.4
         } else {

@@ -1,8 +1,7 @@
 //! A picture of who dials whom by which address: networks as boxes, servers in them, round trips between them. PURE.
 //!
-//! By which address a server is dialled depends on nothing but whether the other one is in its network. So the addresses
-//! stand with the server, and the colour of a line says which of them is meant: that stays readable where a text on each
-//! of 42 directed pairs would not.
+//! By which address a server is dialled depends on nothing but whether the other one is in its network. So the addresses are on the server's card,
+//! and a line's colour says which one it uses. Labels on 42 directed pairs would be unreadable.
 
 mod layout;
 mod mermaid;
@@ -15,7 +14,7 @@ use super::cluster::Topology;
 use super::links::relays;
 use super::names::ServerName;
 
-/// What is drawn.
+/// The contents of a diagram.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Diagram {
     /// The heading.
@@ -35,7 +34,7 @@ pub struct Place {
     pub private: IpAddr,
     /// How other networks reach it: its address, or the servers that take its links.
     pub public: Option<String>,
-    /// How its member is; `None` where nobody looked.
+    /// Its member's health; `None` if it was not observed.
     pub condition: Option<Condition>,
 }
 
@@ -65,7 +64,7 @@ pub struct Link {
     pub dead: Vec<(String, String)>,
 }
 
-/// What was seen of one directed pair.
+/// The observed state of one directed pair.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SeenPair {
     /// The server that connects.
@@ -170,7 +169,7 @@ impl Diagram {
         })
     }
 
-    /// Whether both ends stand in one network.
+    /// Whether both ends are in one network.
     fn is_inside(&self, link: &Link) -> bool {
         self.network_of(&link.one) == self.network_of(&link.other)
     }

@@ -65,7 +65,7 @@ fn what_was_given_stays_when_servers_come_and_go_and_move() {
     servers[0].private_address = "10.0.0.99".parse().unwrap();
     let before = kept(&[("a1", "10.0.0.11"), ("gone", "100.64.77.1")]);
     let t = Translation::new(&topology(servers), pool(), &before, &[]).unwrap();
-    // What has just become free is not given to somebody else.
+    // An address that has just become free is not reused.
     assert_eq!(
         addresses(&t),
         ["a1=10.0.0.11", "a2=10.0.0.12", "b1=100.64.77.2", "c1=192.168.7.31"]
@@ -139,7 +139,7 @@ prop_compose! {
 }
 
 proptest! {
-    /// No two members have one address; what was given stays; and every server reaches every member, which knows itself by that address.
+    /// Addresses are unique and stable. Every server reaches every member at the address that the member knows as its own.
     #[test]
     fn everybody_is_reached_by_an_address_of_its_own(all in servers(), first in 1usize..7) {
         let some: Vec<Server> = all.iter().take(first).cloned().collect();

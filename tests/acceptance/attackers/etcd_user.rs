@@ -1,4 +1,4 @@
-//! Who has taken over etcd's user.
+//! An attacker who controls etcd's user.
 
 use std::process::Command;
 
@@ -15,7 +15,7 @@ use crate::terraform::Terraform;
 const ETCD: &str = "3.6.16";
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const DATA: &str = "/var/lib/etcd/main";
-/// What the attacker has etcd execute: it takes its own file away and waits. Asked for its version it writes down as whom it runs.
+/// The attacker's program, which deletes its own file and waits. Asked for its version it writes down as whom it runs.
 const PROGRAM: &str = r#"
 #include <stdio.h>
 #include <string.h>
@@ -58,8 +58,8 @@ impl<'a> Taken<'a> {
         self.lab.exec("a1", script)?.ok().context(script.to_owned())
     }
 
-    /// Has the service run the program from this path, in place of etcd, as if it had been executed there. What the unit does against that is
-    /// switched off, as in the units of earlier versions of this provider.
+    /// Has the service run the program from this path, in place of etcd, as if it had been executed there. The unit's protection against that is off,
+    /// as in earlier versions of this provider.
     fn executes(&self, path: &str) -> Result<()> {
         let script = format!(
             "set -e\nmkdir -p \"$(dirname {path})\"\ncp /root/program {path}\nchmod 0755 {path}\nchown -R etcd-main: {DATA}\n\

@@ -33,7 +33,7 @@ fn a_lock_holds_no_apply_up() -> Result<()> {
     terraform.destroy().map(drop)
 }
 
-/// What others can change is refused by name, before anything is changed; what the error says helps.
+/// The error names the writable path before anything is changed, and its advice works.
 #[test]
 fn a_program_that_others_can_change_is_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("attack-host-path")).only(&["a1"]).up()?;

@@ -28,7 +28,7 @@ const TRIES: usize = 5;
 /// The rules that bring it about, on a1 and b1.
 const TABLE: &str = "inet believed";
 
-/// What a member has counted about another one.
+/// A member's metrics about one peer.
 struct Counted {
     /// Whether it takes it to be connected.
     connected: bool,
@@ -61,9 +61,9 @@ pub(crate) struct Pair<'a> {
     pub b1: &'a str,
     /// Runs `etcdctl` on a host.
     pub ctl: fn(&Lab, &str, &str) -> Result<String>,
-    /// What asks a1's member for its metrics.
+    /// The command that asks a1's member for its metrics.
     pub metrics: &'a str,
-    /// What closes connections that fell silent.
+    /// The script that closes stale connections.
     pub close_stale_connections: &'a str,
 }
 
@@ -87,7 +87,7 @@ impl<'a> Pair<'a> {
         Ok((own, status["leader"].as_u64().unwrap_or_default()))
     }
 
-    /// What a1's member has counted about b1's.
+    /// The metrics of a1's member about b1's.
     fn counted(&self) -> Result<Counted> {
         let (b1, _) = self.ids("b1")?;
         let said = self.lab.exec("a1", self.metrics)?.ok()?;
@@ -113,7 +113,7 @@ impl<'a> Pair<'a> {
         Ok(self.counted()?.connected)
     }
 
-    /// What the host has dialled to the peer port at the address, by the local port.
+    /// The host's connections to the peer port at the address, by the local port.
     fn dialled(&self, host: &str, address: &str) -> Result<BTreeMap<String, Dialled>> {
         // A peer says something on a stream every 1.7 s, and the near end says nothing. A request is answered at once, and etcd sends one every 4 s.
         let list = format!(
@@ -215,8 +215,9 @@ impl<'a> Pair<'a> {
             Ok(after.iter().any(more))
         })?;
 
-        // a1 hears of b1 on its own streams only, so that what it sends without streams fails: when a time-out is over, or when it is closed. More of it
-        // comes than fails. So something is on its way whenever b1's streams are back. (After addresses were translated. What refuses is a1 itself, at lo.)
+        // a1 hears of b1 on its own streams only, so that what it sends without streams fails: when a time-out is over, or when it is closed. More of
+        // it comes than fails. So something is on its way whenever b1's streams are back. (After addresses were translated. a1 itself refuses, at
+        // lo.)
         let failures = self.counted()?.failures;
         let keep = from_a1.iter().cloned().collect::<Vec<_>>().join(", ");
         let lose = format!(
@@ -229,7 +230,7 @@ impl<'a> Pair<'a> {
         self.rules("b1", &format!("delete table {TABLE}"))?;
         let from_b1 = self.streams("b1", self.a1)?;
 
-        // Only now the last of it fails. What is on its way is closed, as the kernel would in a quarter of an hour. What waits for its turn is refused.
+        // Only now do the last requests fail. Those in flight are closed, as the kernel would do after 15 minutes. The queued ones are refused.
         self.refuse("a1", self.b1)?;
         let mut closed = String::new();
         step("what is on its way is closed", || {

@@ -12,7 +12,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-/// What clients have to know.
+/// The URL and the authority that clients need.
 pub(super) struct Served {
     /// Where it is, with a `/` at the end.
     pub url: String,

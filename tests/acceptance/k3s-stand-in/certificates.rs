@@ -20,7 +20,7 @@ pub(crate) struct Authority {
     pub key: String,
 }
 
-/// All of them: what a joining server gets.
+/// All authorities, as a joining server gets them.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Authorities {
     pub server: Authority,
@@ -58,7 +58,7 @@ impl Authorities {
         Ok(())
     }
 
-    /// The certificates of this server, made anew at every start.
+    /// The certificates of this server, made again at every start.
     pub(crate) fn issue(&self, names: &[String]) -> Result<()> {
         use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         self.etcd_server.issue(
@@ -84,7 +84,7 @@ impl Authorities {
     }
 }
 
-/// What a token says of an authority.
+/// The checksum of an authority, as it appears in a token.
 pub(crate) fn sum(certificate: &str) -> String {
     format!("{:x}", Sha256::digest(certificate.as_bytes()))
 }

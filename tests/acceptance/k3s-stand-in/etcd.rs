@@ -159,7 +159,7 @@ impl Etcd {
         }
     }
 
-    /// Starts etcd; it ends with this program. What it is given becomes true when etcd says that its member was removed.
+    /// Starts etcd; it ends with this program. `removed` becomes true when etcd says that its member was removed.
     pub(crate) fn start(&self, initial: &Initial, removed: &Arc<AtomicBool>) -> Result<Child> {
         let folder = format!("{SERVER}/db/etcd");
         let tls = format!("{SERVER}/tls/etcd");

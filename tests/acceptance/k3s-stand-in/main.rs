@@ -217,14 +217,14 @@ fn serve(reset: bool) -> Result<()> {
     let mut rounds = 0u32;
     loop {
         if let Some(status) = child.try_wait()? {
-            // What it said last is read by another thread.
+            // Give the other thread time to read etcd's last output.
             std::thread::sleep(Duration::from_millis(200));
             if removed.load(Ordering::SeqCst) {
                 fs::write(format!("{SERVER}/db/etcd/tombstone"), "")?;
                 eprintln!(
                     "level=info this node has been removed from the cluster please restart k3s to rejoin the cluster"
                 );
-                // What needs etcd ends k3s some seconds later.
+                // k3s exits some seconds later, when a component that needs etcd fails.
                 std::thread::sleep(Duration::from_secs(2));
             }
             bail!("level=fatal etcd ended: {status}");

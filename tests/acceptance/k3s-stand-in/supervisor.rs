@@ -1,4 +1,4 @@
-//! The port that k3s' servers join through: what it answers, and who asks.
+//! The port that k3s' servers join through: its server and its client.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -22,7 +22,7 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// Serves for ever. `/cacerts` stands on a port of its own without TLS, since nobody can check it before it has it: the token does.
+/// Serves for ever. `/cacerts` has its own port without TLS, since the client has no authority yet. The token verifies the answer.
 pub(crate) fn listen(etcd: &Arc<Etcd>, password: &str, critical: &Critical) -> Result<()> {
     let read = |name: &str| std::fs::read_to_string(format!("{SERVER}/tls/{name}"));
     let chain: Vec<CertificateDer<'static>> =
@@ -139,14 +139,14 @@ fn get(url: &str, path: &str, token: &str) -> Result<String> {
     Ok(body.to_owned())
 }
 
-/// What a joining server needs to issue certificates itself.
+/// Fetches the authorities that a joining server needs to issue certificates itself.
 pub(crate) fn bootstrap(url: &str, token: &str) -> Result<Authorities> {
     let authorities: Authorities = serde_json::from_str(&get(url, "/v1-k3s/server-bootstrap", token)?)?;
     authorities.store()?;
     Ok(authorities)
 }
 
-/// k3s has nobody join whose options are not those of the server that it joins through.
+/// k3s refuses a server whose options differ from those of the server that it joins through.
 pub(crate) fn compare(url: &str, token: &str, own: &Critical) -> Result<()> {
     let other: Critical = serde_json::from_str(&get(url, "/v1-k3s/config", token)?)?;
     ensure!(

@@ -8,7 +8,7 @@ use crate::outside::on;
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const PAGE: &str = "docs/guides/k3s.md";
 
-/// What the guide has a reader run on the server whose data is to be everybody's.
+/// Runs the guide's commands on the server whose data the cluster recovers from.
 fn go_on_from(lab: &Lab, host: &str) -> Result<()> {
     let mut section = Section::of_page(PAGE, "Go on from one server")?;
     let said = on(lab, host, &format!("set -e\n{}", section.next("shell")?))?;

@@ -4,7 +4,7 @@ use super::*;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
-/// What is dialled, and what runs, on each host.
+/// The files, rules and k3s process of each host.
 fn files(lab: &Lab) -> Result<Vec<String>> {
     let look =
         "cd /etc/etcd-k3s && find . -type f | sort | xargs sha256sum; nft list ruleset; systemctl show -p MainPID k3s";
@@ -61,7 +61,7 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
         ensure!(files(&lab)? == before, "something was changed");
     }
 
-    // Nobody's state has b1's k3s, and its server is to leave the map.
+    // No state has b1's k3s, and its server is to leave the map.
     terraform.write("main.tf", &three.render())?;
     terraform.apply()?;
     terraform.run(&["state", "rm", "etcd_k3s_server.this[\"b1\"]"])?.ok()?;

@@ -1,4 +1,4 @@
-//! What keeps a k3s cluster from being founded on a server, and that the advice leads out.
+//! The refusals to found a k3s cluster on a server. Following their advice must work.
 
 use super::*;
 use crate::complaints::{has, said};
@@ -21,7 +21,7 @@ fn the_advice_of_each_refusal_leads_out() -> Result<()> {
     terraform.configure(&one.render())?;
     let on = |script: &str| lab.exec("a1", script)?.ok();
 
-    // A k3s of other means. What its uninstaller does is done here by hand.
+    // A k3s that was installed by other means. The test does its uninstaller's work by hand.
     let unit = "/etc/systemd/system/k3s.service";
     on(&format!("printf '[Service]\\nExecStart=/bin/sleep 1\\n' >{unit}"))?;
     refused(

@@ -7,7 +7,7 @@ use crate::dead_server::command;
 
 const HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
 
-/// What all servers have in `config`, and one of them beside it.
+/// The `config` of all servers, with extra options for one of them.
 pub(super) fn options(all: &str, of: &str, beside: &str) -> String {
     let base = format!(
         "{{ \"disable-agent\" = \"true\", \"flannel-backend\" = \"none\", \"disable\" = jsonencode([\"traefik\"]){all} }}"
@@ -45,7 +45,7 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
     let mut steps = Steps::start();
     let two = K3s::new(&lab, &["a1", "a2"])?;
     terraform.configure(&two.render())?;
-    // One call at a time: whoever comes first founds, and nobody waits for one that comes later.
+    // One call at a time: the first server founds, and none waits for a later one.
     terraform
         .run(&["apply", "-auto-approve", "-input=false", "-no-color", "-parallelism=1"])?
         .ok()?;
@@ -55,7 +55,7 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
     steps.done("two found");
     let writer = Writer::start(&lab, &["a1", "a2"])?;
 
-    // What makes another cluster of it is refused where it is written, and so is what servers would differ in.
+    // Options that need a new cluster, or that differ between servers, are refused at their attribute.
     for (config, words) in [
         (
             options(", \"service-cidr\" = \"10.96.0.0/16\"", "", ""),
@@ -86,8 +86,8 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
     }
     steps.done("two plans are refused");
 
-    // One comes whose server has the address that a1 has; a1 keeps it, as etcd has stored it. With a second network all get other options
-    // that they must have alike, so it waits until the others were restarted.
+    // One comes whose server has the address that a1 has; a1 keeps it, as etcd has stored it. A second network changes the shared options, so the new
+    // server waits until the others have restarted.
     let three = K3s::new(&lab, &["a1", "a2", "b1"])?;
     terraform.write("main.tf", &three.render())?;
     terraform.apply()?;
@@ -216,7 +216,7 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
         !lab.exec("c1", "test -e /etc/systemd/system/k3s.service")?.success(),
         "k3s is on c1 still"
     );
-    // Not below what has to agree: with one of two dead nobody can leave.
+    // With one of two stopped, the cluster has no quorum.
     lab.exec("b1", "systemctl stop k3s")?.ok()?;
     steps.done("one left");
     // Root runs nothing that others can change, at no start.

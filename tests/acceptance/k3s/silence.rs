@@ -1,4 +1,4 @@
-//! What [`crate::half_open`] sees on etcd clusters, seen on k3s.
+//! The tests of [`crate::half_open`], for k3s.
 
 use super::*;
 use crate::half_open::HANG_UP;

@@ -19,7 +19,7 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
     k3s.more = kubeconfig_for_a_run(&terraform);
     let mut steps = Steps::start();
 
-    // Who can't translate is named before anything is changed anywhere.
+    // The error names a server that can't translate, before anything is changed.
     terraform.configure(&k3s.render())?;
     lab.exec("c1", "mv /usr/sbin/nft /usr/sbin/nft.away")?.ok()?;
     let complaints = terraform.complaints()?;
@@ -38,7 +38,7 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
         "the kubeconfig of the run leads elsewhere"
     );
 
-    // Who has no address of its own has a virtual one, and nobody dials another member's by itself.
+    // A server without a unique address gets a virtual one. Connections to other members are translated.
     let all = one_cluster(&lab, &HOSTS)?;
     ensure!(
         all == BTreeMap::from([
@@ -68,17 +68,17 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
     terraform.nothing_to_do().context("after a reboot")?;
     steps.done("one rebooted");
 
-    // Somebody flushes all rules: they come back without Terraform.
+    // After a flush, the rules come back without Terraform.
     lab.exec("a1", "nft flush ruleset")?.ok()?;
     eventually("the rules are back", || {
         Ok(lab.exec("a1", "nft list table ip etcd_k3s_main")?.success())
     })?;
     becomes_one_cluster(&lab, &HOSTS)?;
-    // A rule of somebody else's is left alone.
+    // Other programs' rules are left alone.
     lab.exec("a1", "nft add table ip theirs && nft delete table ip etcd_k3s_main && systemctl reload etcd-k3s-main && nft list table ip theirs")?
         .ok()?;
 
-    // What somebody changed by hand shows, and is mended.
+    // Manual changes show as drift, and are repaired.
     lab.exec(
         "c1",
         "systemctl stop etcd-k3s-main-check.timer; rm /etc/etcd-k3s/main/rules.nft; nft delete table ip etcd_k3s_main",
@@ -176,7 +176,7 @@ impl<'a> Watch<'a> {
             address,
             ends: BTreeSet::new(),
         };
-        // Written again and again: when the watch begins nobody says.
+        // Write repeatedly, since the watch does not report when it begins.
         eventually("the watch sees a key change", || watch.sees("begins"))?;
         watch.ends = watch.ends()?;
         ensure!(watch.ends.len() == 1, "{:?}", watch.ends);

@@ -1,4 +1,4 @@
-//! What is common to all changes in the middle of which site B is cut off.
+//! The common steps of the tests that cut site B off during a change.
 
 use std::time::{Duration, Instant};
 
@@ -33,9 +33,9 @@ pub(super) fn hasty(configuration: Configuration) -> Configuration {
 pub(super) struct Change<'a> {
     pub scene: Scene<'a>,
     pub what: &'static str,
-    /// What is wanted.
+    /// The configuration to apply.
     pub configuration: Configuration,
-    /// What stands in `main.tf` beside it.
+    /// Further text for `main.tf`.
     pub beside: String,
     /// Where members are to be.
     pub hosts: Vec<&'a str>,
@@ -101,7 +101,7 @@ impl<'a> Change<'a> {
                 said.stderr,
                 journals(lab, &self.scene.hosts)
             );
-            // Whoever is on this side has a leader.
+            // The members on this side have a leader.
             eventually("the rest has a quorum", || {
                 Ok(ctl(lab, "a1", "put during/cut yes").is_ok())
             })?;

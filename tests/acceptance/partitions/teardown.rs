@@ -25,13 +25,13 @@ fn nothing_is_left(lab: &Lab, hosts: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// What a destroy says that is to be done by hand on a server that it does not reach.
+/// The commands that a destroy advises for an unreachable server.
 const BY_HAND: &str = "systemctl disable --now etcd-main.service etcd-hosts@main.path; \
     rm -r /etc/etcd/main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.service \
     /etc/systemd/system/etcd-hosts@main.path; systemctl daemon-reload; systemctl reset-failed; \
     userdel etcd-main; sed '/^# BEGIN etcd cluster main/,/^# END etcd cluster main/d' /etc/hosts >/root/hosts && cat /root/hosts >/etc/hosts";
 
-/// What the servers of site B were told to do they do; nobody hears of it.
+/// The servers of site B run their scripts, but their answers are lost.
 #[test]
 #[ignore = "each night: tests/slow cuts"]
 fn while_everything_is_destroyed() -> Result<()> {
@@ -72,7 +72,7 @@ fn while_everything_is_destroyed() -> Result<()> {
     eprintln!("destroyed, after the cut: {:.1?}", begun.elapsed());
     nothing_is_left(&lab, &FIVE)?;
 
-    // Cut off before it begins, they count as dead: nobody waits for them, and what is left there is said.
+    // Servers that are cut off beforehand count as dead. The destroy doesn't wait for them, and reports their leftovers.
     let scene = Scene::found(&lab, &FIVE)?;
     cut(&lab)?;
     let begun = Instant::now();

@@ -127,7 +127,7 @@ async fn look_up(prefix: &str, host: &str) -> Result<Way> {
         let port = client_port(&lab, &host)?;
         let address = format!("{public}:{}", lab.public_port(&host, port)?);
         for (folder, authority, name) in [
-            // What a client of a cluster that was made by other means was given: it knows members by their addresses, before and after.
+            // The credentials for a cluster that was made by other means. This client uses addresses, before and after the adoption.
             ("/etc/plain-client", "ca", public.to_string()),
             // Those of the etcd in k3s.
             ("/var/lib/rancher/k3s/server/tls/etcd", "server-ca", "127.0.0.1".to_owned()),

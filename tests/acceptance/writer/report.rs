@@ -1,4 +1,4 @@
-//! What a writer did, from the times and numbers of its acknowledged writes.
+//! A writer's report, from the times and numbers of its acknowledged writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,7 +26,7 @@ pub(crate) struct Pause {
     pub length: Duration,
 }
 
-/// What was written through one member.
+/// The writes through one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Through {
     /// How many writes it acknowledged.
@@ -35,7 +35,7 @@ pub(crate) struct Through {
     pub longest_pause: Pause,
 }
 
-/// What a writer did.
+/// The summary of a writer's run.
 #[derive(Debug)]
 pub(crate) struct Written {
     /// How many writes were acknowledged.

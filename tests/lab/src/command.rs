@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-/// What a program said and how it ended.
+/// A program's output and exit code.
 #[derive(Clone, Debug)]
 pub struct Output {
     /// The exit code; 128 + n when signal n ended it.
@@ -71,7 +71,7 @@ pub(crate) fn run(command: &mut Command, input: &[u8]) -> Result<Output> {
 }
 
 /// A host that shuts down stops all its processes for a moment. nsenter stops itself then (util-linux, `continue_as_child`), outside of the host,
-/// where nobody has it go on: its child could never be reaped, and the host would never be down.
+/// where nothing resumes it. Its child could never be reaped, and the host would never be down.
 fn go_on_if_stopped(program: u32, done: Arc<AtomicBool>) {
     std::thread::spawn(move || {
         while !done.load(Ordering::Relaxed) {

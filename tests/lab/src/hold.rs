@@ -87,7 +87,7 @@ pub fn hold_packets(namespace: &Path, rules: &Path, stop: &AtomicBool) -> Result
     Ok(())
 }
 
-/// Source and destination of a packet; what is no IP packet has no link.
+/// The source and destination of a packet; `None` if it is not an IP packet.
 fn pair_of(packet: &[u8]) -> Option<Pair> {
     let four = |at: usize| {
         let octets = <[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?;
@@ -104,7 +104,7 @@ fn pair_of(packet: &[u8]) -> Option<Pair> {
     }
 }
 
-/// What is known of the links.
+/// The delays and the timing state of the links.
 #[derive(Default)]
 struct Links {
     delays: HashMap<Pair, Delay>,

@@ -122,7 +122,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Takes the lab `prefix` down, whoever brought it up. Nothing happens when it isn't up.
+    /// Takes the lab `prefix` down, even if another process brought it up. Nothing happens when it isn't up.
     ///
     /// # Errors
     /// When processes don't die or namespaces can't be removed.
@@ -251,7 +251,7 @@ fn take_down(prefix: &str) -> Result<()> {
     Ok(())
 }
 
-/// What tells a process from a later one with the same number: number and start time.
+/// A process's number and start time, which tell it from a later one with the same number.
 fn process_stamp(process: u32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The name, in parentheses, may have spaces in it; the start time is the 20th field after it.
@@ -259,7 +259,7 @@ fn process_stamp(process: u32) -> Option<String> {
     Some(format!("{process} {start}"))
 }
 
-/// Who owns the lab in this folder, if it is somebody who is still there.
+/// The owner of the lab in this folder, if the lab is still in use.
 fn owner_alive(folder: &Path) -> Option<String> {
     let owner = fs::read_to_string(folder.join("owner")).ok()?;
     if owner == KEPT {

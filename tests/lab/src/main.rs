@@ -102,7 +102,7 @@ enum Action {
     Egress { host: String, address: Ipv4Addr },
     /// Give a host another public address.
     SetPublic { host: String, address: Ipv4Addr },
-    /// What `up` leaves running: holds the packets of the made-up internet.
+    /// The background process of `up`, which delays the packets of the simulated internet.
     #[command(hide = true)]
     HoldPackets { namespace: PathBuf, rules: PathBuf },
 }

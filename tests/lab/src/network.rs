@@ -1,7 +1,7 @@
 //! Namespaces, cables, routers and their NAT.
 //!
-//! `inet` is the made-up internet: one router with a cable to each site's router and to the controller. What comes in by a cable
-//! goes into the TUN device (table 100), and what comes out of it again by the main table.
+//! `inet` is the made-up internet: one router with a cable to each site's router and to the controller. Packets from a cable go into the TUN device
+//! (table 100). Packets from that device use the main table.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -17,8 +17,8 @@ use crate::wan::{CONTROLLER, CONTROLLER_ADDRESS, CONTROLLER_IPV6};
 const INTERNET: &str = "inet";
 const INTERNET_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
-/// The name of the namespace of `what` (a host, a router, the controller) in the lab `prefix`. The dots keep the names of labs
-/// whose prefixes begin alike apart.
+/// The name of the namespace of `what` (a host, a router, the controller) in the lab `prefix`. The dots separate labs if one prefix begins with the
+/// other.
 pub(crate) fn namespace(prefix: &str, what: &str) -> String {
     format!("etcdlab.{prefix}.{what}")
 }
@@ -265,7 +265,7 @@ impl Builder {
             Hairpin::Public => ("", hairpin, String::new()),
             Hairpin::Dropped => ("iifname lan return;\n", String::new(), dropped),
         };
-        // Whatever way hairpin goes, its answer has to come back through the router: hence the masquerade.
+        // The answer to a hairpin connection must come back through the router, hence the masquerade.
         format!(
             "table ip lab\ndelete table ip lab\ntable ip lab {{\n\
              chain incoming {{ type nat hook prerouting priority dstnat;\n{not_from_inside}{incoming}}}\n\

@@ -1,4 +1,4 @@
-//! What can be done to a lab that is up.
+//! The operations on a running lab.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -113,8 +113,8 @@ impl Lab {
         self.change_links(|_| ())
     }
 
-    /// Closes a TCP port of `to` for `from`, as a firewall at the site of `to` does: one direction of one pair, of two sites.
-    /// What has been connected falls silent; answers to what `to` dials get through.
+    /// Closes a TCP port of `to` for `from`, as a firewall at the site of `to` does: one direction of one pair, of two sites. Existing connections go
+    /// silent. Answers to connections that `to` opens still get through.
     pub fn close_port(&self, from: &str, to: &str, port: u16) -> Result<()> {
         let (from, to) = (self.spec.host_named(from)?, self.spec.host_named(to)?);
         self.spec.close_port(from, to, port)
@@ -262,7 +262,7 @@ impl Lab {
         Ok(self.exec(host, script)?.stdout.lines().count())
     }
 
-    /// Gives the host a new host key, as a machine that was installed anew has. `known_hosts` keeps the old one.
+    /// Gives the host a new host key, as a machine that was installed again has. `known_hosts` keeps the old one.
     pub fn change_host_key(&self, host: &str) -> Result<()> {
         let key = "/etc/ssh/ssh_host_ed25519_key";
         self.exec(
@@ -276,12 +276,12 @@ impl Lab {
 
 /// The way in from outside.
 impl Lab {
-    /// What the lab consists of.
+    /// The lab's description.
     pub fn spec(&self) -> &Builder {
         &self.spec
     }
 
-    /// What its namespaces and folders are told apart by.
+    /// The prefix that makes its namespaces and folders unique.
     pub fn prefix(&self) -> &str {
         &self.spec.prefix
     }

@@ -1,4 +1,4 @@
-//! What a lab consists of: sites, hosts, and how they are reached. Pure data, kept as JSON beside a lab that is up.
+//! The description of a lab: sites, hosts, and how they are reached. Pure data, kept as JSON beside a lab that is up.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -43,7 +43,7 @@ pub enum Public {
     Forwarded(Vec<(u16, u16)>),
 }
 
-/// What runs as process 1 of a host.
+/// The program that runs as process 1 of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Init {
     /// A full systemd.
@@ -72,7 +72,7 @@ pub enum System {
     OpenRc,
 }
 
-/// What happens inside a site to packets for one of the site's own public addresses.
+/// How a site treats packets from inside to one of its own public addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hairpin {
     /// They arrive, and seem to come from the router.
@@ -333,7 +333,7 @@ impl Builder {
             self.prefix
         );
         for host in &self.hosts {
-            // 15 bytes is the longest name of a network interface, and l- stands before the host's name.
+            // 15 bytes is the longest name of a network interface, and l- is before the host's name.
             ensure!(
                 plain(&host.name) && host.name.len() <= 12,
                 "host {:?}: up to 12 small letters, digits and dashes",

@@ -18,7 +18,7 @@ pub const CONTROLLER: &str = "ctl";
 pub(crate) const CONTROLLER_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 100);
 pub(crate) const CONTROLLER_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0x100);
 
-/// What a link does to packets, in one direction.
+/// The delay and loss of a link, in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Delay {
     /// Time one way, in milliseconds.
@@ -48,7 +48,7 @@ impl Delay {
 pub(crate) struct LinkStates {
     generation: u64,
     links: BTreeMap<String, Delay>,
-    /// What was before a cut, for `heal`.
+    /// The delays before a cut, for `heal`.
     before_cut: BTreeMap<String, Delay>,
 }
 

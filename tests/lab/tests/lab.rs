@@ -37,7 +37,7 @@ fn the_same_private_address_at_two_sites_and_the_public_ones_in_between() -> Res
     let hairpin = heard(&lab, "a1", "203.0.113.12", "a2", "hairpin")?;
     assert!(hairpin.contains("hairpin") && hairpin.contains("10.0.0.1"), "{hairpin}");
 
-    // What the user reaches is the host that is meant, and not the other one with the same private address.
+    // The user reaches the intended host, not the other one with the same private address.
     for host in ["a1", "a2", "b1", "c1"] {
         assert_eq!(lab.ssh("admin", host, "sudo -n hostname")?.ok()?, host);
     }

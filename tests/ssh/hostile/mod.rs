@@ -7,7 +7,7 @@ mod shell;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// What one hostile server cost.
+/// The memory and time that one hostile server cost.
 pub(crate) struct Cost {
     /// How much the memory of the process grew at its highest, in MiB.
     grew: u64,
@@ -42,7 +42,7 @@ fn memory(line: &str) -> u64 {
     text.parse::<u64>().expect("a number") / 1024
 }
 
-/// What the process has now; its highest is counted from here.
+/// The process's current memory. Also resets its peak.
 fn memory_now() -> u64 {
     std::fs::write("/proc/self/clear_refs", "5").expect("Linux");
     memory("VmRSS")

@@ -38,7 +38,7 @@ enum Spare {
     Refused,
 }
 
-/// What a round over all channels came to.
+/// The result of one pass over all channels.
 #[derive(Default)]
 struct Round {
     moved: bool,
@@ -75,7 +75,7 @@ impl Carrier {
         }
     }
 
-    /// Until nobody holds the link any more, or the connection ends. All local sockets are closed then.
+    /// Runs until the last handle of the link is dropped, or the connection ends. All local sockets are closed then.
     pub(super) fn run(mut self) {
         let reason = match self.carry() {
             Ok(()) => "closed".to_owned(),

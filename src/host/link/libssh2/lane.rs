@@ -45,7 +45,7 @@ struct Incoming {
     ended: bool,
 }
 
-/// What one step of a lane came to.
+/// The result of one step of a lane.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     /// Something moved; it is worth another step.
@@ -138,7 +138,7 @@ impl Lane {
                     if progress.outbound_full {
                         return Ok(progress);
                     }
-                    // The request is on its way: what is written now travels along.
+                    // The request is already sent, so data can follow it now.
                 }
                 Err(error) if is_fatal(&error) => return Err(Fatal(error.message().to_owned())),
                 Err(error) => {
@@ -295,8 +295,7 @@ impl Outgoing {
         self.abandoned = self.local.is_abandoned();
     }
 
-    /// Ends the local socket. What the caller wrote and nobody wants is read first: a socket that is closed with unread bytes
-    /// would make the caller's reading fail, before it has read all that came.
+    /// Ends the local socket. Discards the caller's unread bytes first. Otherwise closing would make the caller's read fail before it has all data.
     fn shut(&mut self) {
         // It may be gone already.
         let _ = self.local.socket.shutdown(Shutdown::Both);
@@ -334,7 +333,7 @@ impl Incoming {
                     Ok(0) => {
                         self.ended = true;
                         progress.moved = true;
-                        // Nobody may be listening any more.
+                        // The caller may have closed its end already.
                         let _ = self.local.socket.shutdown(Shutdown::Write);
                         return Ok(());
                     }
@@ -353,7 +352,7 @@ impl Incoming {
                     progress.moved = true;
                 }
                 Err(error) if again(&error) => return Ok(()),
-                // Nobody listens any more: what comes is dropped, until the outgoing side notices the same.
+                // The caller has closed its end. Drop incoming data until the outgoing side notices too.
                 Err(_) => (self.from, self.to) = (0, 0),
             }
         }

@@ -211,7 +211,7 @@ impl World {
         Ok(())
     }
 
-    /// What a new run sees: only what is on the server and in the cluster.
+    /// A new run knows only the state of the server and the cluster.
     fn forget(&mut self) {
         self.observed.founders_started = None;
         self.observed.answers = None;
@@ -381,7 +381,7 @@ proptest! {
         prop_assert!(false, "no end: {:?}", world.observed);
     }
 
-    /// A member with another server's data is neither started nor restarted, leads nobody's change, and is never called well.
+    /// A member with another server's data is never started, restarted, used for a change, or reported as healthy.
     #[test]
     fn a_copy_never_runs_by_our_doing(mut world in any_world(), founder in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>()) {
         let desired = Desired { token: "t".into(), founders: 3, founder, verify, minor: 6, peers_moved: false, peer_url_differs };

@@ -1,4 +1,4 @@
-//! What is done on a simulated server for its member.
+//! A member's operations on a simulated server.
 
 use super::*;
 
@@ -107,7 +107,7 @@ impl Member<'_> {
         machine.files == Some(self.plan.wanted) && machine.peers == self.plan.ports && machine.enabled
     }
 
-    /// What the member says of itself, if it answers as one of a cluster with a leader.
+    /// The member's status, if it answers and knows a leader.
     pub(super) fn answer_now(&self, world: &World) -> Option<Says> {
         let machine = &world.machines[self.plan.server];
         let log = machine.running_log().filter(|_| machine.up && machine.knows_leader)?;

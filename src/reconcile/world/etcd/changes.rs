@@ -1,4 +1,4 @@
-//! What etcd does when it is asked to change the member list, or the leader.
+//! How the simulated etcd changes its member list or its leader.
 
 use super::super::history::{Id, Listed, url, voters};
 use super::super::machine::Server;
@@ -6,7 +6,7 @@ use super::World;
 use crate::membership::quorum;
 
 impl World {
-    /// What etcd says of a new learner: peers connected, counted with the new one (`isConnectedToQuorumAfterAddingNewMemberSince`).
+    /// etcd's check for a new learner: a quorum must be connected, counting the new member (`isConnectedToQuorumAfterAddingNewMemberSince`).
     pub(crate) fn add_learner(&mut self, history: usize, server: Server, port: u8) -> bool {
         let of = &self.histories[history];
         let well = of.list().keys().filter(|id| self.is_well(history, **id)).count();
@@ -43,7 +43,7 @@ impl World {
             })
     }
 
-    /// What etcd says of a removal (`mayRemoveMember`): who started, and who is active, have to be enough without it.
+    /// etcd's check for a removal (`mayRemoveMember`): enough started and active members must remain.
     pub(crate) fn remove(&mut self, history: usize, id: Id) -> bool {
         let of = &self.histories[history];
         let Some(own) = of.list().get(&id).copied() else {

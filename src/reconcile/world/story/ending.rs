@@ -10,8 +10,8 @@ use crate::reconcile::world::machine::{Process as Runs, Server, Servers};
 use crate::reconcile::world::terraform::Replace;
 
 impl Stage {
-    /// All faults are gone, and the user applies until nothing changes any more. What was refused is tried again after everything that the
-    /// member list has was brought back, as the refusals advise.
+    /// All faults are gone, and the user applies until nothing changes any more. After a refusal, the user brings back all listed members, as the
+    /// error advises, and tries again.
     pub(super) async fn bring_to_its_end(&mut self) -> Result<End, Violation> {
         self.end_faults();
         let end = self.converge().await?;
@@ -19,7 +19,7 @@ impl Stage {
             return Ok(end);
         }
         let wish = self.config.clone();
-        // Those that founded it too: a founding that is not seen to be over goes by them.
+        // Include the founders: they count until the founding is observed to be complete.
         let listed = {
             let world = self.world();
             let lives = world.histories.iter().filter(|of| of.led && !of.over);

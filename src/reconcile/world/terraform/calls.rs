@@ -30,7 +30,7 @@ impl Run {
             Planned::Delete(delete) => (Going::Delete(delete.server, delete.orphan), Some(delete.server)),
             Planned::Cluster(_) => (Going::Cluster, None),
             Planned::Up(server, up, planned) => {
-                // What the plan did not know of the cluster.
+                // Fill in the founders, which the plan did not know yet.
                 if let Some(cluster) = &self.state.cluster {
                     up.founders.clone_from(&cluster.founders);
                     planned.founders.clone_from(&cluster.founders);

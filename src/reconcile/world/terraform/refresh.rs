@@ -1,4 +1,4 @@
-//! What a refresh sees.
+//! The simulated refresh.
 
 use super::state::{Phase, State};
 use crate::membership::incarnation::is_superseded;

@@ -65,7 +65,7 @@ fn found(topology: &Topology, from: &str, to: &str, ms: f64, source: &str) -> Fi
     }
 }
 
-/// What an apply makes of it.
+/// The state after an apply with this measurement.
 fn applied(prior: &Value, config: &Value, ms: f64, source: &str) -> Value {
     let (mut state, _) = planned(prior, config);
     let topology = topology(config);

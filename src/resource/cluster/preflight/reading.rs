@@ -29,8 +29,8 @@ pub fn checked(output: &Output) -> Server {
     server
 }
 
-/// What came of dialling alone. Where nothing listens for the preflight a member does, and one that is just being restarted refuses:
-/// that is no closed port.
+/// The outcome of a plain connection attempt. If the preflight does not listen there, a member does. A restarting member refuses connections, which
+/// does not mean that the port is closed.
 pub(super) fn only_dialled(dialled: &Dialled, listens: bool) -> Outcome {
     match dialled {
         Dialled::Open(_) => Outcome::Open(Trip {
@@ -44,7 +44,7 @@ pub(super) fn only_dialled(dialled: &Dialled, listens: bool) -> Outcome {
     }
 }
 
-/// What the lines of one probe amount to; `None` if there are none.
+/// Parses the lines of one probe; `None` if there are none.
 pub(super) fn probed<'a>(lines: impl Iterator<Item = &'a str>, to: &str, machine: &str) -> Option<Outcome> {
     let mut outcome = None;
     let mut trip = Trip::default();
@@ -85,7 +85,7 @@ pub(super) fn probed<'a>(lines: impl Iterator<Item = &'a str>, to: &str, machine
                 // A handshake that had to be repeated is no round trip.
                 let fastest = number("minrtt:").and_then(measured::milliseconds);
                 connected = [connected, fastest].into_iter().flatten().min_by(f64::total_cmp);
-                // What was sent again and had arrived all the same was not lost: the other end says so.
+                // A retransmission that the other end reports as a duplicate was no loss.
                 let lost = count("retrans:")
                     .unwrap_or(0)
                     .saturating_sub(count("dsack_dups:").unwrap_or(0));

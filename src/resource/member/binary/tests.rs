@@ -40,7 +40,7 @@ fn a_changed_program_is_brought_again_and_what_runs_it_restarted() {
     assert!(!known.is_to_be_brought(&version(), &mended) && known.runs_other(&mended));
     // The next run finds the process as it was, however this one ended.
     assert!(Known::new(&left, &left).runs_other(&mended));
-    // What was brought in this run is right, whatever a state says.
+    // A program that this run installed is right, regardless of the state.
     let other = seen("other", Some("other"));
     assert!(!known.is_to_be_brought(&version(), &other) && !known.runs_other(&other));
 }

@@ -7,7 +7,7 @@ use std::fmt;
 use crate::plugin::value::Value;
 use crate::shared::schema::member::MEMBER;
 
-/// What can be different. Plans and deletes decide by it.
+/// A kind of drift. Plans and deletes decide by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A file or folder is not there.
@@ -106,7 +106,7 @@ impl Kind {
         }
     }
 
-    /// What the code does not say by itself.
+    /// An explanation, if the code needs one.
     fn text(self) -> Option<&'static str> {
         Some(match self {
             Self::ProgramWritable => "another user than root can change it",

@@ -1,4 +1,4 @@
-//! What a member's user puts into its data directory catches no root. As root alone: other users have to be there.
+//! Files that a member's user plants in its data directory must not trick root. These tests need root, to act as other users.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown, lchown, symlink};
@@ -117,7 +117,7 @@ fn the_token_is_written_through_no_swapped_folder() {
     assert_eq!(fs::read_to_string(taken.data().join("ran")).expect("it ran"), "65534\n");
 }
 
-/// A folder, or a link to one, stands where the data is to go.
+/// A folder, or a link to one, is already where the data is to go.
 #[test]
 fn data_is_put_in_its_place_or_nowhere() {
     let Some(taken) = Taken::new() else { return };

@@ -52,7 +52,7 @@ fn what_can_be_seen_to_be_wrong_is_said_on_its_attribute() {
             "{attribute} {value:?}: {said:?}"
         );
     }
-    // The data directory that nobody named.
+    // The default data directory.
     assert_eq!(
         complaints(&[("directory", "/var/lib/etcd/main/snapshots".into())], Value::Null).len(),
         1

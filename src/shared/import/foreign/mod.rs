@@ -1,4 +1,4 @@
-//! A cluster that was made by other means: what its members say, and whether all of it can be taken over. Only looks.
+//! Observes a cluster that was made by other means, and checks whether it can be adopted. Changes nothing.
 
 mod trust;
 
@@ -32,7 +32,7 @@ use crate::topology::{ClusterName, Domain};
 /// How long a server or a member may take to answer.
 const READ: Duration = Duration::from_secs(20);
 
-/// What one server says of the member on it.
+/// The observed state of the member on one server.
 struct Seen {
     keys: ShownKeys,
     sight: Sight,
@@ -40,7 +40,7 @@ struct Seen {
     version: Version,
 }
 
-/// What a member on a server said of itself, and who asked it.
+/// A member's status, and the client that got it.
 struct Answer {
     api: Api,
     status: Status,
@@ -49,7 +49,7 @@ struct Answer {
 /// Looks at all servers and members.
 ///
 /// # Errors
-/// If one can't be asked, or stands in the way.
+/// If a member can't be asked or can't be adopted.
 pub(super) async fn look(connections: &Connections, given: &Given, service: &str) -> Result<Found, Diagnostics> {
     let name = given.cluster.as_str();
     let whole = |problem: String| refused(name, &problem);
@@ -267,7 +267,7 @@ fn wants_user(error: &str) -> bool {
     marks.iter().any(|mark| error.contains(mark))
 }
 
-/// What keeps the members from being taken over one at a time.
+/// The obstacles to adopting the members one at a time.
 fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
     let mut problems = Vec::new();
     let clusters: BTreeSet<u64> = statuses.values().map(|status| status.cluster_id).collect();

@@ -1,4 +1,4 @@
-//! Whom the members of a cluster trust that was made by other means, and as whom they know each other.
+//! The trusted authorities and the peer identities of a cluster that was made by other means.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
 
-/// What the servers have of certificates.
+/// The certificates on the servers.
 #[derive(Default)]
 pub(super) struct Trust {
     /// As `certificate_authorities` has them, without keys.
     pub authorities: Value,
-    /// What a member shows to clients, to ask all of them with.
+    /// One member's certificate and key, borrowed to ask all members.
     pub borrowed: Option<(String, Secret)>,
-    /// What each member shows to clients.
+    /// The certificate that each member shows to clients.
     shown: BTreeMap<String, String>,
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn look(
     })
     .await;
     let mut trust = Trust::default();
-    // By what they are: the same certificate may stand there in other words.
+    // Compare the certificates, not their text: one certificate may be formatted in several ways.
     let mut authorities: [BTreeMap<String, String>; 2] = Default::default();
     for (server, files) in read {
         let files = files.map_err(|error| refused(name, &format!("Server {server} could not be asked: {error}.")))?;
@@ -106,7 +106,7 @@ fn authority(text: &str) -> Option<(String, String)> {
 }
 
 impl Trust {
-    /// What the member's certificate for clients is valid for, and that of this provider's will not be.
+    /// The names in the member's old certificate for clients that the new one will lack.
     pub(super) fn lost_names(&self, server: &ServerModel, domain: &str) -> Vec<String> {
         let Some(info) = self.shown.get(&server.name).and_then(|text| parse(text).ok()) else {
             return Vec::new();

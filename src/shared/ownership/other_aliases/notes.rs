@@ -15,7 +15,7 @@ use crate::platform;
 /// How long a plan may take at most. Notes that are older are deleted.
 const LONGEST_PLAN: Duration = Duration::from_secs(60 * 60);
 
-/// What happens to a cluster.
+/// A planned or completed change of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Event {
     /// A plan takes it away, and it was founded.
@@ -89,7 +89,7 @@ impl Notes {
             cluster: cluster.clone(),
         };
         let line = serde_json::to_string(&note).map_err(io::Error::other)? + "\n";
-        // One write: what others add at the same time comes before it or after it.
+        // A single write, so that lines of other processes can't interleave with it.
         let mut file = OpenOptions::new().append(true).create(true).open(&self.file)?;
         file.write_all(line.as_bytes())
     }
@@ -173,7 +173,7 @@ mod tests {
         assert!(notes(7).add("etcd_cluster", Event::Goes, &tainted).is_empty());
         assert_eq!(with(8, true).add("etcd_cluster", Event::Goes, &tainted).len(), 1);
 
-        // A run of tests: what was made is taken away by the next process.
+        // As in a test run: the next process destroys the cluster that this one made.
         notes(4).add("etcd_cluster", Event::Done, &main);
         assert!(notes(5).add("etcd_cluster", Event::Goes, &main).is_empty());
     }

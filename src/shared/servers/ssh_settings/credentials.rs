@@ -35,7 +35,7 @@ impl GivenKey {
 }
 
 impl SshConfig {
-    /// What a machine is offered, in this order. `said` is what the configuration of OpenSSH's client says about it.
+    /// The credentials to offer a machine, in order. `said` has its settings from the configuration of OpenSSH's client.
     pub(super) fn credentials(&self, said: Option<&HostSettings>) -> Result<Vec<Credential>, ConfigError> {
         let mut credentials = Vec::new();
         let mut named = Vec::new();

@@ -1,5 +1,5 @@
-//! What the configuration files of OpenSSH's client say about a machine. `ssh -G` reads them, so that `Host`, `Match` and `Include` mean here what
-//! they mean to ssh.
+//! Reads a machine's settings from the configuration files of OpenSSH's client. `ssh -G` reads them, so that `Host`, `Match` and `Include` mean here
+//! what they mean to ssh.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::platform::with_home;
 /// The file that ssh reads by itself, together with the machine's.
 const USUAL: &str = "~/.ssh/config";
 
-/// What `ssh` would use to connect to a machine.
+/// The settings that `ssh` would use to connect to a machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct HostSettings {
     pub(super) host: String,
@@ -63,7 +63,7 @@ pub(super) struct Asked {
 pub(super) struct Answers(Arc<Mutex<HashMap<Asked, HostSettings>>>);
 
 impl Answers {
-    /// What the configuration `file` says about a machine.
+    /// A machine's settings in the configuration `file`.
     ///
     /// # Errors
     /// [`ConfigError::OpenSsh`] if there is no ssh here, or it refuses the file or the name.

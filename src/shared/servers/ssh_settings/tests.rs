@@ -170,7 +170,7 @@ fn a_bastion_is_pinned_by_its_name() {
     let line = "bastion.example.com ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
     assert_eq!(pinned(&ssh, &none, line).unwrap().as_deref(), Some(ED));
     assert_eq!(pinned(&ssh, &none, "").unwrap(), None);
-    // What is written wins.
+    // A configured key wins over the pin.
     let mut written = ssh.clone();
     written.bastion.as_mut().unwrap().host_key = Some(OTHER.to_owned());
     assert_eq!(pinned(&written, &none, line).unwrap().as_deref(), Some(OTHER));
