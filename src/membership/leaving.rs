@@ -174,7 +174,8 @@ pub fn decide(name: &str, fate: Fate, run: &InThisRun<'_>, members: Option<&[Pee
     let healthy = others.iter().filter(|peer| peer.voter && peer.healthy).count();
     // One that is gone had no part in the quorum that confirms the list, and its absence takes nothing from that. A member that can't be
     // asked does not matter then: a member may have joined that the state of this one does not know.
-    let had_a_vote = own.voter && !run.gone.contains(name);
+    // A member that another run left running counts as gone, and still votes.
+    let had_a_vote = own.voter && (own.healthy || !run.gone.contains(name));
     if had_a_vote && healthy < quorum(voters) {
         let given_up = others.iter().any(|peer| peer.voter && peer.given_up);
         if given_up && healthy + usize::from(own.healthy) >= quorum(voters) {
@@ -435,5 +436,28 @@ mod tests {
                 Leaving::Refuse(_) => {}
             }
         }
+    }
+
+    #[test]
+    fn a_voter_that_was_left_running_is_not_removed_at_the_cost_of_the_quorum() {
+        let peer = |name: &str, healthy| Peer {
+            name: name.to_owned(),
+            voter: true,
+            healthy,
+            given_up: false,
+        };
+        let (none, own) = (BTreeSet::new(), BTreeSet::from(["a".to_owned()]));
+        let run = InThisRun {
+            stays: true,
+            leaving: &own,
+            coming: &none,
+            gone: &own,
+            ending: false,
+        };
+        let members = [peer("a", true), peer("b", true), peer("c", false)];
+        assert_eq!(
+            decide("a", Fate::Gone, &run, Some(&members), true),
+            Leaving::Refuse(LeavingRefusal::Quorum { voters: 2, healthy: 1 })
+        );
     }
 }
