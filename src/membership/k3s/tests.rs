@@ -147,3 +147,15 @@ fn the_last_server_that_makes_a_quorum_waits_for_it() {
     assert!(!makes_quorum(3, &[]), "two are not reached");
     assert!(makes_quorum(1, &[]));
 }
+
+#[test]
+fn a_server_that_the_cluster_did_not_reach_does_not_join() {
+    let all = servers(&[
+        ("a", holding(Data::Etcd, false, true)),
+        ("b", Seen::Reached(Holding::default())),
+    ]);
+    assert_eq!(
+        start("id", "b", &all),
+        Start::Refuse("b".to_owned(), K3sRefusal::Unprepared)
+    );
+}
