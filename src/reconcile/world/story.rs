@@ -409,9 +409,12 @@ impl Stage {
         self.has_quorum_of(|_| true)
     }
 
-    /// Whether a quorum runs.
+    /// Whether a quorum runs, and has the present addresses of the others.
     fn lives(&self) -> bool {
-        self.has_quorum_of(Machine::runs)
+        let now = self.world().addresses(&(0..SERVERS).collect());
+        self.has_quorum_of(|machine| {
+            machine.runs() && machine.view.iter().all(|(other, address)| now[other] == *address)
+        })
     }
 
     fn has_quorum_of(&self, counts: impl Fn(&Machine) -> bool) -> bool {
