@@ -22,6 +22,8 @@ pub enum Data {
     Empty,
     /// The data of an etcd member.
     Member,
+    /// The data of a member that k3s has marked as removed.
+    Removed,
     /// Files that don't belong to etcd.
     Other,
 }
@@ -194,7 +196,7 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
     // A permit is consumed before etcd first runs: data beside an unused permit was there before, unless it was made of a snapshot.
     let permitted = observed.permit.as_deref() == Some(desired.token.as_str());
     match observed.data {
-        Data::Other => return Step::Refuse(MemberRefusal::ForeignData),
+        Data::Other | Data::Removed => return Step::Refuse(MemberRefusal::ForeignData),
         Data::Member if observed.token.is_none() && !permitted => return Step::Refuse(MemberRefusal::TokenGone),
         Data::Member if (permitted && !observed.restored) || !ours => return Step::Refuse(MemberRefusal::ForeignData),
         Data::Member | Data::Empty => {}

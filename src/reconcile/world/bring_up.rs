@@ -140,6 +140,7 @@ impl Backend for Member<'_> {
             token: machine.token.map(|token| token.to_string()),
             bare: machine.files.is_none() && machine.log.is_none() && machine.process == Runs::Stopped,
             data: match machine.log {
+                Some(_) if machine.tombstone => Data::Removed,
                 Some(_) => Data::Member,
                 None => Data::Empty,
             },

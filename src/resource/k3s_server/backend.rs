@@ -153,7 +153,9 @@ impl Backend for Reached<'_, '_> {
         } = self.up;
         Observed {
             bare: seen.is_nothing(),
-            data: if seen.has_data || !server.has_etcd() {
+            data: if seen.removed {
+                Data::Removed
+            } else if seen.has_data || !server.has_etcd() {
                 Data::Member
             } else {
                 Data::Empty
