@@ -272,7 +272,8 @@ pub fn start(id: &str, name: &str, servers: &BTreeMap<String, Seen>) -> Start {
     if let Some((other, _)) = reached().find(|(_, holding)| ours(holding) && holding.permit) {
         return Start::Found(other.clone());
     }
-    match reached().find(|(_, holding)| holding.runs) {
+    // In a cluster that was founded, a k3s without data only tries to join.
+    match reached().find(|(_, holding)| holding.runs && known(servers) != Some(true)) {
         Some((other, _)) => Start::Await(other.clone()),
         None => Start::Refuse(name.to_owned(), K3sRefusal::NoPermit),
     }

@@ -34,6 +34,12 @@ impl Stage {
             let all = &(&listed | &wish.servers) | &self.state.members();
             back = self.bring_back(&all, &back).await?;
         }
+        if back != End::Whole && !is_for_the_user(&back) {
+            // `FoundingRefusal::HalfFounded` advises the servers of the state.
+            back = self
+                .bring_back(&self.state.ports().into_keys().collect(), &back)
+                .await?;
+        }
         for (what, wish) in [("brought back", None), ("brought to what is wished", Some(wish))] {
             if wish.is_some() && !once {
                 return Ok(end);
