@@ -195,6 +195,8 @@ impl Backend for Member<'_> {
         {
             let objects = &mut world.histories[log.history].objects;
             objects.insert((log.id, self.plan.server), self.plan.object.clone());
+        } else {
+            world.unrecorded.push(self.plan.object.clone());
         }
     }
 

@@ -38,6 +38,8 @@ pub(super) struct World {
     pub restores: bool,
     /// Whether etcd runs in k3s.
     pub k3s: bool,
+    /// Objects that had no quorum to record their claim. While their server is down, no delete can know of them.
+    pub unrecorded: Vec<Incarnation>,
     /// The processes of the provider that were killed, whose locks end by themselves.
     pub killed: Vec<u32>,
     next_id: Id,
@@ -81,6 +83,7 @@ impl World {
             unfit: BTreeSet::new(),
             restores: false,
             k3s: false,
+            unrecorded: Vec::new(),
             killed: Vec::new(),
             next_id: 1000,
             seen: BTreeMap::new(),

@@ -256,6 +256,7 @@ impl Backend for Leave<'_> {
                 world.violated(violation);
             }
             let owner = world.owners.get(&(survey.history, id, self.server)).cloned();
+            let owner = owner.filter(|owner| !world.unrecorded.contains(owner));
             if survey.own == Some(id) && is_superseded(Some(self.object), owner.as_ref()) {
                 world.violated(format!(
                     "the member of s{} is removed for an object that it does not belong to",

@@ -271,7 +271,9 @@ impl Stage {
         let run = RefCell::new(run);
         // Nothing tells which of two objects is the newer one. Only Terraform's lock of the state keeps two runs from making one each.
         let makes_objects = act.creates_first || act.renamed || self.state.has_deposed();
-        let second = match act.twice && !makes_objects && self.state.has_cluster() {
+        // The same lock keeps two runs from giving a new permit of k3s each.
+        let gives_permit = self.world().k3s && run.borrow().state.is_stranded();
+        let second = match act.twice && !gives_permit && !makes_objects && self.state.has_cluster() {
             true => self
                 .plan(&Replace::default(), act.parallelism, false)
                 .ok()

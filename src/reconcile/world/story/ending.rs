@@ -114,7 +114,7 @@ impl Stage {
                 world.machines[*copy].end(Runs::Stopped);
                 world.machines[*original].log = world.machines[*copy].log.take();
                 world.start(*original)?;
-            } else if !self.state.members().contains(copy) {
+            } else if !self.state.knows(*copy, *original) {
                 let mut world = self.world();
                 world.note("copy moved away");
                 wipe(&mut world, *copy);

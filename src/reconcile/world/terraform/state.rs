@@ -91,6 +91,14 @@ impl State {
         self.members.keys().copied().chain(deposed).collect()
     }
 
+    /// Whether an object of the member on `server` has the `other` server in its cluster. A delete can only ask the servers that its object has.
+    pub(crate) fn knows(&self, server: Server, other: Server) -> bool {
+        let deposed = self.deposed.iter().filter(|(of, _)| *of == server).map(|(_, one)| one);
+        deposed
+            .chain(self.members.get(&server))
+            .any(|one| one.servers.contains(&other))
+    }
+
     /// The deletes of the objects that have successors.
     pub(super) fn deletes_of_deposed(&self) -> impl Iterator<Item = Planned> {
         let deposed = self.deposed.iter();
@@ -107,6 +115,12 @@ impl State {
             .retain(|other, one| *other != server || one.object != *object);
         self.deposed
             .retain(|(other, one)| *other != server || one.object != *object);
+    }
+
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.phase == Phase::Stranded)
     }
 
     pub(crate) fn token(&self) -> Option<u32> {
