@@ -285,9 +285,8 @@ impl Backend for Leave<'_> {
             rest(&mut world, self.server);
         } else {
             take_off(&mut world, self.server);
-            let marks = !world.k3s && *how == Leaving::Remove;
             let machine = &mut world.machines[self.server];
-            machine.founded |= machine.up && marks;
+            machine.founded |= machine.up && *how == Leaving::Remove;
         }
         Ok(())
     }

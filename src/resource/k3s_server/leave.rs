@@ -268,6 +268,11 @@ impl<'a> Leave<'a> {
         let script = match how {
             Leaving::Rest => script.line("rest_k3s \"$cluster\" \"$mode\""),
             Leaving::LeaveRunning => script.line("leave_running \"$cluster\" \"$mode\""),
+            // The cluster lives on, perhaps only on servers that its state does not have. It must not look as if it was never founded.
+            Leaving::Remove => script
+                .set("id", self.server.cluster.id())
+                .line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\"")
+                .line("if [ -d \"$etc\" ]; then write_text \"$etc/founded\" \"$id\"; fi"),
             _ => script.line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\""),
         };
         let output = host.run_checked(&script).await?;
