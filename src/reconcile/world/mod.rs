@@ -31,7 +31,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner};
 
-use story::{Act, End, Fault, Stage, Story, any_story};
+use story::{Act, End, Event, Fault, Stage, Story, any_story};
 
 fn stories() -> u32 {
     let given = std::env::var("WORLD_STORIES").ok();
@@ -89,6 +89,33 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Whole));
         assert_eq!(stage.world.lock().seen["not back from its restart"], 1);
+    }
+}
+
+/// Three of five servers are lost, and the fourth goes down while its member is stopped.
+#[test]
+fn a_recovery_waits_until_all_other_members_are_stopped() {
+    for seed in 0..20 {
+        let founds = Act {
+            parallelism: 5,
+            ..Act::default()
+        };
+        let recovers = Act {
+            event: Some(Event::Disaster(0b111)),
+            faults: vec![(0, Fault::Cut(3))],
+            ..founds.clone()
+        };
+        let story = Story {
+            seed,
+            founders: 5,
+            processes: 1,
+            restored: false,
+            k3s: false,
+            acts: vec![founds, recovers],
+        };
+        let mut stage = Stage::new(&story);
+        assert_eq!(stage.play(&story), Ok(End::Whole));
+        assert_eq!(stage.world.lock().seen["recovered"], 1);
     }
 }
 
