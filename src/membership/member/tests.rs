@@ -383,10 +383,8 @@ fn members_stay_within_one_minor_version() {
         ..permitted()
     };
     let apart = |other| Step::Refuse(MemberRefusal::JoinsApart { minor: 6, other });
-    assert_eq!(
-        next_step(&joins((5, 6)), &desired()),
-        Step::Perform(Operation::AddLearner)
-    );
+    let adds = Step::Perform(Operation::AddLearner);
+    assert_eq!(next_step(&joins((5, 6)), &desired()), adds);
     assert_eq!(
         next_step(&joins((5, 5)), &desired()),
         apart(5),

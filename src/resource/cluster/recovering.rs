@@ -40,6 +40,16 @@ fn model_of(block: &Value) -> Option<RecoveryModel> {
 
 /// Checks what the configuration alone tells.
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
+    let lost = CLUSTER.recovery().lost();
+    if config.known(lost).is_some_and(|names| names.iter().any(Value::is_null)) {
+        return Some(
+            Diagnostic::error(
+                "This can't be recovered",
+                "`lost` has a null. List only names of servers.",
+            )
+            .at(lost),
+        );
+    }
     let model = model_of(config)?;
     let cluster = config.known(CLUSTER.name())?;
     let wrong = |attribute: Field, text: String| {
@@ -390,6 +400,13 @@ mod tests {
         assert_eq!(wrong("a", &["b"], WORDS, &["a"]), at("accept_data_loss"));
         assert_eq!(wrong("a", &["b", "c"], WORDS, &["a", "b"]), at("lost"));
         assert_eq!(wrong("a", &["b", "c"], WORDS, &["d"]), at("survivor"));
+    }
+
+    #[test]
+    fn a_null_among_the_lost_servers_is_refused() {
+        let mut config = block("a", &["b", "c"], WORDS, &["a"]);
+        config.set(CLUSTER.recovery().lost(), vec![Value::Null]);
+        assert!(validate(&config).is_some());
     }
 
     #[test]
