@@ -128,12 +128,19 @@ fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
         on(&lab, "a1", cause)?;
         terraform.refuses(&[words])?;
         on(&lab, "a1", "! id etcd-main")?;
-        if cause.contains("-o ro") {
+        if cause.contains("-o ro") || cause.contains("chattr") {
             terraform.destroy()?;
         }
         on(&lab, "a1", cure)?;
     }
     terraform.apply()?;
+
+    let restart = "systemctl reset-failed ssh; systemctl restart ssh";
+    let harden = "printf 'DisableForwarding yes\nMaxSessions 2\n' >/etc/ssh/sshd_config.d/0.conf";
+    on(&lab, "a1", &format!("{harden}; {restart}"))?;
+    let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
+    ensure!(planned.contains("could not be reached over SSH"), "{planned}");
+    on(&lab, "a1", &format!("rm /etc/ssh/sshd_config.d/0.conf; {restart}"))?;
 
     // This sha256sum never reports one file.
     lab.write_file(

@@ -107,6 +107,9 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
     terraform.write("main.tf", &three.render())?;
     terraform.apply()?;
     terraform.nothing_to_do()?;
+    terraform.write("main.tf", &three.clone().server("b1", "ssh_link", "false").render())?;
+    terraform.refuses(&["would lock itself out"])?;
+    terraform.write("main.tf", &three.render())?;
 
     // A stopped link is drift.
     lab.exec("b1", "systemctl disable --now etcd-link-c1@main")?.ok()?;

@@ -209,7 +209,8 @@ async fn a_mistake_on_this_machine_is_not_tried_again() {
     let server = Sshd::start("");
     add_key_with_passphrase(&server, "locked", "ed25519", "open sesame");
     std::fs::write(server.path("putty"), "PuTTY-User-Key-File-3: ssh-ed25519\n").expect("written");
-    for (file, words) in [("locked", "passphrase"), ("putty", "puttygen"), ("user.pub", "agent:")] {
+    let public = std::env::var_os("SSH_AUTH_SOCK").map_or("is a public key", |_| "agent:");
+    for (file, words) in [("locked", "passphrase"), ("putty", "puttygen"), ("user.pub", public)] {
         let ssh: SshConfig = from_value(&Value::object([
             ("private_key_file", server.path(file).display().to_string().into()),
             ("host_key_checking", "accept_new".into()),

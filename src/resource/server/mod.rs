@@ -318,11 +318,8 @@ fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
         ));
     }
     if !facts.has_tunnels {
-        diagnostics.push(Diagnostic::error(
-            format!("etcd on server {} could not be reached over SSH", server.name),
-            "Its SSH server forwards no connections. Then the provider needs bash there, and `MaxSessions 4` or more. Nothing was changed. Provide both, or \
-             write `AllowTcpForwarding local` into its sshd_config.",
-        ));
+        let (summary, advice) = without_tunnels(&server.name);
+        diagnostics.push(Diagnostic::error(summary, format!("Nothing was changed. {advice}")));
     }
     match &facts.init_system {
         InitSystem::Other(name) => diagnostics.push(Diagnostic::error(
@@ -364,6 +361,30 @@ fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
         cause = next.source();
     }
     text
+}
+
+/// Refuses a plan that ends the link through which Terraform reaches the server. No later apply could bring it back.
+fn refuse_lockout(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let near_end =
+        |block| model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_near_end());
+    let port = near_end(prior)??;
+    let uses_it = planned.known(SERVER.ssh().port()) == Some(port.into())
+        && matches!(planned.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
+    let detail = format!(
+        "`ssh` reaches the server through its link, at port {port}. This change closes that port. Nothing was changed. Put `ssh_link`, \
+         `outbound_only` and `peer_port` back as they were. To change them, first give `ssh` another way to the server."
+    );
+    (uses_it && near_end(planned)? != Some(port))
+        .then(|| Diagnostic::error("Terraform would lock itself out", detail).at(SERVER.ssh_link()))
+}
+
+/// The summary and the advice for a server whose SSH server allows no way to etcd.
+fn without_tunnels(server: &str) -> (String, &'static str) {
+    (
+        format!("etcd on server {server} could not be reached over SSH"),
+        "Its SSH server forwards no connections. Then the provider needs bash there, and `MaxSessions 4` or more. Provide both, or write \
+         `AllowTcpForwarding local` into its sshd_config. Do that before the next apply.",
+    )
 }
 
 #[async_trait]
@@ -423,10 +444,10 @@ impl Resource for ServerResource {
             );
         }
         PlanResponse {
+            diagnostics: refuse_lockout(&request.prior, &planned).into_iter().collect(),
             planned,
             requires_replace: Vec::new(),
             private: request.private,
-            diagnostics: Diagnostics::new(),
         }
     }
 
@@ -434,7 +455,14 @@ impl Resource for ServerResource {
         let mut diagnostics = Diagnostics::new();
         let state = match from_value::<ServerModel>(&request.state) {
             Ok(server) => match self.look(&server).await {
-                Ok(observed) => observed.into_state(request.state, &server),
+                Ok(observed) => {
+                    // An error would also stop the plan that removes this server.
+                    if !observed.facts.has_tunnels {
+                        let (summary, advice) = without_tunnels(&server.name);
+                        diagnostics.push(Diagnostic::warning(summary, advice));
+                    }
+                    observed.into_state(request.state, &server)
+                }
                 Err(found) => {
                     diagnostics.append(found);
                     request.state

@@ -171,7 +171,13 @@ fn with_agent(
     };
     let (agent, identities) = match identities() {
         Ok(found) => found,
-        Err(error) => return vec![Attempt::Unusable(format!("agent: {}", error.message()))],
+        Err(error) => {
+            let hint = only.map_or(
+                "",
+                |_| ". If `private_key_file` is a public key (.pub), give the private key, or start an agent",
+            );
+            return vec![Attempt::Unusable(format!("agent: {}{hint}", error.message()))];
+        }
     };
     let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.is(blob)));
     let offered: Vec<_> = identities.iter().filter(|identity| is_meant(identity.blob())).collect();
