@@ -111,8 +111,10 @@ impl fmt::Display for K3sRefusal {
                  holds data, so it has no cluster to join. Its data may be the last copy, and was not changed. Bring the other servers back. If \
                  they are gone, restore a snapshot with k3s",
             ),
-Self::Unprepared => f.write_str(
-"does not have the addresses of its cluster yet, so k3s was not started. Apply again, without `-target`: etcd_k3s_cluster writes them first"),
+            Self::Unprepared => f.write_str(
+                "does not have the addresses of its cluster yet, so k3s was not started. Apply again, without `-target`: etcd_k3s_cluster \
+                 writes them first",
+            ),
             Self::NoPermit => f.write_str(
                 "finds no server of its cluster that holds data, and the right to found it is used up. If the cluster has never run, apply again. \
                  Then etcd_k3s_cluster gives the right again, if all servers are empty. If the cluster has run, its data is gone. Restore a \

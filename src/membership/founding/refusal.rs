@@ -49,7 +49,7 @@ pub(crate) fn port_taken(port: u16, process: &str) -> String {
 impl fmt::Display for FoundingRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-FoundingRefusal::K3s(why) => why.fmt(f),
+            FoundingRefusal::K3s(why) => why.fmt(f),
             FoundingRefusal::Unreached(why) => write!(f, "could not be observed: {why}"),
             FoundingRefusal::HoldsData(directory) => write!(
                 f,

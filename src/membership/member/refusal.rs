@@ -103,7 +103,7 @@ impl MemberRefusal {
 impl fmt::Display for MemberRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-MemberRefusal::K3s(why) => why.fmt(f),
+            MemberRefusal::K3s(why) => why.fmt(f),
             MemberRefusal::ForeignData => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move them to another place, and apply again",
             ),

@@ -38,6 +38,18 @@ fn stories() -> u32 {
     given.and_then(|number| number.parse().ok()).unwrap_or(2000)
 }
 
+/// A story of a new etcd cluster, in one process.
+fn story(seed: u64, founders: usize, acts: Vec<Act>) -> Story {
+    Story {
+        seed,
+        founders,
+        processes: 1,
+        restored: false,
+        k3s: false,
+        acts,
+    }
+}
+
 #[test]
 fn no_story_ends_badly() {
     let config = Config {
@@ -79,12 +91,8 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
             ..founds.clone()
         };
         let story = Story {
-            seed,
-            founders: 5,
-            processes: 1,
-            restored: false,
             k3s: seed % 2 == 0,
-            acts: vec![founds, rolls],
+            ..story(seed, 5, vec![founds, rolls])
         };
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Whole));
@@ -105,14 +113,7 @@ fn a_recovery_waits_until_all_other_members_are_stopped() {
             faults: vec![(0, Fault::Cut(3))],
             ..founds.clone()
         };
-        let story = Story {
-            seed,
-            founders: 5,
-            processes: 1,
-            restored: false,
-            k3s: false,
-            acts: vec![founds, recovers],
-        };
+        let story = story(seed, 5, vec![founds, recovers]);
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Whole));
         assert_eq!(stage.world.lock().seen["recovered"], 1);
@@ -136,13 +137,10 @@ fn a_member_is_not_removed_for_the_object_before_it() {
             faults: vec![(0, Fault::Down(1))],
             ..Act::default()
         };
-        let story = Story {
-            seed: step.into(),
-            founders: 3,
-            processes: 1,
-            restored: false,
-            k3s: false,
-            acts: vec![
+        let story = story(
+            step.into(),
+            3,
+            vec![
                 Act {
                     parallelism: 3,
                     ..Act::default()
@@ -150,7 +148,7 @@ fn a_member_is_not_removed_for_the_object_before_it() {
                 replaces,
                 goes_on,
             ],
-        };
+        );
         let mut stage = Stage::new(&story);
         if let Err(violation) = stage.play(&story) {
             panic!("killed at {step}: {violation}\n{}", Stage::told(&story));
@@ -179,14 +177,7 @@ fn members_go_on_in_a_block_with_another_name() {
             renamed: true,
             ..founds.clone()
         };
-        let story = Story {
-            seed: seed as u64,
-            founders: 3,
-            processes: 1,
-            restored: false,
-            k3s: false,
-            acts: vec![founds, renames],
-        };
+        let story = story(seed as u64, 3, vec![founds, renames]);
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Whole), "{}", Stage::told(&story));
         let seen = std::mem::take(&mut stage.world.lock().seen);

@@ -1,5 +1,6 @@
 //! `etcd_server`: one machine that is reached over SSH. Touches nothing on it.
 
+mod checks;
 mod import;
 
 use std::net::IpAddr;
@@ -25,6 +26,7 @@ use crate::shared::schema::server::{SERVER, arguments};
 use crate::shared::servers::blind::Unseen;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::shared::servers::ssh_settings::ShownKeys;
+use checks::{check, refuse_lockout, without_tunnels};
 
 /// How long a machine may take to appear, by default.
 const CREATE: Duration = Duration::from_secs(300);
@@ -32,9 +34,6 @@ const CREATE: Duration = Duration::from_secs(300);
 const KNOWN: Duration = Duration::from_secs(60);
 /// How long a refresh waits for a machine that does not answer.
 const READ: Duration = Duration::from_secs(20);
-
-/// `systemd-run --collect` came with this version (systemd's NEWS).
-const OLDEST_SYSTEMD: u32 = 236;
 
 attributes! {
     /// The attributes that `etcd_server` has next to the arguments of every server.
@@ -287,57 +286,6 @@ fn is_global(address: &IpAddr) -> bool {
     }
 }
 
-/// The checks that need the machine's facts.
-fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
-    let mut diagnostics = Diagnostics::new();
-    let private: Option<IpAddr> = server.private_address.parse().ok();
-    if private.is_some_and(|address| !facts.addresses.contains(&address)) {
-        let found: Vec<String> = facts.addresses.iter().map(ToString::to_string).collect();
-        diagnostics.push(
-            Diagnostic::error(
-                format!(
-                    "Server {} does not have the address {}",
-                    server.name, server.private_address
-                ),
-                format!(
-                    "None of its interfaces has it. Its addresses are: {}. Either private_address is wrong, or the SSH \
-                     connection leads to another machine.",
-                    found.join(", ")
-                ),
-            )
-            .at(SERVER.private_address()),
-        );
-    }
-    if let InitSystem::Systemd {
-        version: version @ 1..OLDEST_SYSTEMD,
-    } = facts.init_system
-    {
-        diagnostics.push(Diagnostic::error(
-            format!("The systemd of server {} is too old", server.name),
-            format!("It has version {version}, and the provider needs {OLDEST_SYSTEMD} or later. Nothing was changed. Use a newer system, such as RHEL 8, Amazon Linux 2023 or Debian 12."),
-        ));
-    }
-    if !facts.has_tunnels {
-        let (summary, advice) = without_tunnels(&server.name);
-        diagnostics.push(Diagnostic::error(summary, format!("Nothing was changed. {advice}")));
-    }
-    match &facts.init_system {
-        InitSystem::Other(name) => diagnostics.push(Diagnostic::error(
-            format!("Server {} runs neither systemd nor OpenRC", server.name),
-            format!("Its first process is {name}. Members run as services, so a server needs systemd or OpenRC."),
-        )),
-        InitSystem::OpenRc { lacks } if !lacks.is_empty() => diagnostics.push(Diagnostic::error(
-            format!("Server {} lacks programs", server.name),
-            format!(
-                "Nothing was changed. Install these packages there, and apply again. On Alpine, run: apk add {}",
-                lacks.join(" ")
-            ),
-        )),
-        _ => {}
-    }
-    diagnostics
-}
-
 fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
     let path = match error {
         ConnectionError::Connect(ConnectError::HostKeyChanged { .. } | ConnectError::HostKeyUnknown { .. }) => {
@@ -361,30 +309,6 @@ fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
         cause = next.source();
     }
     text
-}
-
-/// Refuses a plan that ends the link through which Terraform reaches the server. No later apply could bring it back.
-fn refuse_lockout(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let near_end =
-        |block| model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_near_end());
-    let port = near_end(prior)??;
-    let uses_it = planned.known(SERVER.ssh().port()) == Some(port.into())
-        && matches!(planned.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
-    let detail = format!(
-        "`ssh` reaches the server through its link, at port {port}. This change closes that port. Nothing was changed. Put `ssh_link`, \
-         `outbound_only` and `peer_port` back as they were. To change them, first give `ssh` another way to the server."
-    );
-    (uses_it && near_end(planned)? != Some(port))
-        .then(|| Diagnostic::error("Terraform would lock itself out", detail).at(SERVER.ssh_link()))
-}
-
-/// The summary and the advice for a server whose SSH server allows no way to etcd.
-fn without_tunnels(server: &str) -> (String, &'static str) {
-    (
-        format!("etcd on server {server} could not be reached over SSH"),
-        "Its SSH server forwards no connections. Then the provider needs bash there, and `MaxSessions 4` or more. Provide both, or write \
-         `AllowTcpForwarding local` into its sshd_config. Do that before the next apply.",
-    )
 }
 
 #[async_trait]

@@ -1,5 +1,5 @@
-//! Reads a machine's settings from the configuration files of OpenSSH's client. `ssh -G` reads them, so that `Host`, `Match` and `Include` mean here
-//! what they mean to ssh.
+//! Reads a machine's settings from the configuration files of OpenSSH's client. `ssh -G` reads them, so `Host`, `Match` and `Include`
+//! work as in ssh.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
