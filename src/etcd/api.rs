@@ -19,6 +19,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmType, Client, Error, GetOptions, MemberAddOptions};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Endpoint;
 
@@ -162,7 +164,9 @@ impl Api {
             call: "connect".to_owned(),
             waited: timeout,
         };
-        let client = tokio::time::timeout(timeout, connecting).await.map_err(late)??;
+        let client = tokio::time::timeout(timeout, connecting.boxed())
+            .await
+            .map_err(late)??;
         Ok(Self {
             client,
             dialler,
@@ -259,7 +263,7 @@ impl Api {
             .call(
                 "member add --learner",
                 timeout,
-                client.member_add(peer_urls.to_vec(), Some(options)),
+                client.member_add(peer_urls, Some(options)),
             )
             .await?;
         answer.member().map(member_of).ok_or_else(|| ApiError::Rejected {
@@ -339,23 +343,26 @@ impl Api {
             .collect())
     }
 
-    async fn call<T>(
-        &self,
-        call: &str,
+    fn call<'a, T>(
+        &'a self,
+        call: &'a str,
         timeout: Duration,
-        asking: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, ApiError> {
-        match tokio::time::timeout(timeout, asking).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) => Err(errors::of_call(
-                self.member.clone(),
-                call,
-                timeout,
-                &error,
-                &self.dialler.objection,
-            )),
-            Err(_) => Err(self.late(call, timeout)),
-        }
+        asking: impl Future<Output = Result<T, Error>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, ApiError>> {
+        let answer = async move {
+            match tokio::time::timeout(timeout, asking).await {
+                Ok(Ok(answer)) => Ok(answer),
+                Ok(Err(error)) => Err(errors::of_call(
+                    self.member.clone(),
+                    call,
+                    timeout,
+                    &error,
+                    &self.dialler.objection,
+                )),
+                Err(_) => Err(self.late(call, timeout)),
+            }
+        };
+        answer.boxed()
     }
 
     fn late(&self, call: &str, waited: Duration) -> ApiError {

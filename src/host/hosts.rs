@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -93,7 +94,7 @@ impl Hosts {
     /// # Errors
     /// [`ConnectError`]; with `retry` mostly [`ConnectError::GaveUp`] with the reason.
     pub async fn connect(&self, target: &Target, options: ConnectOptions) -> Result<Host, ConnectError> {
-        self.enter(target, options, Role::Destination).await
+        self.enter(target, options, Role::Destination).boxed().await
     }
 
     async fn enter(&self, target: &Target, options: ConnectOptions, role: Role) -> Result<Host, ConnectError> {
@@ -295,7 +296,7 @@ impl Host {
         tracing::info!(server = %self.target, "{}", script.title());
         #[cfg(feature = "acceptance")]
         super::recorded::keep(&self.target, script);
-        let ran = connection.shell.run(script.clone());
+        let ran = connection.shell.run(script.clone()).boxed();
         let output = ran.await.map_err(|error| self.explain(script.title(), error))?;
         match output.fault() {
             None => Ok(output),
@@ -312,7 +313,7 @@ impl Host {
     /// # Errors
     /// [`RunError`]; [`RunError::Failed`] has the last lines that the script wrote.
     pub async fn run_checked(&self, script: &Script) -> Result<Output, RunError> {
-        let output = self.run(script).await?;
+        let output = self.run(script).boxed().await?;
         if output.exit_code == 0 {
             return Ok(output);
         }
@@ -387,9 +388,9 @@ impl Host {
     pub(super) async fn further_link(&self) -> Result<Arc<Link>, ConnectError> {
         let until = Instant::now() + ConnectOptions::default().timeout;
         let fate = Arc::default();
-        let wire = self.hosts.wire(&self.target, &fate, until).await?;
+        let wire = self.hosts.wire(&self.target, &fate, until).boxed().await?;
         let key = Some(self.shown.key.clone());
-        let entered = log_in(&self.target, wire, fate, until, key, true).await;
+        let entered = log_in(&self.target, wire, fate, until, key, true).boxed().await;
         entered.map(|(link, _)| Arc::new(link)).map_err(|refusal| refusal.error)
     }
 
@@ -404,7 +405,7 @@ impl Host {
     async fn connection(&self) -> Result<Connection, ConnectError> {
         let until = Instant::now() + ConnectOptions::default().timeout;
         tokio::select! {
-            connection = self.hosts.attempt(&self.target, &self.slot, until, Role::Destination) => connection,
+            connection = self.hosts.attempt(&self.target, &self.slot, until, Role::Destination).boxed() => connection,
             () = self.hosts.cancelled.cancelled() => Err(ConnectError::Cancelled { server: self.target.to_string() }),
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
+use futures::FutureExt as _;
 use http_body_util::Empty;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -50,7 +51,7 @@ impl Pages {
             Ok(())
         };
         let late = |_| self.late("connect", timeout);
-        tokio::time::timeout(timeout, connecting).await.map_err(late)?
+        tokio::time::timeout(timeout, connecting.boxed()).await.map_err(late)?
     }
 
     /// The text at `path`.
@@ -60,7 +61,7 @@ impl Pages {
     pub async fn get(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
         let call = format!("GET {path}");
         let late = |_| self.late(&call, timeout);
-        tokio::time::timeout(timeout, self.ask(path, &call))
+        tokio::time::timeout(timeout, self.ask(path, &call).boxed())
             .await
             .map_err(late)?
     }

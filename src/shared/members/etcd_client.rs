@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use time::OffsetDateTime;
 use tokio::time::{Instant, sleep, timeout};
@@ -172,7 +173,7 @@ impl<'a> EtcdClient<'a> {
     /// If it does not answer within the time.
     pub async fn to(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {
         self.open_apis(name).elsewhere.ask_from_now();
-        self.connect(name, within).await
+        self.connect(name, within).boxed().await
     }
 
     async fn connect(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {
@@ -219,7 +220,7 @@ impl<'a> EtcdClient<'a> {
                 }
                 Ok::<_, EtcdClientError>(())
             };
-            if connected.await.is_ok() {
+            if connected.boxed().await.is_ok() {
                 return;
             }
             sleep(REDIAL).await;

@@ -4,6 +4,7 @@ use super::connections::{ConnectionError, Connections};
 use crate::host::{FileSpec, Host, RunError};
 use crate::reconcile::clear::{Cause, Failure};
 use crate::shared::model::server::ServerModel;
+use futures::FutureExt as _;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -51,7 +52,7 @@ where
     let work = &work;
     let all = servers.iter().map(|(name, server)| async move {
         let outcome = async {
-            let host = connections.connect(server, within, patient).await?;
+            let host = connections.connect(server, within, patient).boxed().await?;
             Ok(work(name, host).await?)
         };
         (name.clone(), outcome.await)
