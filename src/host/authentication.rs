@@ -8,7 +8,7 @@ use super::known_hosts::{self, HostKey, Known, Verdict};
 use super::link::{Attempt, Fault, Methods, Session, Transport};
 use super::methods;
 use super::said::one_line;
-use super::target::Target;
+use super::target::{Credential, Target};
 use crate::platform::Socket;
 
 const PINNED: &str = "the pinned host key";
@@ -213,30 +213,43 @@ fn authenticate(
         .iter()
         .flat_map(|credential| session.offer(&target.user, credential))
     {
-        asked |= !matches!(attempt, Attempt::Unusable(_));
+        let was_asked = !matches!(attempt, Attempt::Unusable(_));
         match attempt {
             Attempt::In => return Ok(()),
             Attempt::Known(key) => known.push(key),
             Attempt::Refused(why) | Attempt::Unusable(why) => tried.push(why),
+            // sshd ends a connection after `MaxAuthTries` refusals. fail2ban counts that as a refused login too.
+            Attempt::Broken(Fault::Broken(_)) if asked => break,
             Attempt::Broken(fault) => return Err(broken(fault)),
         }
+        asked |= was_asked;
     }
     let methods = session.next_methods(&target.user);
     // With `AuthenticationMethods`, OpenSSH no longer names a method that has succeeded.
-    let verdict = match &methods {
-        Methods::Named(names) if !names.split(',').any(|name| name == "publickey") => {
-            "accepted, but the server asks for a second method"
-        }
-        _ => "refused by the server",
+    let wants_more = matches!(&methods, Methods::Named(names) if !names.split(',').any(|name| name == "publickey"));
+    let verdict = match wants_more {
+        true => "accepted, but the server asks for a second method",
+        false => "refused by the server",
     };
     tried.splice(..0, known.iter().map(|key| format!("{key}: {verdict}")));
     let offered = match methods {
         Methods::NotNeeded => return Ok(()),
         Methods::Named(names) if names.is_empty() => "nothing".to_owned(),
         Methods::Named(names) => one_line(&names),
-        Methods::Closed => "(it closed the connection before saying so)".to_owned(),
+        Methods::Closed => {
+            "(it closed the connection before saying so. If an agent has many keys, name one and set `identities_only`)"
+                .to_owned()
+        }
     };
     let server = target.to_string();
+    let has_password = { target.credentials.iter() }.any(|credential| matches!(credential, Credential::Password(_)));
+    if wants_more && !known.is_empty() && !has_password {
+        let detail = format!(
+            "authentication failed. Tried: {}. The server accepts: {offered}. Set `password` in `ssh` too",
+            tried.join("; ")
+        );
+        return Err(ConnectError::Misconfigured { server, detail });
+    }
     Err(match asked {
         true => ConnectError::Authentication { server, tried, offered },
         false => ConnectError::Unusable { server, tried, offered },

@@ -11,6 +11,8 @@ use super::shell::quote;
 
 /// Connects, says so, and carries bytes until either end is closed. bash alone can connect without a further program.
 const SCRIPT: &str = "exec 3<>\"/dev/tcp/$0/$1\" || exit 1; printf connected:; exec 4<&0; cat <&3 & cat <&4 >&3 & wait -n; kill $(jobs -p)";
+/// A trial that says the same as that script, and connects nowhere.
+const IDLE: &str = "exec bash -c 'printf connected:; read -r'";
 /// The script writes this when it has connected. A login shell may write other text before.
 const CONNECTED: &[u8] = b"connected:";
 /// How much of that is read.
@@ -31,8 +33,14 @@ pub(super) async fn is_possible(link: &Link) -> bool {
     if !matches!(timeout(DIAL, opened).await, Ok(Ok(Err(refusal))) if forwards_none(&refusal)) {
         return true;
     }
-    let sessions = (0..AT_ONCE).map(|_| start(link, "exec bash -c 'printf connected:; read -r'".to_owned()));
+    let sessions = (0..AT_ONCE).map(|_| start(link, IDLE.to_owned()));
     futures::future::join_all(sessions).await.iter().all(Result::is_ok)
+}
+
+/// Whether the machine has refused to forward, and starts no bash either. Silence proves nothing.
+pub(super) async fn is_ruled_out(link: &Link) -> bool {
+    let shell = start(link, IDLE.to_owned());
+    link.forwards_none() && matches!(timeout(DIAL / 2, shell).await, Ok(Err(_))) && link.fate().reason().is_none()
 }
 
 /// Opens one. An error says what the shell said.

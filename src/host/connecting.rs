@@ -208,6 +208,10 @@ pub(super) async fn log_in(
         })?
         // If we ended the connection, our reason says more than libssh2's error.
         .map_err(|error| match fate.ended() {
+            Some(reason) if fate.is_final() => LoginFailure::from(ConnectError::Misconfigured {
+                server: server.clone(),
+                detail: format!("{reason}. Install that program here, or correct the SSH configuration"),
+            }),
             Some(reason) => LoginFailure::from(ConnectError::Broken {
                 server: server.clone(),
                 step: "shaking hands and authenticating",

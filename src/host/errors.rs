@@ -168,6 +168,14 @@ pub enum ConnectError {
         /// The error message.
         detail: String,
     },
+    /// A setting here or there allows no connection, so a retry won't help.
+    #[error("{server}: {detail}")]
+    Misconfigured {
+        /// `user@host:port`.
+        server: String,
+        /// The setting, and how to correct it.
+        detail: String,
+    },
     /// Patience ran out.
     #[error("{reason} (gave up after {attempts} attempts in {}s)", waited.as_secs())]
     GaveUp {
@@ -198,6 +206,7 @@ impl ConnectError {
             | Self::HostKeySource { .. }
             | Self::NothingInCommon { .. }
             | Self::Unusable { .. }
+            | Self::Misconfigured { .. }
             | Self::Authentication { .. } => true,
             Self::Bastion { source, .. } => source.is_refusal(),
             Self::GaveUp { reason, .. } => reason.is_refusal(),
@@ -228,6 +237,7 @@ impl ConnectError {
             | Self::HostKeySource { .. }
             | Self::NothingInCommon { .. }
             | Self::Unusable { .. }
+            | Self::Misconfigured { .. }
             | Self::GaveUp { .. }
             | Self::Cancelled { .. } => false,
         }

@@ -243,6 +243,17 @@ impl Hosts {
             let tunnel = tokio::time::timeout_at(until.min(Instant::now() + DIAL), host.tcp(&target.host, target.port))
                 .await
                 .map_err(|_| refused("no answer in time".to_owned()))?;
+            if let Err(TunnelError::Refused { detail, .. }) = &tunnel
+                && let Ok(connection) = host.connection().await
+                && carried::is_ruled_out(&connection.link).await
+            {
+                return Err(in_bastion(ConnectError::Misconfigured {
+                    server: bastion.to_string(),
+                    detail: format!(
+                        "{detail}. Allow that in its sshd_config (`AllowTcpForwarding local`, `PermitOpen`)"
+                    ),
+                }));
+            }
             let tunnel = tunnel.map_err(|error| match error {
                 TunnelError::Connect(source) => in_bastion(source),
                 TunnelError::Refused { detail, .. } => refused(detail),

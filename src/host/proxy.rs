@@ -24,7 +24,7 @@ const LAST_ERRORS: Duration = Duration::from_millis(200);
 /// The program, its standard input and output being the connection. It ends with this value.
 #[derive(Debug)]
 pub(super) struct Proxy {
-    _child: Child,
+    child: Child,
     input: ChildStdin,
     output: ChildStdout,
     errors: Arc<Mutex<Vec<u8>>>,
@@ -51,7 +51,7 @@ impl Proxy {
         let errors = Arc::default();
         tokio::spawn(listen(child.stderr.take().ok_or_else(missing)?, Arc::clone(&errors)));
         Ok(Self {
-            _child: child,
+            child,
             input,
             output,
             errors,
@@ -60,7 +60,11 @@ impl Proxy {
         })
     }
 
-    fn ended(&self) -> io::Error {
+    fn ended(&mut self) -> io::Error {
+        // The shell's statuses for a program that can't be executed, and for one that is missing (POSIX).
+        if matches!(self.child.try_wait(), Ok(Some(status)) if matches!(status.code(), Some(126 | 127))) {
+            self.fate.note_final();
+        }
         let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
         let said = last_lines(&String::from_utf8_lossy(&errors), 3);
         let said = if said.is_empty() { "it wrote no error" } else { &said };

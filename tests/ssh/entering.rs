@@ -318,11 +318,53 @@ async fn a_key_and_a_password_together() {
     let user = User::create("both", "");
     let mut target = server.target();
     target.user.clone_from(&user.name);
-    let error = connect(&target).await.expect_err("a password is missing").to_string();
+    let error = connect(&target).await.expect_err("a password is missing");
+    assert!(!error.may_pass(), "{error}");
+    let error = error.to_string();
     assert!(
         error.contains("private key: accepted") && error.contains("accepts: password"),
         "{error}"
     );
     target.credentials.push(Credential::Password(Secret::new(PASSWORD)));
     connect(&target).await.expect("both");
+}
+
+#[tokio::test]
+async fn a_login_that_ends_after_too_many_keys_counts_as_refused() {
+    let server = Sshd::start("MaxAuthTries 2");
+    let keys: Vec<_> = (0..6).map(|number| server.path(&format!("wrong{number}"))).collect();
+    keys.iter().for_each(|key| make_key(key, "ed25519", ""));
+    let _agent = Agent::start(server.folder.path(), &keys);
+    let mut target = server.target();
+    target.credentials = vec![Credential::Agent {
+        socket: Some(server.path("agent")),
+        only: None,
+    }];
+    let error = connect(&target).await.expect_err("no key fits");
+    assert!(
+        error.is_refusal() && error.to_string().contains("identities_only"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_bastion_that_leads_nowhere_is_not_tried_again() {
+    let inner = Sshd::start("");
+    let (closed, with_shell) = (
+        Sshd::start("DisableForwarding yes\nForceCommand /bin/false"),
+        Sshd::start("DisableForwarding yes"),
+    );
+    let mut target = inner.target();
+    target.bastion = Some(Box::new(closed.target()));
+    let error = connect(&target).await.expect_err("no way");
+    assert!(
+        !error.may_pass() && error.to_string().contains("AllowTcpForwarding"),
+        "{error}"
+    );
+
+    // A machine behind a bastion with a shell may still be starting.
+    target.bastion = Some(Box::new(with_shell.target()));
+    target.port = free_port();
+    let error = connect(&target).await.expect_err("nothing listens");
+    assert!(error.may_pass(), "{error}");
 }

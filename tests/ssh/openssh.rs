@@ -107,11 +107,8 @@ async fn a_program_carries_the_connection() {
     let server = Sshd::start("");
     let carrier = "bash -c 'exec 3<>/dev/tcp/%h/%p; cat <&3 & exec cat >&3'";
     let configuration = Configuration::new()
-        .host(
-            "cloud",
-            &server,
-            &format!("  HostKeyAlias [127.0.0.1]:{}\n  ProxyCommand {carrier}", server.port),
-        )
+        .host("cloud", &server, &format!("  ProxyCommand {carrier}"))
+        .host("missing", &server, "  ProxyCommand /not/there %h")
         .host(
             "broken",
             &server,
@@ -122,11 +119,26 @@ async fn a_program_carries_the_connection() {
         .expect("connected");
     assert_eq!(says(&host, "echo $((6 * 7))").await, "42");
     let error = connect(&configuration.target("broken").expect("understood")).await;
-    let error = error.expect_err("it ends").to_string();
-    assert!(
-        error.contains("its ProxyCommand ended: the session has expired, log in again"),
-        "{error}"
-    );
+    let error = error.expect_err("it ends");
+    let words = "its ProxyCommand ended: the session has expired, log in again";
+    assert!(error.may_pass() && error.to_string().contains(words), "{error}");
+    let error = connect(&configuration.target("missing").expect("understood")).await;
+    let error = error.expect_err("there is no program");
+    assert!(!error.may_pass() && error.to_string().contains("/not/there"), "{error}");
+}
+
+#[tokio::test]
+async fn the_host_key_is_looked_up_by_its_alias() {
+    let server = Sshd::start("");
+    let configuration =
+        Configuration::new()
+            .host("plain", &server, "")
+            .host("aliased", &server, "  HostKeyAlias other");
+    server.known_hosts("other KEY");
+    for (name, opens) in [("aliased", true), ("plain", false)] {
+        let connected = connect(&configuration.target(name).expect("understood")).await;
+        assert_eq!(connected.is_ok(), opens, "{name}: {:?}", connected.err());
+    }
 }
 
 /// The server trusts an authority and no key.

@@ -23,6 +23,8 @@ const MOST_GROWTH: u64 = 32 << 20;
 pub(crate) struct Fate {
     reason: OnceLock<String>,
     ended: AtomicBool,
+    /// Another connection would end in the same way.
+    is_final: AtomicBool,
     logged_in: AtomicBool,
     /// Bytes that came from the peer, since the login once that is through.
     came: AtomicU64,
@@ -50,6 +52,15 @@ impl Fate {
     pub(crate) fn end(&self, reason: impl Into<String>) {
         self.seal(reason);
         self.ended.store(true, Ordering::Release);
+    }
+
+    /// Notes that another connection would end in the same way.
+    pub(crate) fn note_final(&self) {
+        self.is_final.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_final(&self) -> bool {
+        self.is_final.load(Ordering::Acquire)
     }
 
     /// Whether we ended it, and why.

@@ -123,7 +123,10 @@ impl HostSettings {
                     read.agent = match value {
                         "none" => Agent::None,
                         "SSH_AUTH_SOCK" => Agent::OfSession,
-                        path => Agent::At(with_home(path)),
+                        path => match path.strip_prefix('$').filter(|name| !name.starts_with('{')) {
+                            Some(name) => std::env::var_os(name).map_or(Agent::None, |path| Agent::At(path.into())),
+                            None => Agent::At(with_home(&with_variables(path))),
+                        },
                     }
                 }
                 "userknownhostsfile" | "globalknownhostsfile" => {
@@ -146,7 +149,7 @@ impl HostSettings {
         let files = |files: &[PathBuf]| {
             files
                 .iter()
-                .map(|file| expanded(&file.to_string_lossy()).into())
+                .map(|file| with_variables(&expanded(&file.to_string_lossy())).into())
                 .collect()
         };
         let (keys, certificates) = (files(&read.identity_files), files(&read.certificate_files));
@@ -171,6 +174,12 @@ impl HostSettings {
                 Some('p') => text.push_str(&port),
                 Some('r') => text.push_str(self.user.as_deref().unwrap_or("root")),
                 Some('d') => text.push_str(&with_home("~/").to_string_lossy()),
+                Some('k') => text.push_str(self.known_as.as_deref().unwrap_or(name)),
+                Some('u') => text.extend(
+                    ["USER", "LOGNAME", "USERNAME"]
+                        .into_iter()
+                        .find_map(|name| std::env::var(name).ok()),
+                ),
                 Some('%') | None => text.push('%'),
                 Some(other) => text.extend(['%', other]),
             }
@@ -182,6 +191,18 @@ impl HostSettings {
     pub(super) fn certificates_of<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
         std::iter::once(certificate_beside(key)).chain(self.certificate_files.iter().cloned())
     }
+}
+
+/// Replaces each `${NAME}` in a path by that environment variable. If it is not set, the text stays, and names no file.
+fn with_variables(path: &str) -> String {
+    let mut pieces = path.split("${");
+    let first = pieces.next().unwrap_or_default().to_owned();
+    pieces.fold(first, |text, piece| {
+        let replaced = piece
+            .split_once('}')
+            .and_then(|(name, rest)| Some(std::env::var(name).ok()? + rest));
+        text + &replaced.unwrap_or_else(|| format!("${{{piece}"))
+    })
 }
 
 impl Jump {
@@ -255,6 +276,21 @@ mod tests {
             proxy_command: None,
         };
         assert_eq!(read, wanted);
+    }
+
+    #[test]
+    fn paths_get_their_variables() {
+        let path = std::env::var("PATH").unwrap();
+        let text = "hostkeyalias known\nidentityfile ${PATH}/%k\ncertificatefile ${NOT_SET}/c\nidentityagent $PATH\nproxycommand x ${PATH}";
+        let read = HostSettings::read(text, &asked("inner"));
+        assert_eq!(read.identity_files, [PathBuf::from(format!("{path}/known"))]);
+        assert_eq!(read.certificate_files, [PathBuf::from("${NOT_SET}/c")]);
+        assert_eq!(read.agent, Agent::At(path.into()));
+        assert_eq!(read.proxy_command.as_deref(), Some("x ${PATH}"));
+        assert_eq!(
+            HostSettings::read("identityagent $NOT_SET", &asked("a")).agent,
+            Agent::None
+        );
     }
 
     #[test]
