@@ -3,6 +3,7 @@
 mod clock;
 mod disk;
 mod firewall;
+mod folders;
 mod mtu;
 mod peer_ports;
 mod ports;
@@ -25,6 +26,7 @@ pub const CHECKS: &[Check] = &[
     ports::CHECK,
     clock::CHECK,
     disk::CHECK,
+    folders::CHECK,
     mtu::CHECK,
     round_trips::CHECK,
 ];
@@ -42,7 +44,7 @@ pub struct Check {
 
 /// A script for each new server. It runs in the background of the server's observation, so it costs no round trip.
 pub struct Probe {
-    /// It may use `host/privilege.sh`, and the data directory in `$disk_of`.
+    /// It may use `host/privilege.sh`, `host/places.sh`, and the data directory in `$disk_of`.
     pub script: &'static str,
     /// The function of the script that the server calls.
     pub function: &'static str,
@@ -92,6 +94,8 @@ pub struct Server {
     pub ports_taken: Vec<(u16, String)>,
     /// The disk of its data.
     pub disk: Option<Disk>,
+    /// A folder that the member's user can't enter, with its owner and mode.
+    pub closed_folder: Option<String>,
 }
 
 /// One server dialled another one's peer port.

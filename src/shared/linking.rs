@@ -18,6 +18,7 @@ use crate::shared::model::server::ServerModel;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, StepError, on_each};
+use crate::shared::servers::ports;
 use crate::topology::links::{Links, Traffic, links, relays};
 use crate::topology::{Endpoint, ServerName, Topology};
 use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units};
@@ -34,6 +35,8 @@ pub(crate) struct Linking<'a> {
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     pub traffic: Traffic<'a>,
+    /// If the servers have noted another text, their keys are replaced.
+    pub rotation: Option<&'a str>,
     /// The servers that had links before.
     pub before: BTreeSet<String>,
     pub within: Duration,
@@ -216,12 +219,13 @@ impl Linking<'_> {
     }
 
     async fn keys(&self, host: &Host, switch: bool) -> Result<Keys, RunError> {
-        let generation = self.cluster.tls.as_ref().and_then(|tls| tls.ca_rotation.as_deref());
         let script = Script::new("making keys for links")
             .set("cluster", self.name())
-            .set("generation", format!("({})", generation.unwrap_or_default()))
+            .set("generation", format!("({})", self.rotation.unwrap_or_default()))
             .set("switch", if switch { "yes" } else { "" })
             .line(PRIVILEGE)
+            .set("link_port", self.traffic.port().to_string())
+            .line(ports::SCRIPT)
             .line(KEYS_DUE)
             .line(include_str!("linking/keys.sh"));
         let output = host.run_checked(&script).await?;
@@ -235,6 +239,7 @@ impl Linking<'_> {
             host_key: output.values("host_key").filter_map(public_key).take(2).collect(),
             known,
             selinux: output.value("selinux") == Some("Enforcing"),
+            port_holder: ports::read(&output).pop().map(|(_, process)| process),
             lacks: output.value("lacks").map(said::name),
         })
     }
@@ -376,7 +381,17 @@ impl Linking<'_> {
                 lacks.or_else(|| error.map(|error| format!("{name}: {error}")))
             };
             let heard = || said.get(&(one.keeper.clone(), self.unit_of(one))).cloned();
-            let why = failed(&one.keeper).or_else(|| failed(&one.relay)).or_else(heard);
+            let taken = || {
+                let process = keys.get(&one.relay)?.as_ref().ok()?.port_holder.as_ref()?;
+                Some(format!(
+                    "{process} already has that port on {}. A server takes links of only one cluster",
+                    one.relay
+                ))
+            };
+            let why = failed(&one.keeper)
+                .or_else(|| failed(&one.relay))
+                .or_else(taken)
+                .or_else(heard);
             one.why = format!(
                 "no link: {}",
                 why.unwrap_or_else(|| "it did not come up within 10 s".to_owned())

@@ -72,7 +72,13 @@ fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
         System::CloudInit,
         System::OpenRc,
     ];
-    let traits = [Trait::Hardened, Trait::Busybox, Trait::NoNamespaces, Trait::ReadOnlyUsr];
+    let traits = [
+        Trait::Hardened,
+        Trait::Busybox,
+        Trait::Small,
+        Trait::NoNamespaces,
+        Trait::ReadOnlyUsr,
+    ];
     let kinds = systems
         .map(|system| (system, None))
         .into_iter()
@@ -109,15 +115,44 @@ fn cloud_init_writes_the_names_from_its_template() -> Result<()> {
     let files = || on(&lab, "a1", "cat /etc/hosts /etc/cloud/templates/hosts.*");
     let before = files()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    // Without a member there is no guard that would restore the names.
-    terraform.converge(&Configuration::new(&lab, &["a1"], VERSION)?.members_on(&[]).render())?;
-    on(&lab, "a1", "echo '127.0.0.1 localhost' >/etc/hosts")?;
-    lab.reboot("a1")?;
-    ensure!(hosts_block(&lab, "a1")?.len() == 1, "{}", files()?);
-    terraform.nothing_to_do()?;
-    terraform.destroy()?;
-    ensure!(files()? == before, "{}", files()?);
+    let without_comment = "echo '127.0.0.1 localhost' >/etc/hosts";
+    let by_configuration = format!("{without_comment}; echo 'manage_etc_hosts: true' >>/etc/cloud/cloud.cfg");
+    // First only the comment in the hosts file tells of the template, then only cloud.cfg.
+    for sign in ["true", &by_configuration] {
+        on(&lab, "a1", sign)?;
+        // Without a member there is no guard that would restore the names.
+        terraform.converge(&Configuration::new(&lab, &["a1"], VERSION)?.members_on(&[]).render())?;
+        on(&lab, "a1", without_comment)?;
+        lab.reboot("a1")?;
+        ensure!(hosts_block(&lab, "a1")?.len() == 1, "{sign}: {}", files()?);
+        terraform.nothing_to_do()?;
+        terraform.destroy()?;
+        ensure!(files()? == before, "{sign}: {}", files()?);
+    }
     Ok(())
+}
+
+#[test]
+#[ignore = "each night: tests/slow distributions"]
+fn a_wrong_key_earns_no_penalty_of_openssh() -> Result<()> {
+    let lab = Builder::standard(&prefix("penalties"));
+    let lab = lab.only(&["a1"]).all_with(System::Debian13).up()?;
+    on(&lab, "a1", "sshd -T | grep '^persourcepenalties .*authfail:5'")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.shell("ssh-keygen -q -t ed25519 -N '' -f wrong")?.ok()?;
+    let right = Configuration::new(&lab, &["a1"], VERSION)?.only_servers();
+    terraform.configure(&right.clone().ssh("private_key_file", "\"wrong\"").render())?;
+    terraform.refuses(&["authentication failed"])?;
+    terraform.converge(&right.render())?;
+    let penalties = || on(&lab, "a1", "journalctl -u ssh -o cat | grep 'drop connection' || true");
+    ensure!(penalties()?.is_empty(), "{}", penalties()?);
+
+    // The same server does penalize quick tries.
+    let quick = "for _ in 1 2 3 4 5 6; do
+        ssh -n -F none -i wrong -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null admin@203.0.113.11 true || true
+    done";
+    terraform.shell(quick)?.ok()?;
+    eventually("sshd drops connections", || Ok(!penalties()?.is_empty()))
 }
 
 /// Under qemu, a process shows qemu as its program. So the provider installs the member, and the test then exchanges the program.

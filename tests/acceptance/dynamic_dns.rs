@@ -4,13 +4,13 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab, System};
 
 use crate::configuration::{Configuration, STATUS, quoted};
-use crate::outside::{ctl, dialled, eventually, leftovers, on, one_cluster, to_lead, within};
+use crate::outside::{ctl, dialled, eventually, leftovers, nothing_left, on, one_cluster, to_lead, within};
 use crate::prefix;
 use crate::serving::Serving;
 use crate::terraform::{PROVIDER, Terraform};
@@ -18,8 +18,10 @@ use crate::writer::Writer;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const HOME: &str = "home.example.net";
+/// Another name for the same address.
+const ALIAS: &str = "alias.example.net";
 
-/// A DNS server on the controller that knows one name.
+/// A DNS server on the controller that knows one address.
 fn dns(lab: &Lab, address: Ipv4Addr) -> Result<Serving> {
     let serving = Serving::start(lab.controller("dnsmasq").args([
         "--keep-in-foreground",
@@ -30,7 +32,7 @@ fn dns(lab: &Lab, address: Ipv4Addr) -> Result<Serving> {
         "--no-hosts",
         "--bind-interfaces",
         &format!("--listen-address={}", lab.controller_address()),
-        &format!("--host-record={HOME},{address}"),
+        &format!("--host-record={HOME},{ALIAS},{address}"),
     ]))?;
     eventually("DNS has the address", || {
         Ok(on(lab, "a1", &format!("getent ahostsv4 {HOME} || true"))?.contains(&address.to_string()))
@@ -67,6 +69,28 @@ fn a_cluster_finds_a_server_again_whose_address_has_changed() -> Result<()> {
 #[ignore = "each night: tests/slow rare-cases"]
 fn names_are_looked_up_under_openrc() -> Result<()> {
     changes_its_address(Builder::standard(&prefix("dynamic-rc")).system("a2", System::OpenRc))
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn two_names_with_one_address_are_refused() -> Result<()> {
+    let lab = Builder::standard(&prefix("one-address")).only(&HOSTS).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let folder = tempfile::tempdir()?;
+    ask_it(&lab, &terraform, folder.path())?;
+    let address = |host| lab.public_address(host)?.context("no address");
+    let _serving = dns(&lab, address("a1")?)?;
+    let mut configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?;
+    for (host, name) in [("a1", HOME), ("a2", ALIAS)] {
+        configuration = configuration.server(host, "public_address", quoted(name)).server(
+            host,
+            "ssh",
+            format!("{{ host = \"{}\" }}", address(host)?),
+        );
+    }
+    terraform.configure(&configuration.render())?;
+    terraform.refuses(&["a1 answers there", &format!("let {ALIAS}:2380 lead to a2")])?;
+    nothing_left(&lab)
 }
 
 fn changes_its_address(lab: Builder) -> Result<()> {
@@ -117,11 +141,13 @@ fn changes_its_address(lab: Builder) -> Result<()> {
         }
         Ok(read && by_address)
     };
+    let began = Instant::now();
     within(
         "the cluster is whole at the new address",
         Duration::from_secs(60),
         whole,
     )?;
+    eprintln!("whole at the new address after {:.1?}", began.elapsed());
     writer.stop()?.nothing_lost()?;
     ensure!(one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
     terraform.nothing_to_do()?;

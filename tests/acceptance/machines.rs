@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Builder, Trait, cache_folder};
 
 use crate::configuration::{Configuration, quoted};
-use crate::outside::{nothing_left, on, one_cluster};
+use crate::outside::{eventually, nothing_left, on, one_cluster};
 use crate::prefix;
 use crate::scaling::VERSION;
 use crate::terraform::Terraform;
@@ -69,6 +69,50 @@ fn a_container_a_read_only_usr_and_selinux() -> Result<()> {
 
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
+fn programs_avoid_noexec_and_outlast_a_new_usr() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = Builder::standard(&prefix("new-usr")).only(&hosts).up()?;
+    on(&lab, "a1", "mount -t tmpfs -o noexec,mode=755 tmpfs /usr/local/lib")?;
+    lab.give("b1", Trait::ReadOnlyUsr)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let programs = quoted(&cache_folder().join("etcd").join(VERSION).display().to_string());
+    let two = Configuration::new(&lab, &hosts, VERSION)?.member("binary", format!("{{ upload = {programs} }}"));
+    terraform.converge(&two.render())?;
+    let cluster = one_cluster(&lab, &hosts)?;
+
+    // An update of such a system replaces all of /usr, and restarts the machine.
+    on(&lab, "b1", "umount -l /usr; rm -rf /usr/local")?;
+    for host in hosts {
+        lab.reboot(host)?;
+        eventually("etcd runs", || {
+            Ok(lab.exec(host, "pgrep -f ^/opt/etcd-releases/")?.success())
+        })?;
+    }
+    eventually("both are back", || Ok(one_cluster(&lab, &hosts)? == cluster))?;
+    terraform.nothing_to_do()?;
+    terraform.destroy()?;
+    nothing_left(&lab)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn the_machines_own_ssh_configuration_counts_too() -> Result<()> {
+    let lab = Builder::standard(&prefix("ssh-config")).only(&["a1"]).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let one = Configuration::new(&lab, &["a1"], VERSION)?
+        .only_servers()
+        .ssh("config_file", quoted("~/.ssh/config"))
+        .server("a1", "ssh", "{ host = \"only-in-the-global-file\" }");
+    terraform.configure(&one.render())?;
+    terraform.write("global", "Host only-in-the-global-file\n  HostName 203.0.113.11\n")?;
+    let apply = "mount --bind global /etc/ssh/ssh_config && terraform apply -auto-approve -input=false";
+    terraform.shell(&format!("unshare --mount sh -c '{apply}'"))?.ok()?;
+    ensure!(terraform.attributes("etcd_server.a1")?["init_system"] == "systemd");
+    Ok(())
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
 fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
     let lab = Builder::standard(&prefix("obstacles")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -84,6 +128,10 @@ fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
         &format!("cp -r /opt/etcd/{VERSION} /srv/etcd; mount --bind /srv /srv"),
     )?;
     terraform.configure(&at("/srv/etcd")?)?;
+    on(&lab, "a1", "install -d -m 700 /etc/etcd /etc/etcd/other")?;
+    terraform.refuses(&["Nothing was changed on any server", "/etc/etcd (root:root, mode 700)"])?;
+    nothing_left(&lab)?;
+    on(&lab, "a1", "rm -r /etc/etcd")?;
     for (cause, words, cure) in [
         (
             "printf 'DisableForwarding yes\nMaxSessions 1\n' >/etc/ssh/sshd_config.d/0.conf; systemctl restart ssh",
@@ -138,8 +186,12 @@ fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
     let restart = "systemctl reset-failed ssh; systemctl restart ssh";
     let harden = "printf 'DisableForwarding yes\nMaxSessions 2\n' >/etc/ssh/sshd_config.d/0.conf";
     on(&lab, "a1", &format!("{harden}; {restart}"))?;
-    let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
-    ensure!(planned.contains("could not be reached over SSH"), "{planned}");
+    let planned = terraform.run(&["plan", "-input=false", "-no-color"])?;
+    let said = planned.stdout + &planned.stderr;
+    ensure!(
+        planned.code == 1 && said.matches("a1 could not be reached over SSH").count() == 1 && !said.contains("by hand"),
+        "{said}"
+    );
     on(&lab, "a1", &format!("rm /etc/ssh/sshd_config.d/0.conf; {restart}"))?;
 
     // This sha256sum never reports one file.

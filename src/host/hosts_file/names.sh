@@ -19,15 +19,16 @@ names_hold() {
     exit 1
   fi
   if [ "$1" != /etc/hosts ] || [ "$readable" != 0 ] || ! command -v getent >/dev/null 2>&1; then return 0; fi
-  # On a machine with IPv6 alone, getent hides loopback addresses of IPv4.
+  # Links have loopback addresses of IPv4. On a machine with IPv6 alone, getent hides these, even if it is asked for the address itself.
   # shellcheck disable=SC2016,SC2046 # for the other shell; addresses and names
   wrong=$(without_root 65534 65534 '' 60 sh -c '
     while [ $# -gt 0 ]; do
       found=$(getent ahosts "$2")
       found=${found%% *}
+      case $1 in 127.*) if ! getent ahosts "$1" | grep -q ^127; then found=$1; fi ;; esac
       if [ "$found" != "$1" ]; then echo "$2 has ${found:-no address}, and not $1"; exit; fi
       shift 2
-    done' sh $(printf '%s\n' "$2" | awk '!/^(#|127\.)/ { print $1, $2 }')) || wrong='a name was not found within 60 s'
+    done' sh $(printf '%s\n' "$2" | awk '!/^#/ { print $1, $2 }')) || wrong='a name was not found within 60 s'
   if [ -n "$wrong" ]; then
     echo "programs on this server do not use $1: $wrong. /etc/nsswitch.conf has $(grep '^hosts:' /etc/nsswitch.conf 2>/dev/null || echo 'no line hosts:'). Write \"files\" as the first word behind hosts:" >&2
     exit 1

@@ -4,7 +4,8 @@ sandbox_trial() { systemd-run --quiet --collect --wait "$@" /bin/true >/dev/null
 # shellcheck disable=SC2086 # lists
 sandbox_omits() {
   omitted='' init_kept=/run/terraform-provider-etcd.sandbox
-  if [ ! -e /run/systemd/container ]; then return 0; fi
+  # A guest of OpenVZ may lack systemd's file. Its host has /proc/bc too.
+  if [ ! -e /run/systemd/container ] && { [ ! -d /proc/vz ] || [ -d /proc/bc ]; }; then return 0; fi
   if [ -f "$init_kept" ] && read -r omitted <"$init_kept"; then return 0; fi
   init_all='-pExecPaths=/usr -pInaccessiblePaths=/root -pNoExecPaths=/etc -pPrivateDevices=yes -pPrivateTmp=yes -pProtectControlGroups=yes
     -pProtectHome=yes -pProtectHostname=yes -pProtectKernelLogs=yes -pProtectKernelModules=yes -pProtectKernelTunables=yes

@@ -1,8 +1,9 @@
 //! The firewall on a server that others can't reach, and the commands that open it.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::{Findings, Outcome};
+use super::{Findings, Outcome, Pair};
 
 /// A program that filters a server's incoming connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +39,16 @@ impl Firewall {
         }
     }
 
-    fn command(&self, source: IpAddr, port: u16) -> String {
+    /// Without a source, it opens the port for all.
+    fn command(&self, source: Option<IpAddr>, port: u16) -> String {
+        let Some(source) = source else {
+            return match self {
+                Self::Firewalld => format!("firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload"),
+                Self::Ufw => format!("ufw allow {port}/tcp"),
+                Self::Iptables => format!("iptables -I INPUT -p tcp --dport {port} -j ACCEPT"),
+                Self::Nftables(chain) => format!("nft insert rule {chain} tcp dport {port} accept"),
+            };
+        };
         let (version, ip) = if source.is_ipv4() { (4, "ip") } else { (6, "ip6") };
         match self {
             Self::Firewalld => format!(
@@ -52,27 +62,48 @@ impl Firewall {
     }
 }
 
+impl Pair {
+    /// The connection that a firewall may have stopped: from which server, to which server, and the port.
+    pub fn stopped(&self) -> Option<(&str, &str, u16)> {
+        match &self.outcome {
+            Outcome::Closed(_) if !self.linked => Some((&self.from, &self.to, self.port)),
+            Outcome::Unlinked {
+                keeper, relay, port, ..
+            } => Some((keeper, relay, *port)),
+            _ => None,
+        }
+    }
+
+    /// A single source is the private address of a server in another network. Its public address is unknown, or changes.
+    fn source(&self) -> Option<IpAddr> {
+        match self.expected_sources.as_slice() {
+            [first, _, ..] => Some(*first),
+            _ => None,
+        }
+    }
+}
+
 /// The connections that a server's firewall may have stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filtered {
     server: String,
     firewall: Firewall,
-    flows: Vec<(IpAddr, u16)>,
+    flows: BTreeSet<(Option<IpAddr>, u16)>,
 }
 
 pub(super) fn filtered(findings: &Findings) -> Vec<Filtered> {
+    let source = |from: &str, to: &str| {
+        let pair = findings.pairs.iter().find(|pair| pair.from == from && pair.to == to);
+        pair.and_then(Pair::source)
+    };
     let each = findings.firewalls.iter().map(|(server, firewall)| {
-        let closed = findings
-            .pairs
-            .iter()
-            .filter(|pair| pair.to == *server && !pair.linked && matches!(pair.outcome, Outcome::Closed(_)));
-        // A single source is the private address of a server in another network, whose public address changes.
-        let known = closed.filter(|pair| pair.expected_sources.len() > 1);
+        let stopped = findings.pairs.iter().filter_map(Pair::stopped);
         Filtered {
             server: server.clone(),
             firewall: firewall.clone(),
-            flows: known
-                .filter_map(|pair| Some((*pair.expected_sources.first()?, pair.port)))
+            flows: stopped
+                .filter(|(_, to, _)| to == server)
+                .map(|(from, to, port)| (source(from, to), port))
                 .collect(),
         }
     });
@@ -94,6 +125,13 @@ impl std::fmt::Display for Filtered {
         )?;
         for (source, port) in &self.flows {
             writeln!(f, "  {}", self.firewall.command(*source, *port))?;
+        }
+        if self.flows.iter().any(|(source, _)| source.is_none()) {
+            writeln!(
+                f,
+                "\nA command without a source opens the port for all addresses, since a server connects from an unknown one. Only the cluster's \
+                 own keys are accepted there."
+            )?;
         }
         if !lasts {
             writeln!(f, "\nAlso add this to the rules that the server loads at boot.")?;

@@ -86,6 +86,7 @@ impl Clear for Former<'_> {
             cluster,
             topology,
             traffic: Traffic::Peers,
+            rotation: None,
             before: BTreeSet::new(),
             within: self.within,
         };

@@ -17,7 +17,7 @@ use crate::membership::whereabouts::Misplaced;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
 use crate::reconcile::establish::{self, Backend, Change, Fleet, Kind, Permit};
-use crate::shared::linking::{Down, Linking, linked, note};
+use crate::shared::linking::{Down, Linking, linked};
 use crate::shared::members::etcd_client::{EtcdClient, Lent};
 use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::members::turn::take_lock;
@@ -54,6 +54,11 @@ pub(super) struct Look {
     leaving: Each<Observation>,
 }
 
+/// The keys of links are replaced together with the certificate authorities.
+fn ca_rotation(cluster: &ClusterModel) -> Option<&str> {
+    cluster.tls.as_ref()?.ca_rotation.as_deref()
+}
+
 impl<'a> Establishing<'a> {
     pub(super) fn new(
         connections: &'a Connections,
@@ -69,6 +74,7 @@ impl<'a> Establishing<'a> {
                 cluster,
                 topology,
                 traffic: Traffic::Peers,
+                rotation: ca_rotation(cluster),
                 before: before.unwrap_or_default(),
                 within,
             },
@@ -134,6 +140,7 @@ impl<'a> Establishing<'a> {
             let former = Linking {
                 cluster: &before.cluster,
                 topology: &before.topology,
+                rotation: ca_rotation(&before.cluster),
                 before: linked(self.topology),
                 ..self.linking
             };
@@ -256,8 +263,7 @@ impl Backend for Establishing<'_> {
     async fn preflight(&self, look: &Look, fresh: &BTreeSet<String>) -> Findings {
         let started = Instant::now();
         let down = self.link().await;
-        let mut findings = self.preflight.run(&look.staying, fresh, self.within).await;
-        note(down, &mut findings);
+        let findings = self.preflight.run(&look.staying, fresh, down, self.within).await;
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::debug!(millis, servers = self.cluster.servers.len(), "preflight");
         findings

@@ -13,11 +13,12 @@ pub use reading::checked;
 use reading::{only_dialled, probed};
 
 use super::observation::Observation;
-use crate::host::{Output, PRIVILEGE, RunError, Script};
+use crate::host::{Output, PLACES, PRIVILEGE, RunError, Script};
 use crate::membership::preflight::{
     CHECKS, Findings, Firewall, Outcome, PORTS, Pair, Server, Severity, Verdict, table,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::shared::linking::{self, Down};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::ownership::random::random_text;
 use crate::shared::schema::cluster::CLUSTER;
@@ -88,7 +89,8 @@ impl<'a> Preflight<'a> {
                     "disk_of",
                     data.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster())),
                 )
-                .line(PRIVILEGE);
+                .line(PRIVILEGE)
+                .line(PLACES);
             for probe in probes {
                 let call = format!("if is_free; then {} & fi", probe.function);
                 script = script.line(probe.script).line(call);
@@ -122,7 +124,13 @@ impl<'a> Preflight<'a> {
     }
 
     /// Dials all pairs that one of the servers is part of that are `fresh`, and have nothing of a member yet.
-    pub async fn run(&self, observed: &Each<Observation>, fresh: &BTreeSet<String>, within: Duration) -> Findings {
+    pub(super) async fn run(
+        &self,
+        observed: &Each<Observation>,
+        fresh: &BTreeSet<String>,
+        down: &[Down],
+        within: Duration,
+    ) -> Findings {
         let names = CHECKS.iter().map(|check| check.name);
         let mut findings = Findings {
             switched_off: names.filter(|name| !self.checks.is_on(name)).collect(),
@@ -182,6 +190,7 @@ impl<'a> Preflight<'a> {
             }
         }
         findings.settle_round_trips();
+        linking::note(down, &mut findings);
         findings.firewalls = self.firewalls(&findings.pairs, within).await;
         findings
     }
@@ -189,11 +198,7 @@ impl<'a> Preflight<'a> {
     /// Asks only servers that others did not reach. So a good preflight has no further round trip.
     async fn firewalls(&self, pairs: &[Pair], within: Duration) -> BTreeMap<String, Firewall> {
         let mut servers = self.cluster.servers.clone();
-        servers.retain(|name, _| {
-            pairs
-                .iter()
-                .any(|pair| pair.to == *name && matches!(pair.outcome, Outcome::Closed(_)))
-        });
+        servers.retain(|name, _| pairs.iter().filter_map(Pair::stopped).any(|(_, to, _)| to == name));
         let script = &Script::new("looking for a firewall")
             .timeout(ENDING)
             .line(include_str!("preflight/firewall.sh"));

@@ -23,6 +23,7 @@ impl WholeResource {
             cluster: &self.etcd,
             topology: &self.topology,
             traffic: self.translation.as_ref()?.traffic(),
+            rotation: self.cluster.link_key_rotation.as_deref(),
             before: before.map_or_else(BTreeSet::new, |before| linked(&before.topology)),
             within,
         })

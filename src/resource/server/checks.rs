@@ -8,9 +8,10 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::model::server::{self as model, ServerModel};
 use crate::shared::schema::server::SERVER;
+use crate::shared::servers::blind::without_tunnels;
 
-/// `systemd-run --collect` came with this version (systemd's NEWS).
-const OLDEST_SYSTEMD: u32 = 236;
+/// The units filter system calls by the group `@system-service`, which came with this version (systemd's NEWS).
+const OLDEST_SYSTEMD: u32 = 239;
 
 /// The checks that need the machine's facts.
 pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
@@ -43,8 +44,7 @@ pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
         ));
     }
     if !facts.has_tunnels {
-        let (summary, advice) = without_tunnels(&server.name);
-        diagnostics.push(Diagnostic::error(summary, format!("Nothing was changed. {advice}")));
+        diagnostics.push(without_tunnels(&server.name));
     }
     match &facts.init_system {
         InitSystem::Other(name) => diagnostics.push(Diagnostic::error(
@@ -76,13 +76,4 @@ pub(super) fn refuse_lockout(prior: &Value, planned: &Value) -> Option<Diagnosti
     );
     (uses_it && near_end(planned)? != Some(port))
         .then(|| Diagnostic::error("Terraform would lock itself out", detail).at(SERVER.ssh_link()))
-}
-
-/// The summary and the advice for a server whose SSH server allows no way to etcd.
-pub(super) fn without_tunnels(server: &str) -> (String, &'static str) {
-    (
-        format!("etcd on server {server} could not be reached over SSH"),
-        "Its SSH server forwards no connections. Then the provider needs bash there, and `MaxSessions 4` or more. Provide both, or write \
-         `AllowTcpForwarding local` into its sshd_config. Do that before the next apply.",
-    )
 }

@@ -24,9 +24,9 @@ use crate::shared::model::server::ServerModel;
 use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::shared::schema::server::{SERVER, arguments};
 use crate::shared::servers::blind::Unseen;
-use crate::shared::servers::connections::{ConnectionError, Connections};
+use crate::shared::servers::connections::{ConnectionError, Connections, Denied};
 use crate::shared::servers::ssh_settings::ShownKeys;
-use checks::{check, refuse_lockout, without_tunnels};
+use checks::{check, refuse_lockout};
 
 /// How long a machine may take to appear, by default.
 const CREATE: Duration = Duration::from_secs(300);
@@ -380,10 +380,9 @@ impl Resource for ServerResource {
         let state = match from_value::<ServerModel>(&request.state) {
             Ok(server) => match self.look(&server).await {
                 Ok(observed) => {
-                    // An error would also stop the plan that removes this server.
+                    // The cluster's plan fails for it. An error here would also stop the plan that removes this server.
                     if !observed.facts.has_tunnels {
-                        let (summary, advice) = without_tunnels(&server.name);
-                        diagnostics.push(Diagnostic::warning(summary, advice));
+                        self.connections.note_refusal(&server, Denied::Tunnels);
                     }
                     observed.into_state(request.state, &server)
                 }

@@ -21,6 +21,8 @@ pub(super) struct Keys {
     /// By the names of servers: whose keys it lets in, and which host keys it believes.
     pub known: BTreeMap<(Kind, String), Vec<String>>,
     pub lacks: Option<String>,
+    /// Another process that listens at the port for links.
+    pub port_holder: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

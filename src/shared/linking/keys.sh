@@ -1,6 +1,6 @@
 # The user that keeps links on this server, and its keys. Answers `key` and `host_key` (public), what is let in and believed already, or `lacks` (a
-# program). Given: cluster, generation (another text has the keys replaced), switch (whether all servers accept the next keys). Needs host/privilege.sh
-# and keys_due.sh.
+# program). Given: cluster, link_port, generation (another text has the keys replaced), switch (whether all servers accept the next keys). Needs
+# host/privilege.sh, ports.sh and keys_due.sh.
 links=/etc/etcd-links/$cluster
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 for program in ssh sshd ssh-keygen; do
@@ -44,6 +44,7 @@ for kind in key host_key; do
   done
 done
 write_text "$links/generation" "$generation"
+if ! service_runs "etcd-links@$cluster.service"; then report_ports "$link_port" 0; fi
 tell selinux "$(getenforce 2>/dev/null)"
 ssh_port=$(sshd -T 2>/dev/null | sed -n 's/^port //p' | head -n 1)
 write_text "$links/ssh-port" "${ssh_port:-22}"

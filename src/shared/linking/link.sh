@@ -33,7 +33,13 @@ reach() {
   }
 }
 case $1 in
-  serve) exec "$(command -v sshd)" -D -e -f "$here/sshd_config" ;;
+  serve)
+    # OpenSSH 9.8 blocks an address after failed logins. Behind carrier-grade NAT, a stranger shares the address of a member.
+    set -- -f "$here/sshd_config"
+    lenient='-oPerSourcePenalties=no'
+    if sshd -t "$lenient" "$@" 2>/dev/null; then set -- "$lenient" "$@"; fi
+    exec "$(command -v sshd)" -D -e "$@"
+    ;;
   keep) connect -R "$2${3:++$3:$(cat "$here/ssh-port")}" ;;
   reach)
     shift

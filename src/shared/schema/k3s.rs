@@ -40,6 +40,8 @@ attributes! {
         join_ports: Vec<u16>,
         /// The service that starts after the addresses are set at boot. Default: `k3s.service`.
         pub service: Option<String> [default("k3s.service")],
+        /// Any text, such as a date. Another text replaces the keys of the links to servers that are `outbound_only`.
+        pub link_key_rotation: Option<String>,
         /// The cluster's random ID.
         pub id: Option<String> [computed, use_state],
         deletion_protection: bool [like(CLUSTER.deletion_protection().attribute())],

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::connections::{ConnectionError, Connections};
+use super::connections::{ConnectionError, Connections, Denied};
 use super::each::StepError;
 use crate::host::RunError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
@@ -34,7 +34,7 @@ impl<'a> Unseen<'a> {
             (StepError::Connections(error), _) => return self.explain(error),
             // Without root the provider can do no more than without a login.
             (StepError::Run(RunError::Root { .. }), Some(server)) => {
-                self.connections.note_refusal(server, error.to_string())
+                self.connections.note_refusal(server, Denied::Access(error.to_string()))
             }
             _ => {}
         }
@@ -96,10 +96,22 @@ pub fn refuse_refusing(
             return None;
         }
         let model = from_value::<ServerModel>(&before.unknown_as_null()).ok()?;
-        let error = connections.refused_by(&model)?;
-        connections.says_refusal_first(&model).then(|| refusal(name, &error))
+        let denied = connections.refused_by(&model)?;
+        connections.says_refusal_first(&model).then(|| match denied {
+            Denied::Access(error) => refusal(name, &error),
+            Denied::Tunnels => without_tunnels(name),
+        })
     });
     refusing.collect()
+}
+
+/// The error for a server whose SSH server allows no connection to etcd.
+pub fn without_tunnels(name: &str) -> Diagnostic {
+    Diagnostic::error(
+        format!("etcd on server {name} could not be reached over SSH"),
+        "Its SSH server forwards no connections. Then the provider needs bash there, and `MaxSessions 4` or more. Nothing was changed. Provide \
+         both, or write `AllowTcpForwarding local` into its sshd_config. Then run the command again.",
+    )
 }
 
 fn refusal(name: &str, error: &str) -> Diagnostic {

@@ -42,6 +42,15 @@ enum Saying {
     Refusing(Target),
 }
 
+/// The reason why a server that answers can't be used.
+#[derive(Clone, Debug)]
+pub enum Denied {
+    /// The login, the host key or becoming root failed with this error.
+    Access(String),
+    /// Its SSH server allows no connection to etcd.
+    Tunnels,
+}
+
 struct Configured {
     ssh: SshConfig,
     authorities: BTreeMap<String, AuthorityKeys>,
@@ -52,7 +61,7 @@ struct Configured {
     reached: Mutex<HashMap<Target, Host>>,
     unreached: Unreached,
     /// Why servers answered and refused us, or why we must refuse them, by their targets without pinned keys.
-    refusing: Mutex<HashMap<Target, String>>,
+    refusing: Mutex<HashMap<Target, Denied>>,
     shared_options: SharedOptions,
     /// The clusters of the plan that is being made, by their kind.
     clusters: Mutex<HashMap<&'static str, Clusters>>,
@@ -211,7 +220,7 @@ impl Connections {
         let host = connected.inspect_err(|error| {
             configured.unreached.note(&shared, error);
             if error.is_refusal() {
-                refusing().insert(shared.clone(), error.to_string());
+                refusing().insert(shared.clone(), Denied::Access(error.to_string()));
             }
         })?;
         refusing().remove(&shared);
@@ -220,19 +229,19 @@ impl Connections {
     }
 
     /// Why this server, asked in this run, answered and refused us, or is one that we must refuse.
-    pub fn refused_by(&self, server: &ServerModel) -> Option<String> {
+    pub fn refused_by(&self, server: &ServerModel) -> Option<Denied> {
         self.refusing(server, |refusing, target| refusing.get(&target).cloned())?
     }
 
-    /// The server let us log in, and refused to let us become root.
-    pub fn note_refusal(&self, server: &ServerModel, why: String) {
+    /// The server let us log in, and refused something that each change needs.
+    pub fn note_refusal(&self, server: &ServerModel, why: Denied) {
         self.refusing(server, |refusing, target| refusing.insert(target, why));
     }
 
     fn refusing<T>(
         &self,
         server: &ServerModel,
-        use_them: impl FnOnce(&mut HashMap<Target, String>, Target) -> T,
+        use_them: impl FnOnce(&mut HashMap<Target, Denied>, Target) -> T,
     ) -> Option<T> {
         let configured = self.configured().ok()?;
         let own = server.ssh.clone().unwrap_or_default();

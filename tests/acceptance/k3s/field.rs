@@ -61,6 +61,18 @@ fn k3s_servers_at_two_homes() -> Result<()> {
             .converge(&of(&all)?.render())?
             .contains("Services of server b1 are stopped")
     );
+    let keys = || {
+        all.iter()
+            .map(|host| on(&lab, host, "cat /etc/etcd-links/k3s_main/key"))
+            .collect::<Result<Vec<_>>>()
+    };
+    let before = keys()?;
+    terraform.converge(&of(&all)?.cluster("link_key_rotation", quoted("stolen")).render())?;
+    ensure!(
+        keys()?.iter().all(|key| !before.contains(key)),
+        "a key of a link has stayed"
+    );
+    becomes_one_cluster(&lab, &all)?;
     terraform.converge(
         &of(&THREE)?
             .server("install", format!("{{ host_path = {NEXT:?} }}"))

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use etcd_lab::System;
+
 use super::*;
 use crate::configuration::STATUS;
 use crate::outside::{nothing_left, to_lead};
@@ -90,6 +92,7 @@ fn two_homes_outlast_their_lines() -> Result<()> {
 fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
     let lab = Builder::standard(&prefix("link-keys"))
         .only(&["a1"])
+        .system("a1", System::Debian13)
         .host(home("b1", "B", 11))
         .host(office())
         .up()?;
@@ -123,7 +126,8 @@ fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
             .converge(&three.render())?
             .contains("for links are to be replaced")
     );
-    thief("id", "Permission denied")?;
+    // With its default penalties, this OpenSSH would block the home's address after three or four tries.
+    (0..6).try_for_each(|_| thief("id", "Permission denied"))?;
     steal()?;
     terraform.write(
         "main.tf",
@@ -132,5 +136,38 @@ fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
     terraform.apply()?;
     thief("id", "Permission denied")?;
     writer.stop()?.nothing_lost()?;
+    one_cluster(&lab, &lab.hosts()).map(drop)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_relay_with_a_firewall_and_without_its_hosts_file_is_named() -> Result<()> {
+    let lab = Builder::standard(&prefix("relay"))
+        .only(&["a1"])
+        .host(home("b1", "B", 11))
+        .up()?;
+    let firewall = "nft add table inet own; nft 'add chain inet own input { type filter hook input priority 0; policy drop; }'
+        for rule in 'iif lo' 'ct state established,related' 'tcp dport 22'; do nft add rule inet own input $rule accept; done";
+    on(&lab, "a1", firewall)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let ssh = format!("{{ host = \"{}\" }}", lab.public_address("b1")?.context("no address")?);
+    let two = cluster(&lab, &lab.hosts(), &["b1"])?.without("b1", "public_address");
+    terraform.configure(&two.server("b1", "ssh", ssh).render())?;
+    let said = terraform.complaints()?.remove(0).text;
+    let commands: Vec<&str> = said.lines().filter(|line| line.starts_with("  nft ")).collect();
+    ensure!(commands.len() == 2, "one for links and one for peers: {said}");
+    on(&lab, "a1", &commands.join("\n"))?;
+
+    on(&lab, "a1", "systemd-run --quiet --unit=other nc -lk 2382")?;
+    terraform.refuses(&["already has that port on a1"])?;
+    on(&lab, "a1", "systemctl stop other")?;
+
+    // This getent knows all names but that of the link.
+    let getent = b"#!/bin/sh\ncase $2 in b1.*) exit 2 ;; esac\nexec /usr/bin/getent \"$@\"\n";
+    lab.write_file("a1", "/usr/local/bin/getent", getent)?;
+    on(&lab, "a1", "chmod 755 /usr/local/bin/getent")?;
+    terraform.refuses(&["b1.main.etcd.internal has no address, and not 127.0.0.1"])?;
+    on(&lab, "a1", "rm /usr/local/bin/getent")?;
+    terraform.apply()?;
     one_cluster(&lab, &lab.hosts()).map(drop)
 }

@@ -15,6 +15,8 @@ pub enum Trait {
     NoNamespaces,
     /// As on Flatcar. It lasts until the next boot.
     ReadOnlyUsr,
+    /// A minimal image: no bash, perl, gzip, curl or network tools, and one megabyte in `/tmp`. The limit lasts until the next boot.
+    Small,
 }
 
 impl Lab {
@@ -34,6 +36,8 @@ impl Lab {
             }
             Trait::NoNamespaces => "rm -rf /run/systemd/unit-root; : >/run/systemd/unit-root",
             Trait::ReadOnlyUsr => "rm -rf /usr/local/lib; mount --bind -o ro /usr /usr",
+            Trait::Small => "sed -i 's,:/bin/bash$,:/bin/sh,' /etc/passwd; mount -t tmpfs -o size=1m tmpfs /tmp
+                for program in bash perl gzip curl ss ip nc nft ping; do rm -f /usr/bin/$program /usr/sbin/$program; done",
         };
         self.exec(host, &format!("set -e; {script}"))?.ok().map(drop)
     }

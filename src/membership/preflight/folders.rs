@@ -1,0 +1,24 @@
+//! The member's user can enter the folder of its configuration. The member itself checks the folders of its data and its program.
+
+use super::{Check, Judge, Probe, Server, Severity, Verdict};
+
+pub(super) const CHECK: Check = Check {
+    name: "folders",
+    description: "Whether the member's user has to be able to enter `/etc/etcd`. Default: true.",
+    probe: Some(Probe {
+        script: include_str!("folders.sh"),
+        function: "try_folders",
+        parse: |answers, server| server.closed_folder = answers.one("closed_folder").map(str::to_owned),
+    }),
+    judge: Judge::EachServer(judge),
+};
+
+fn judge(name: &str, server: &Server, verdict: &mut Verdict) {
+    if let Some(folder) = &server.closed_folder {
+        let text = format!(
+            "{name}: the member's user can't enter {folder}. If no other program needs it closed, run there: \
+             chown root:root /etc/etcd && chmod o+x /etc/etcd"
+        );
+        verdict.note(Severity::Error, text);
+    }
+}
