@@ -137,31 +137,34 @@ fn rooms_use_only_what_they_may() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The rooms keep all other kinds of blocks from the resources' code.
+/// The rooms keep the kinds of blocks from each other's code. This test adds the scripts, and the blocks of one kind.
 #[test]
-fn no_block_uses_the_code_or_the_scripts_of_a_resource() {
+fn no_block_uses_the_code_or_the_scripts_of_another() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&src, &mut files);
     files.retain(|file| !file.ends_with("src/provider.rs") && !file.ends_with("resource/tests.rs"));
-    let folders = std::fs::read_dir(src.join("resource"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
     let mut wrong = Vec::new();
-    for folder in folders.filter(|path| path.is_dir()) {
-        let name = folder.file_name().unwrap().to_string_lossy();
-        for file in files.iter().filter(|file| !file.starts_with(&folder)) {
-            let text = std::fs::read_to_string(file).unwrap();
-            let mut marks = vec![format!("../resource/{name}/"), format!("crate::resource::{name}")];
-            if file.starts_with(src.join("resource")) {
-                marks.extend([
-                    format!("../{name}/"),
-                    format!("super::{name}::"),
-                    "resource::{".to_owned(),
-                ]);
+    for room in ["resource", "data_source", "action", "ephemeral", "list"] {
+        for entry in std::fs::read_dir(src.join(room)).unwrap() {
+            let block = entry.unwrap().path().with_extension("");
+            let name = block.file_name().unwrap().to_string_lossy();
+            // `site` is no block: it has the code that all actions share.
+            if name == "mod" || name == "site" {
+                continue;
             }
-            marks.retain(|mark| text.contains(mark));
-            wrong.extend(marks.iter().map(|mark| format!("{}: {mark}", file.display())));
+            for file in files.iter().filter(|file| !file.with_extension("").starts_with(&block)) {
+                let text = std::fs::read_to_string(file).unwrap();
+                let mut marks = vec![format!("../{room}/{name}"), format!("crate::{room}::{name}")];
+                if file.starts_with(src.join(room)) {
+                    marks.extend([format!("../{name}/"), format!("{room}::{{")]);
+                    // In a block's folder, `super` is that block.
+                    let is_root = file.parent() == Some(&src.join(room)) || file.ends_with("mod.rs");
+                    marks.push(format!("{}::{name}::", if is_root { "super" } else { "super::super" }));
+                }
+                marks.retain(|mark| text.contains(mark));
+                wrong.extend(marks.iter().map(|mark| format!("{}: {mark}", file.display())));
+            }
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

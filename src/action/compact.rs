@@ -42,7 +42,7 @@ impl Compact {
         let site = Site::of(&self.connections, config)?;
         let wish = wish(config)?;
         let etcd_client = site.etcd_client().await?;
-        let seen = site.survey(&etcd_client, "").await?;
+        let seen = site.survey(&etcd_client).await?;
         let current = seen.api.revision(QUESTION).await;
         let current = current.map_err(|error| site.trouble("can't be asked", format!("{error}.")))?;
         let refused = |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(attribute(wish));

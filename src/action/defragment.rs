@@ -1,20 +1,18 @@
 //! `etcd_defragment`: every member's database is written again without its free space, one after the other, the leader last.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::move_leader::hand_to;
-use super::site::{self, SITE, Site, members, name_of, size};
+use super::site::{self, Members, SITE, Site, members, name_of, size};
 use crate::etcd::api::Status;
-use crate::membership::upkeep::{Next, defragment, successor};
+use crate::membership::upkeep::Member;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::shared::members::etcd_client::EtcdClient;
+use crate::reconcile::upkeep::defragment::{Backend, defragment};
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::connections::Connections;
 
@@ -31,81 +29,51 @@ impl Defragment {
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
         let site = Site::of(&self.connections, config)?;
-        let wanted = site.wanted(config);
-        let etcd_client = site.etcd_client().await?;
-        let (mut done, mut moved, mut won) = (BTreeSet::new(), false, 0);
-        loop {
-            if self.connections.stopped() {
-                return Err(site.stopped().into());
-            }
-            let (turn, seen) = site.turn(&etcd_client, "").await?;
-            let members = members(&seen);
-            let next = defragment(&members, seen.leader, &wanted, &done, moved);
-            let outcome = match next {
-                Next::Done => {
-                    turn.end().await;
-                    progress.say(format!("{} freed on {} members", size(won), done.len()));
-                    return Ok(());
-                }
-                Next::Refuse(why) => Err(site.trouble("was not defragmented further", format!("{why}."))),
-                Next::MoveLeader(_) => {
-                    moved = true;
-                    lead_elsewhere(&site, &etcd_client, &seen, progress).await;
-                    Ok(())
-                }
-                Next::Defragment(id) => {
-                    done.insert(id);
-                    one(&site, &etcd_client, &seen, id, progress)
-                        .await
-                        .map(|space| won = u64::saturating_add(won, space))
-                }
-            };
-            // Others may have theirs between two members.
-            turn.end().await;
-            outcome?;
+        let backend = site.members(progress).await?;
+        let freed = defragment(&backend, &backend.session, &site.wanted(config), &backend.limits).await;
+        let freed = freed.map_err(|obstacle| site.explain(obstacle))?;
+        let bytes = freed.iter().copied().fold(0, u64::saturating_add);
+        progress.say(format!("{} freed on {} members", size(bytes), freed.len()));
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Backend for Members<'_> {
+    fn members(&self, survey: &Survey) -> (Vec<Member>, u64) {
+        (members(survey), survey.leader)
+    }
+
+    async fn hand_to(&self, survey: &Survey, id: u64) {
+        match self.transfer_leadership(survey, id).await {
+            Ok(()) => self.progress.say(format!("{} leads now", name_of(survey, id))),
+            Err(error) => tracing::debug!(error = error.detail, "the leader could not be moved"),
         }
     }
-}
 
-/// A leader that works on its database lets everybody wait. Where it goes on leading that is longer, and nothing worse.
-async fn lead_elsewhere(site: &Site<'_>, etcd_client: &EtcdClient<'_>, seen: &Survey, progress: &Progress) {
-    let Ok(Some(id)) = successor(&members(seen), seen.leader, None) else {
-        return;
-    };
-    match hand_to(site, etcd_client, seen, id).await {
-        Ok(()) => progress.say(format!("{} leads now", name_of(seen, id))),
-        Err(error) => tracing::debug!(error = error.detail, "the leader could not be moved"),
+    async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {
+        let (site, etcd_client, progress) = (self.site, &self.etcd_client, self.progress);
+        let name = name_of(seen, id);
+        let failed = |why: String| site.trouble("was not defragmented", format!("The member on {name}: {why}."));
+        let api = etcd_client
+            .to(&name, QUESTION)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        let before = api.status(QUESTION).await.map_err(|error| failed(error.to_string()))?;
+        progress.say(format!(
+            "{name}: {}, of which {} are in use",
+            size(before.db_size.unwrap_or(0)),
+            size(before.db_size_in_use.unwrap_or(0))
+        ));
+        api.defragment(site.remaining())
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        let after = serves_again(site, &api, &before).await.map_err(failed)?;
+        let now = after.db_size.unwrap_or(0);
+        let won = before.db_size.unwrap_or(0).saturating_sub(now);
+        progress.say(format!("{name}: {} now, {} freed", size(now), size(won)));
+        Ok(won)
     }
-}
-
-/// Defragments a member, and waits until it serves again. Says how many bytes were won.
-async fn one(
-    site: &Site<'_>,
-    etcd_client: &EtcdClient<'_>,
-    seen: &Survey,
-    id: u64,
-    progress: &Progress,
-) -> Result<u64, Diagnostic> {
-    let name = name_of(seen, id);
-    let failed = |why: String| site.trouble("was not defragmented", format!("The member on {name}: {why}."));
-    let api = etcd_client
-        .to(&name, QUESTION)
-        .await
-        .map_err(|error| failed(error.to_string()))?;
-    let before = api.status(QUESTION).await.map_err(|error| failed(error.to_string()))?;
-    progress.say(format!(
-        "{name}: {}, of which {} are in use",
-        size(before.db_size.unwrap_or(0)),
-        size(before.db_size_in_use.unwrap_or(0))
-    ));
-    api.defragment(site.remaining())
-        .await
-        .map_err(|error| failed(error.to_string()))?;
-    let after = serves_again(site, &api, &before).await.map_err(failed)?;
-    let now = after.db_size.unwrap_or(0);
-    let won = before.db_size.unwrap_or(0).saturating_sub(now);
-    progress.say(format!("{name}: {} now, {} freed", size(now), size(won)));
-    Ok(won)
 }
 
 /// Waits until the member takes part in its quorum again, and has applied what was committed before.

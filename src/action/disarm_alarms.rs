@@ -38,7 +38,7 @@ impl DisarmAlarms {
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
         let site = Site::of(&self.connections, config)?;
         let etcd_client = site.etcd_client().await?;
-        let seen = site.survey(&etcd_client, "").await?;
+        let seen = site.survey(&etcd_client).await?;
         let asked = |error: &dyn std::fmt::Display| site.trouble("can't be asked", format!("{error}."));
         let alarms = seen.api.alarms(QUESTION).await.map_err(|error| asked(&error))?;
         if alarms.is_empty() {

@@ -1,4 +1,4 @@
-# What start.sh is to be told to restart a member as it is. Given: cluster, token.
+# Sets the variables with which start.sh restarts a member unchanged. Given: cluster, token.
 etc=/etc/etcd/$cluster
 there=$(cat "$etc/token" 2>/dev/null || true)
 if [ "$there" != "$token" ]; then

@@ -1,21 +1,28 @@
 //! The cluster that an action works on, and what was seen of it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tokio::time::Instant;
 
 use crate::etcd::api::Status;
+use crate::etcd::lock::Lock;
 use crate::etcd::version::Version;
 use crate::membership::upkeep::{Member, Says};
+use crate::plugin::block::Progress;
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
+use crate::reconcile::limits::Limits;
+use crate::reconcile::session::Session;
+use crate::reconcile::upkeep::{self, Obstacle};
 use crate::shared::members::borrowing::borrow;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{QUESTION, Survey, survey_as};
-use crate::shared::members::turn::{Turn, take_lock};
+use crate::shared::members::turn::take_lock;
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::timeouts;
@@ -25,6 +32,8 @@ use crate::topology::Topology;
 
 /// How long an action may take.
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the new leader may take to show.
+const SHOWS: Duration = Duration::from_secs(30);
 
 attributes! {
     /// The attributes that actions share. Private keys have no place in `cluster`, so Terraform drops them.
@@ -114,52 +123,48 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If there is no quorum.
-    pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>, own: &str) -> Result<Survey, Diagnostic> {
-        survey_as(etcd_client, own, None, &self.topology).await.ok_or_else(|| {
-            let detail = "No member of a quorum answers, so nothing was changed. `data \"etcd_cluster_status\"` shows the state of each member.";
-            self.trouble("has no quorum", detail)
+    pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>) -> Result<Survey, Diagnostic> {
+        let survey = survey_as(etcd_client, "", None, &self.topology).await;
+        survey.ok_or_else(|| self.explain(Obstacle::NoQuorum))
+    }
+
+    /// Connects to the members, for the loops of [`upkeep`].
+    ///
+    /// # Errors
+    /// If no server was reached.
+    pub(super) async fn members<'s>(&'s self, progress: &'s Progress) -> Result<Members<'s>, Diagnostic> {
+        Ok(Members {
+            site: self,
+            etcd_client: self.etcd_client().await?,
+            session: self.connections.session(self.model.token()),
+            limits: self.connections.limits(self.deadline).map_err(|_| self.stopped())?,
+            progress,
         })
     }
 
-    /// Takes the turn and surveys the members. No other call restarts or removes a member until the turn ends.
-    ///
-    /// # Errors
-    /// If there is no quorum, or the turn does not come in time.
-    pub(super) async fn turn(&self, etcd_client: &EtcdClient<'_>, own: &str) -> Result<(Turn, Survey), Diagnostic> {
-        let stopped = self.connections.pause(self.remaining() + QUESTION);
-        tokio::select! {
-            turn = self.take_turn(etcd_client, own) => turn,
-            _ = stopped => Err(self.stopped()),
+    /// The error for an action that ended early.
+    pub(super) fn explain(&self, obstacle: Obstacle<Diagnostic>) -> Diagnostic {
+        match obstacle {
+            Obstacle::NoQuorum => self.trouble(
+                "has no quorum",
+                "No member of a quorum answers, so nothing was changed. `data \"etcd_cluster_status\"` shows the state of each member.",
+            ),
+            Obstacle::Late(error) => self.busy(&error),
+            Obstacle::Stopped => self.stopped(),
+            Obstacle::Refused(name, refusal) => self.trouble("was not restarted further", format!("The member on {name}: {refusal}.")),
+            Obstacle::Unfinished(name) => {
+                let detail = format!(
+                    "An earlier change of the cluster was cut off. Finish it before {name} is restarted: run `terraform apply`, then this action."
+                );
+                self.trouble("was not restarted further", detail)
+            }
+            Obstacle::Unsafe(why) => self.trouble("was not defragmented further", format!("{why}.")),
+            Obstacle::Step(error) => error,
         }
     }
 
-    async fn take_turn(&self, etcd_client: &EtcdClient<'_>, own: &str) -> Result<(Turn, Survey), Diagnostic> {
-        let late =
-            |error: &dyn std::fmt::Display| self.trouble("is being changed", format!("Nothing was done: {error}."));
-        let mut turn = Turn::take(&self.connections.session(self.model.token()), self.deadline)
-            .await
-            .map_err(|error| late(&error))?;
-        let seen = match self.survey(etcd_client, own).await {
-            Ok(seen) => seen,
-            Err(error) => {
-                turn.end().await;
-                return Err(error);
-            }
-        };
-        let locked = turn.lock(take_lock(&seen, self.deadline)).await;
-        // A survey from before the lock is stale.
-        let seen = match locked {
-            Ok(true) => self.survey(etcd_client, own).await,
-            Ok(false) => Ok(seen),
-            Err(error) => Err(late(&error)),
-        };
-        match seen {
-            Ok(seen) => Ok((turn, seen)),
-            Err(error) => {
-                turn.end().await;
-                Err(error)
-            }
-        }
+    fn busy(&self, error: &dyn std::fmt::Display) -> Diagnostic {
+        self.trouble("is being changed", format!("Nothing was done: {error}."))
     }
 
     /// The servers that are named in `servers`, or all.
@@ -186,6 +191,74 @@ impl<'a> Site<'a> {
             "was left in the middle",
             "Stopped on request. Completed steps stay. Invoke the action again.",
         )
+    }
+}
+
+/// The members of the cluster, as the backend of [`upkeep`]. Each action adds its own operations.
+pub(super) struct Members<'a> {
+    pub site: &'a Site<'a>,
+    pub etcd_client: EtcdClient<'a>,
+    pub session: Arc<Session>,
+    pub limits: Limits,
+    pub progress: &'a Progress,
+}
+
+#[async_trait]
+impl upkeep::Backend for Members<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = Diagnostic;
+
+    async fn survey(&self, own: Option<&str>) -> Option<Survey> {
+        survey_as(&self.etcd_client, own.unwrap_or_default(), None, &self.site.topology).await
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
+        take_lock(survey, limits.deadline)
+            .await
+            .map_err(|error| self.site.busy(&error))
+    }
+}
+
+impl Members<'_> {
+    /// Hands the leadership to this member, and waits until it has it.
+    pub(super) async fn transfer_leadership(&self, seen: &Survey, id: u64) -> Result<(), Diagnostic> {
+        let (site, etcd_client) = (self.site, &self.etcd_client);
+        let (from, name) = (name_of(seen, seen.leader), name_of(seen, id));
+        let failed = |why: String| {
+            site.trouble(
+                "has its old leader",
+                format!("{from} did not hand over to {name}: {why}."),
+            )
+        };
+        // Only the leader accepts the request.
+        let leading = etcd_client
+            .to(&from, QUESTION)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        // The request may time out and still succeed. So only the status counts.
+        let asked = leading.move_leader(id, QUESTION).await;
+        let successor = etcd_client
+            .to(&name, QUESTION)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        let until = site.deadline.min(Instant::now() + SHOWS);
+        loop {
+            let status = successor.status(QUESTION).await;
+            if status.as_ref().is_ok_and(|status| status.leader == id) {
+                return Ok(());
+            }
+            if let Err(error) = &asked
+                && Instant::now() + Duration::from_secs(1) >= until
+            {
+                return Err(failed(error.to_string()));
+            }
+            if Instant::now() >= until {
+                return Err(failed("it does not lead yet".to_owned()));
+            }
+            let waited = site.connections.pause(Duration::from_millis(100)).await;
+            waited.map_err(|_| site.stopped())?;
+        }
     }
 }
 

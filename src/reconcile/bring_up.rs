@@ -16,15 +16,13 @@ use tokio::time::Instant;
 
 pub use backend::{Backend, Links};
 
-use super::limits::{Limits, Waited};
+use super::limits::{Limits, PATIENCE, Waited};
 use super::session::{Restarting, Session};
 use super::turn::{Late, Turn};
 use crate::membership::damage::Damage;
 use crate::membership::member::{Cluster, Desired, MemberRefusal, Memory, Service, Start, Step};
 
-/// How long to wait for members that are not healthy, if a step needs them.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The same if those that are not healthy do not run, or are on servers that are not reached.
+/// Replaces [`PATIENCE`] if the members that are not healthy do not run, or their servers are unreachable.
 const SHORT_PATIENCE: Duration = Duration::from_secs(10);
 /// How often to look again at members that are not healthy.
 const AGAIN: Duration = Duration::from_secs(1);

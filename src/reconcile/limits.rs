@@ -5,6 +5,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+/// How long to wait for members that are not healthy, if a step needs them.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
 /// How long members that do not get well are left alone, before stale connections are closed, and between two times. A leader is elected
 /// within two seconds.
 const SILENCE: Duration = Duration::from_secs(10);

@@ -10,6 +10,7 @@ pub mod list_change;
 pub mod recover;
 pub mod session;
 pub mod turn;
+pub mod upkeep;
 
 #[cfg(test)]
 mod world;

@@ -435,13 +435,7 @@ impl Backend for Member<'_> {
     }
 
     async fn mend(&self) {
-        self.world.moment().await;
-        let mut world = self.world.lock();
-        for server in &self.plan.servers {
-            if world.machines[*server].up {
-                world.connect_again(*server);
-            }
-        }
+        self.world.mend(&self.plan.servers).await;
     }
 }
 

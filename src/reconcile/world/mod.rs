@@ -1,8 +1,8 @@
 //! Whole clusters, simulated: random servers, wishes, faults and interruptions. The loops are those that ship ([`super::establish`],
-//! [`super::bring_up`], [`super::leave`], [`super::recover`]), for etcd and for k3s. A violation of what must always hold ends the story.
+//! [`super::bring_up`], [`super::leave`], [`super::recover`], [`super::upkeep`]), for etcd and for k3s. A violation of what must always hold ends the story.
 //!
 //! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
-//! * [`establish`], [`bring_up`], [`leave`], [`recover`]: perform the steps of the loops.
+//! * [`establish`], [`bring_up`], [`leave`], [`recover`], [`upkeep`]: perform the steps of the loops.
 //! * [`turn`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
 //! * [`rules`]: the invariants that must hold whenever the provider acts.
@@ -24,6 +24,7 @@ mod shared;
 mod story;
 mod terraform;
 mod turn;
+mod upkeep;
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner};
 
-use story::{Act, End, Event, Fault, Stage, Story, any_story};
+use story::{Act, End, Event, Fault, Stage, Story, any_action, any_story};
 
 fn stories() -> u32 {
     let given = std::env::var("WORLD_STORIES").ok();
@@ -52,8 +53,17 @@ fn story(seed: u64, founders: usize, acts: Vec<Act>) -> Story {
 
 #[test]
 fn no_story_ends_badly() {
+    play(&any_story(), stories());
+}
+
+#[test]
+fn no_action_ends_badly() {
+    play(&any_action(), stories() / 5);
+}
+
+fn play(any: &impl Strategy<Value = Story>, cases: u32) {
     let config = Config {
-        cases: stories(),
+        cases,
         max_shrink_iters: 20_000,
         max_shrink_time: Some(Config::default().max_shrink_time)
             .filter(|given| *given > 0)
@@ -66,7 +76,7 @@ fn no_story_ends_badly() {
         Some(_) => TestRunner::new(config),
         None => TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha)),
     };
-    let outcome = runner.run(&any_story(), |story| match Stage::new(&story).play(&story) {
+    let outcome = runner.run(any, |story| match Stage::new(&story).play(&story) {
         Ok(_) => Ok(()),
         Err(violation) => Err(TestCaseError::fail(violation)),
     });

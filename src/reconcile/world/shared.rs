@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::etcd::World;
+use super::machine::Servers;
 
 /// The world.
 #[derive(Clone)]
@@ -24,6 +25,17 @@ impl Shared {
     pub(super) async fn moment(&self) {
         let time = self.lock().chance.duration(2, 9);
         tokio::time::sleep(time).await;
+    }
+
+    /// Closes the stale connections of these servers.
+    pub(super) async fn mend(&self, servers: &Servers) {
+        self.moment().await;
+        let mut world = self.lock();
+        for server in servers {
+            if world.machines[*server].up {
+                world.connect_again(*server);
+            }
+        }
     }
 
     /// Runs the world's background events until an invariant breaks.

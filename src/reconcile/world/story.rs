@@ -19,7 +19,7 @@ use super::shared::{Shared, at};
 use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::membership::quorum;
 
-pub(super) use any::any_story;
+pub(super) use any::{any_action, any_story};
 pub(super) use events::Event;
 
 /// A failure, or the end of one, that the story injects.

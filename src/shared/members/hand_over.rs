@@ -23,7 +23,7 @@ pub async fn hand_over(etcd_client: &EtcdClient<'_>, survey: &Survey) -> Result<
     let Some((_, successor)) = fit.max() else {
         return Ok(());
     };
-    // Only the leader itself takes the wish.
+    // Only the leader accepts the request.
     let Some(name) = survey.names.get(&survey.leader) else {
         return Ok(());
     };

@@ -91,6 +91,23 @@ pub(crate) fn any_story() -> impl Strategy<Value = Story> {
     prop_oneof![2 => of_etcd(), 1 => of_etcd().prop_map(as_k3s)]
 }
 
+/// A new etcd cluster, and an action that meets faults.
+pub(crate) fn any_action() -> impl Strategy<Value = Story> {
+    let event = prop_oneof![Just(Event::Restart), Just(Event::Defragmentation)];
+    (of_etcd(), event).prop_map(|(mut story, event)| {
+        let founds = Act {
+            parallelism: 10,
+            ..Act::default()
+        };
+        let invokes = Act {
+            event: Some(event),
+            ..story.acts.swap_remove(0)
+        };
+        story.acts = vec![founds, invokes];
+        story
+    })
+}
+
 /// k3s has fixed ports and its own versions, and is not adopted, restored or recovered by the provider.
 fn as_k3s(mut story: Story) -> Story {
     (story.k3s, story.restored) = (true, false);

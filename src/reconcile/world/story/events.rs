@@ -1,11 +1,15 @@
-//! Adoption and recovery. Both begin with a whole cluster, meet faults, and must end with a whole cluster.
+//! Adoption, recovery and actions. They begin with a whole cluster, meet faults, and must end with a whole cluster.
 
 use super::*;
 use crate::membership::recovery;
 use crate::reconcile::recover::recover;
+use crate::reconcile::upkeep::Obstacle;
+use crate::reconcile::upkeep::defragment::defragment;
+use crate::reconcile::upkeep::restart::restart;
 use crate::reconcile::world::establish::names;
 use crate::reconcile::world::recover::Recovering;
-use crate::reconcile::world::turn::name;
+use crate::reconcile::world::turn::{Process, name};
+use crate::reconcile::world::upkeep::Action;
 
 /// An act that is no ordinary change of the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -14,6 +18,10 @@ pub(crate) enum Event {
     Adoption,
     /// The servers of these bits are gone for good, and the user asks for a recovery.
     Disaster(u16),
+    /// Two calls of `etcd_restart` run at the same time.
+    Restart,
+    /// `etcd_defragment` runs beside `etcd_restart`.
+    Defragmentation,
 }
 
 impl Stage {
@@ -38,6 +46,60 @@ impl Stage {
         match event {
             Event::Adoption => self.adopt(history, &act).await,
             Event::Disaster(lost) => self.recover(history, &bits(lost) & &self.config.servers, &act).await,
+            Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
+        }
+    }
+
+    /// The second call restarts all members too. If the story has two processes, only the cluster's lock orders the calls.
+    async fn invoke(&mut self, event: Event, act: &Act) -> Result<(), Violation> {
+        self.token += 1;
+        let processes = (0..self.processes as u32).map(|number| Process::new(self.token * 8 + number));
+        let processes: Vec<Process> = processes.collect();
+        let calls = [0, processes.len() - 1].map(|number| Action {
+            world: &self.world,
+            process: &processes[number],
+            servers: &self.config.servers,
+            paused: std::sync::Mutex::default(),
+        });
+        let (all, [one, other]) = (names(&self.config.servers), &calls);
+        let limits = one.process.limits(Duration::from_secs(120));
+        let first = async {
+            match event {
+                Event::Restart => restart(one, &one.process.session, all.clone(), &limits).await,
+                _ => defragment(one, &one.process.session, &all, &limits).await.map(drop),
+            }
+        };
+        let both = async { tokio::join!(first, restart(other, &other.process.session, all.clone(), &limits)) };
+        let stopped = async {
+            if let Some(step) = act.stopped {
+                tokio::time::sleep(at(step)).await;
+                limits.stop.cancel();
+            }
+        };
+        let both = tokio::time::timeout(act.killed.map_or(LONGEST, at), both);
+        let (ended, ..) = self
+            .until_done(async { tokio::join!(both, self.faults(act), stopped) })
+            .await?;
+        self.world()
+            .killed
+            .extend(processes.iter().map(|process| process.number));
+        let undisturbed = act.faults.is_empty() && act.stopped.is_none() && act.killed.is_none();
+        let outcomes = ended.map_or_else(|_| Vec::new(), |(first, second)| vec![first, second]);
+        for (call, outcome) in calls.iter().zip(outcomes) {
+            let mut paused = call.paused.lock().unwrap().clone();
+            paused.sort_unstable();
+            match outcome {
+                Ok(()) if paused.iter().eq(call.servers) => self.world().note("all paused by an action"),
+                // A call fails at once if its survey finds no quorum. A small cluster has none while the other call pauses a member.
+                Err(Obstacle::NoQuorum)
+                    if call.servers.len() < 3 || self.world().seen.contains_key("leader restarted") => {}
+                Err(_) if !undisturbed => self.world().note("an action ended early"),
+                outcome => return Err(format!("an action ends as {outcome:?}, and has paused {paused:?}")),
+            }
+        }
+        match self.bring_to_its_end().await? {
+            End::Whole => Ok(()),
+            end => Err(format!("after an action the cluster ends as {end:?}")),
         }
     }
 

@@ -1,0 +1,86 @@
+//! The loops of actions that pause one member after the other. Each step has the cluster's turn, and rests on a survey from within it.
+
+pub mod defragment;
+pub mod restart;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::limits::{Limits, Stopped};
+use super::session::Session;
+use super::turn::{Late, Lock, Turn};
+use crate::membership::member::MemberRefusal;
+use crate::membership::upkeep::Unsafe;
+
+/// How long after the deadline the wait for the lock may take to name its holder.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Performs the steps that all of these loops have. It decides nothing.
+#[async_trait]
+pub trait Backend: Sync {
+    /// The members' answers.
+    type Survey: Send + Sync;
+    /// The cluster's lock.
+    type Lock: Lock;
+    /// Why a step could not be performed.
+    type Error: Send;
+
+    /// Asks all members, on behalf of the member on `own`. `None` if no member of a quorum answers.
+    async fn survey(&self, own: Option<&str>) -> Option<Self::Survey>;
+    /// Takes the cluster's lock.
+    async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
+}
+
+/// Why an action ends early. Its completed steps stay.
+#[derive(Debug)]
+pub enum Obstacle<E> {
+    /// No member of a quorum answers.
+    NoQuorum,
+    /// The turn did not come.
+    Late(Late),
+    /// Terraform asked to stop.
+    Stopped,
+    /// A rule forbids the restart of this server's member.
+    Refused(String, MemberRefusal),
+    /// An apply has to finish a change of the member list before this server's member restarts.
+    Unfinished(String),
+    /// A rule forbids the next defragmentation.
+    Unsafe(Unsafe),
+    /// A step failed.
+    Step(E),
+}
+
+impl<E> From<Stopped> for Obstacle<E> {
+    fn from(_: Stopped) -> Self {
+        Self::Stopped
+    }
+}
+
+/// Takes the turn and the lock, and surveys the members. No other call restarts or removes a member until the turn ends.
+///
+/// # Errors
+/// If there is no quorum, or the turn does not come in time.
+pub async fn take_turn<B: Backend>(
+    backend: &B,
+    session: &Session,
+    own: Option<&str>,
+    limits: &Limits,
+) -> Result<(Turn<B::Lock>, B::Survey), Obstacle<B::Error>> {
+    let taken = async {
+        let mut turn = Turn::take(session, limits.deadline).await.map_err(Obstacle::Late)?;
+        let early = backend.survey(own).await.ok_or(Obstacle::NoQuorum)?;
+        turn.lock(backend.lock(&early, limits)).await.map_err(Obstacle::Step)?;
+        // Another process may have changed the cluster until it gave the lock back.
+        let Some(survey) = backend.survey(own).await else {
+            turn.end().await;
+            return Err(Obstacle::NoQuorum);
+        };
+        Ok((turn, survey))
+    };
+    tokio::select! {
+        biased;
+        _ = limits.pause(limits.remaining() + GRACE) => Err(Obstacle::Stopped),
+        taken = taken => taken,
+    }
+}
