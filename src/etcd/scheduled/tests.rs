@@ -31,6 +31,33 @@ fn systemd_finds_little_that_a_snapshot_may_do() {
     crate::etcd::unit::may_do_at_most(2.0, &service(&layout, &what));
 }
 
+#[test]
+fn the_units_keep_their_bytes() {
+    let (layout, plain) = hourly(3);
+    let copied = Scheduled {
+        metrics: true,
+        bucket: Some(Bucket {
+            endpoint: "https://s3.example.com".into(),
+            region: "eu".into(),
+            name: "backups".into(),
+            folder: "a1".into(),
+            access_key: None,
+            recipients: Vec::new(),
+            max_age: None,
+            keep: None,
+            own_authority: false,
+        }),
+        ..plain.clone()
+    };
+    let units = [
+        timer(layout.cluster(), &plain.schedule),
+        service(&layout, &plain),
+        service(&layout, &copied),
+        bucket::service(&layout, &copied),
+    ];
+    insta::assert_snapshot!(units.concat() + "(end)");
+}
+
 /// A server below a temporary folder, with stand-ins for etcd's client, its reader of snapshots, and systemd.
 struct Server {
     root: tempfile::TempDir,

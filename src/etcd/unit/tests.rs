@@ -285,3 +285,18 @@ fn systemd_finds_little_that_a_service_may_do() {
         may_do_at_most(most, &unit);
     }
 }
+
+#[test]
+fn the_other_units_keep_their_bytes() {
+    let main = ClusterName::parse("main").unwrap();
+    let layout = Layout::new(&main, None).unwrap();
+    let rare = UnitSpec {
+        binary: ServerPath::parse("/opt/etcd").unwrap(),
+        version: Version::parse("3.4.37").unwrap(),
+        arch: Arch::Arm64,
+        lowest_port: 443,
+    };
+    let [(_, names), (_, watcher)] = hosts_file::watcher::units(&main, layout.guard_file().as_str());
+    let look_up = [hosts_file::look_up::service(&main), hosts_file::look_up::timer(&main)];
+    insta::assert_snapshot!([render(&layout, &rare), names, watcher, look_up.concat()].concat() + "(end)");
+}

@@ -49,6 +49,14 @@ pub(crate) fn service(cluster: &ClusterName) -> String {
     )
 }
 
+/// The unit that starts the service again and again.
+pub(crate) fn timer(cluster: &ClusterName) -> String {
+    format!(
+        "{MANAGED}\n[Unit]\nDescription=Has the addresses of servers of the etcd cluster {cluster} looked up\n\n\
+         [Timer]\nOnActiveSec=1\nOnUnitInactiveSec=10\nAccuracySec=1\n\n[Install]\nWantedBy=timers.target\n"
+    )
+}
+
 /// Has the names looked up from now on.
 #[must_use]
 pub(super) fn begin(script: Script, cluster: &ClusterName) -> Script {
@@ -59,15 +67,11 @@ pub(super) fn begin(script: Script, cluster: &ClusterName) -> Script {
         RESOLVER.as_secs(),
         include_str!("look_up/run.sh")
     );
-    let timer_text = format!(
-        "{MANAGED}\n[Unit]\nDescription=Has the addresses of servers of the etcd cluster {cluster} looked up\n\n\
-         [Timer]\nOnActiveSec=1\nOnUnitInactiveSec=10\nAccuracySec=1\n\n[Install]\nWantedBy=timers.target\n"
-    );
     script
         .set("look_up", timer_name(cluster))
         .write_file(&FileSpec::of_root(program_file(cluster), 0o755, program))
         .line("services_prepare; changed=0")
         .write_file(&FileSpec::of_root(service, 0o644, self::service(cluster)))
-        .write_file(&FileSpec::of_root(timer, 0o644, timer_text))
+        .write_file(&FileSpec::of_root(timer, 0o644, self::timer(cluster)))
         .line(include_str!("look_up/begin.sh"))
 }

@@ -32,14 +32,9 @@ pub fn guard(cluster: &str) -> String {
     )
 }
 
-/// One server's translation: its rules and address, and the units that restore them at boot or after removal.
-pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation, service: &str) -> Vec<FileSpec> {
-    let etc = directory(cluster.as_str());
-    let unit = name(cluster.as_str());
-    let address = all
-        .own_address(server)
-        .map_or_else(String::new, |address| format!("{address}\n"));
-    let units = "/etc/systemd/system";
+/// The service that puts the translation into place before `service`, the one that checks it, and the timer of that.
+fn translation_units(cluster: &str, service: &str) -> [String; 3] {
+    let etc = directory(cluster);
     let head = format!("# Managed by Terraform.\n[Unit]\nDescription=Addresses of the etcd of k3s cluster {cluster}\n");
     let service = format!(
         "{head}After=network-pre.target nftables.service firewalld.service\nBefore={service}\n\n\
@@ -56,6 +51,18 @@ pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation
     let timer = format!(
         "{head}\n[Timer]\nOnActiveSec=5s\nOnUnitInactiveSec=5s\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n"
     );
+    [service, check, timer]
+}
+
+/// One server's translation: its rules and address, and the units that restore them at boot or after removal.
+pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation, service: &str) -> Vec<FileSpec> {
+    let etc = directory(cluster.as_str());
+    let unit = name(cluster.as_str());
+    let address = all
+        .own_address(server)
+        .map_or_else(String::new, |address| format!("{address}\n"));
+    let units = "/etc/systemd/system";
+    let [service, check, timer] = translation_units(cluster.as_str(), service);
     vec![
         FileSpec::of_root(format!("{etc}/rules.nft"), 0o644, all.nft(server)),
         FileSpec::of_root(format!("{etc}/address"), 0o644, address),
@@ -106,10 +113,13 @@ mod tests {
 
     #[test]
     fn systemd_finds_little_that_the_translation_may_do() {
-        may_do_at_most(
-            2.2,
-            &format!("[Service]\nExecStart=/bin/sh translation up\n{}", limits()),
-        );
+        may_do_at_most(2.2, &translation_units("main", "k3s.service")[0]);
+    }
+
+    #[test]
+    fn the_units_keep_their_bytes() {
+        let translation = translation_units("main", "k3s.service").concat();
+        insta::assert_snapshot!([translation, k3s("main", true), k3s("main", false)].concat() + "(end)");
     }
 
     #[test]

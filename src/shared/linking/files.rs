@@ -171,5 +171,6 @@ mod tests {
             arguments: "serve".to_owned(),
         };
         may_do_at_most(1.9, &unit.text("main"));
+        insta::assert_snapshot!("unit", unit.text("main") + "(end)");
     }
 }
