@@ -214,6 +214,34 @@ fn product(file: &Path) -> String {
     product.split_whitespace().collect()
 }
 
+/// Other code describes a service as a value (`host/init/unit.rs`).
+#[test]
+fn only_the_init_module_writes_unit_files() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&src, &mut files);
+    let writes_unit = |file: &PathBuf| {
+        // `&[Service]` is a slice.
+        let code = product(file).replace("&[", "");
+        let sections = [
+            "[Unit]",
+            "[Service]",
+            "[Timer]",
+            "[Path]",
+            "[Install]",
+            "WantedBy=",
+            "CapabilityBoundingSet=",
+        ];
+        sections.iter().any(|section| code.contains(section))
+    };
+    files.retain(writes_unit);
+    assert_eq!(files.len(), 2, "{files:#?}");
+    assert!(
+        files.iter().all(|file| file.starts_with(src.join("host/init"))),
+        "{files:#?}"
+    );
+}
+
 /// The ways to name an attribute by a string. The compiler refuses a string in `Value::get` and `Value::set`.
 const NAMES_BY_STRING: &[&str] = &[
     "Attribute::",

@@ -12,7 +12,8 @@ use super::program;
 use super::restoring;
 use super::textfile;
 use super::version::Version;
-use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, MANAGED, WRITABLE, unit_path};
+use crate::host::sandbox::{Programs, Sandbox, Writes};
+use crate::host::unit::{MANAGED, Started, Unit, unit_path};
 use crate::host::{PRIVILEGE, SERVICE_STATE};
 use crate::topology::ClusterName;
 use bucket::Bucket;
@@ -52,12 +53,10 @@ pub struct Scheduled {
 }
 
 impl Scheduled {
-    /// The folders that the services write to, as a unit lists them.
-    fn writable(&self) -> String {
-        match self.metrics {
-            true => format!("-{} -{}", self.directory, textfile::FOLDER),
-            false => format!("-{}", self.directory),
-        }
+    /// The folders that the services write to.
+    fn writable(&self) -> Vec<&str> {
+        let metrics = self.metrics.then_some(textfile::FOLDER);
+        std::iter::once(self.directory.as_str()).chain(metrics).collect()
     }
 }
 
@@ -126,67 +125,53 @@ pub fn script_file(layout: &Layout) -> String {
 /// The text of the timer.
 #[must_use]
 pub fn timer(cluster: &ClusterName, schedule: &str) -> String {
-    format!(
-        "\
-{MANAGED}
-[Unit]
-Description=Snapshots of the etcd cluster {cluster}, from this server's member
-
-[Timer]
-OnCalendar={schedule}
-# A member that sends a snapshot has more to do than the others: they are not to do it all at once.
-RandomizedDelaySec=60
-AccuracySec=1
-# One that was missed while the server was off is made up for.
-Persistent=yes
-Unit={service}
-
-[Install]
-WantedBy=timers.target
-",
-        service = service_name(cluster)
-    )
+    Unit::timer(format!(
+        "Snapshots of the etcd cluster {cluster}, from this server's member"
+    ))
+    .calendar(schedule)
+    .note("A member that sends a snapshot has more to do than the others: they are not to do it all at once.")
+    .random_delay("60")
+    .accuracy("1")
+    .note("One that was missed while the server was off is made up for.")
+    .catches_up()
+    .starts(&service_name(cluster))
+    .to_string()
 }
 
 /// The text of the service. It runs as root, which alone can read root's certificate, and with none of root's capabilities.
 #[must_use]
 pub fn service(layout: &Layout, what: &Scheduled) -> String {
-    let (directory, tools) = (&what.directory, tools(what));
-    let (script, writable) = (script_file(layout), what.writable());
-    let copy = what
-        .bucket
-        .as_ref()
-        .map(|_| format!("Wants={}\n", bucket::service_name(layout.cluster())));
-    let copy = copy.unwrap_or_default();
-    format!(
-        "\
-{MANAGED}
-[Unit]
-Description=Snapshot of the etcd cluster {cluster}, from this server's member
-Documentation=https://etcd.io/docs/
-After={member}
-{copy}RequiresMountsFor={directory}
-StartLimitIntervalSec=0
+    let (cluster, writable) = (layout.cluster(), what.writable());
+    let description = format!("Snapshot of the etcd cluster {cluster}, from this server's member");
+    let mut unit = Unit::service(description, Started::Finished)
+        .documentation("https://etcd.io/docs/")
+        .after(&[&layout.unit_name()]);
+    if what.bucket.is_some() {
+        unit = unit.wants(&[&bucket::service_name(cluster)]);
+    }
+    unit.needs_mounted(&what.directory)
+        .without_start_limit()
+        .run(format!("/bin/sh {}", script_file(layout)))
+        .start_timeout("1h")
+        .log_name("etcd-snapshot")
+        .low_priority()
+        .without_proxies()
+        .sandbox(&sandbox(&writable, Some(tools(what))))
+        .to_string()
+}
 
-[Service]
-Type=oneshot
-ExecStart=/bin/sh {script}
-TimeoutStartSec=1h
-SyslogIdentifier=etcd-snapshot
-Nice=10
-IOSchedulingPriority=7
-UnsetEnvironment=HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY http_proxy https_proxy all_proxy no_proxy
-CapabilityBoundingSet=
-{KEPT_FROM}
-ReadWritePaths={writable}
-NoExecPaths=/ {writable} {WRITABLE}
-ExecPaths=/usr -/bin -/sbin {tools} {LIBRARIES}
-RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
-{KEPT_FROM_TOO}
-",
-        cluster = layout.cluster(),
-        member = layout.unit_name(),
-    )
+/// The sandbox of the services that take and copy snapshots.
+fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sandbox<'a> {
+    Sandbox {
+        writes: Writes::Folders(writable),
+        programs: Some(Programs {
+            note: None,
+            of_system: true,
+            own: tools,
+            never_from: writable,
+        }),
+        ..Sandbox::default()
+    }
 }
 
 /// The folder of etcd's programs.

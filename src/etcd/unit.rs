@@ -12,7 +12,8 @@ use super::layout::{Layout, ServerPath};
 use super::release::Arch;
 use super::version::{Minor, Version};
 use super::wal::HAS_LOG;
-use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, MANAGED, WRITABLE};
+use crate::host::sandbox::{Programs, Sandbox, Writes};
+use crate::host::unit::{CLOCK, MANAGED, NETWORK, Restart, Started, Unit};
 use crate::host::{PRIVILEGE, hosts_file};
 
 /// The exit status of a refused start (`EX_CONFIG`).
@@ -42,55 +43,47 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     } else {
         ""
     };
+    let mut unit = Unit::service(format!("etcd member of the cluster {cluster}"), Started::Executed)
+        .documentation("https://etcd.io/docs/")
+        .wants(&[NETWORK])
+        .after(&[NETWORK, CLOCK])
+        .needs_mounted(data.as_str())
+        .without_start_limit()
+        .user(&user)
+        .group(&user)
+        .prepare_as_root(format!("/bin/sh {guard} prepare"))
+        .run(format!("/bin/sh {guard} run {binary}"))
+        .runtime_folder(format!("etcd-{cluster}"))
+        .restart(Restart::OnFailure, "2")
+        .gives_up_on(REFUSED_STATUS)
+        .stop_timeout("30")
+        .open_files(65536)
+        .note("Peers are dialled directly: a proxy would make every view the proxy's.")
+        .without_proxies();
     // 3.4 doesn't start elsewhere without being told that this is meant.
-    let environment = if spec.version.minor() == Minor::V3_4 && spec.arch != Arch::Amd64 {
-        format!("Environment=ETCD_UNSUPPORTED_ARCH={}\n", spec.arch)
-    } else {
-        String::new()
+    if spec.version.minor() == Minor::V3_4 && spec.arch != Arch::Amd64 {
+        unit = unit.environment("ETCD_UNSUPPORTED_ARCH", spec.arch);
+    }
+    let sandbox = Sandbox {
+        capabilities,
+        hidden: None,
+        writes: Writes::Folders(&[data.as_str()]),
+        programs: Some(Programs {
+            note: Some(
+                "The shell becomes etcd, which may need libraries: nothing else is run here, and above all nothing that etcd wrote itself.",
+            ),
+            of_system: false,
+            own: Some(binary.as_str()),
+            never_from: &[data.as_str(), run.as_str()],
+        }),
+        removes_ipc: true,
+        sockets: "AF_INET AF_INET6 AF_UNIX AF_NETLINK",
     };
-    format!(
-        "\
-{MANAGED}
-[Unit]
-Description=etcd member of the cluster {cluster}
-Documentation=https://etcd.io/docs/
-Wants=network-online.target
-After=network-online.target time-sync.target
-RequiresMountsFor={data}
-StartLimitIntervalSec=0
-
-[Service]
-# Not notify: a member that waits for its peers isn't ready, and the boot of the whole server would wait with it.
-Type=exec
-User={user}
-Group={user}
-ExecStartPre=+/bin/sh {guard} prepare
-ExecStart=/bin/sh {guard} run {binary}
-RuntimeDirectory=etcd-{cluster}
-RuntimeDirectoryMode=0750
-Restart=on-failure
-RestartSec=2
-RestartPreventExitStatus={REFUSED_STATUS}
-TimeoutStopSec=30
-LimitNOFILE=65536
-# Peers are dialled directly: a proxy would make every view the proxy's.
-UnsetEnvironment=HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY http_proxy https_proxy all_proxy no_proxy
-{environment}
-AmbientCapabilities={capabilities}
-CapabilityBoundingSet={capabilities}
-{KEPT_FROM}
-ReadWritePaths=-{data}
-# The shell becomes etcd, which may need libraries: nothing else is run here, and above all nothing that etcd wrote itself.
-NoExecPaths=/ -{data} -{run} {WRITABLE}
-ExecPaths=/bin/sh {binary} {LIBRARIES}
-RemoveIPC=yes
-RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX AF_NETLINK
-{KEPT_FROM_TOO}
-
-[Install]
-WantedBy=multi-user.target
-"
-    )
+    unit.paragraph()
+        .grants(capabilities)
+        .sandbox(&sandbox)
+        .at_boot()
+        .to_string()
 }
 
 /// The text of the guard script. `prepare` (as root) decides and leaves a link to the configuration to use in the

@@ -19,6 +19,7 @@
 //! | `schedule_fault EXPRESSION` | prints why a timer can't use it, or nothing |
 //! | `sandbox_omits` | sets `omitted` to the settings of the sandbox that the machine lacks. Fails if it can't tell |
 
+pub mod sandbox;
 pub mod unit;
 
 use std::sync::LazyLock;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::{RESERVE_MIB, Scheduled};
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile;
-use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO, LIBRARIES, MANAGED, WRITABLE, unit_path};
+use crate::host::sandbox::Sandbox;
+use crate::host::unit::{MANAGED, Started, Unit, unit_path};
 use crate::host::{PRIVILEGE, SERVICE_STATE};
 use crate::topology::ClusterName;
 
@@ -131,35 +132,19 @@ pub fn script_file(layout: &Layout) -> String {
 #[must_use]
 pub fn service(layout: &Layout, what: &Scheduled) -> String {
     let (cluster, writable) = (layout.cluster(), what.writable());
-    format!(
-        "\
-{MANAGED}
-[Unit]
-Description=Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket
-After={taker}
-RequiresMountsFor={directory}
-StartLimitIntervalSec=0
-
-[Service]
-Type=oneshot
-ExecStart=/bin/sh {script}
-SyslogIdentifier=etcd-snapshot-copy
-Nice=10
-IOSchedulingPriority=7
-CapabilityBoundingSet=
-{KEPT_FROM}
-InaccessiblePaths=-{pki}
-ReadWritePaths={writable}
-NoExecPaths=/ {writable} {WRITABLE}
-ExecPaths=/usr -/bin -/sbin {LIBRARIES}
-RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
-{KEPT_FROM_TOO}
-",
-        taker = super::service_name(cluster),
-        directory = what.directory,
-        script = script_file(layout),
-        pki = layout.pki_dir(),
-    )
+    let description = format!("Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket");
+    Unit::service(description, Started::Finished)
+        .after(&[&super::service_name(cluster)])
+        .needs_mounted(&what.directory)
+        .without_start_limit()
+        .run(format!("/bin/sh {}", script_file(layout)))
+        .log_name("etcd-snapshot-copy")
+        .low_priority()
+        .sandbox(&Sandbox {
+            hidden: Some(layout.pki_dir().as_str()),
+            ..super::sandbox(&writable, None)
+        })
+        .to_string()
 }
 
 impl Bucket {

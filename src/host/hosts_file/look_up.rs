@@ -1,7 +1,8 @@
 //! Servers whose public address is a name: each other server looks it up again and again, and keeps its hosts file up to date without Terraform.
 
 use super::{EDIT, LOOK_UP, PATH, RESOLVER, WRITES_HOSTS, copy, view};
-use crate::host::init::unit::{KEPT_FROM, KEPT_FROM_TOO, MANAGED, unit_path};
+use crate::host::init::sandbox::{Sandbox, Writes};
+use crate::host::init::unit::{MANAGED, Started, Unit, unit_path};
 use crate::host::{FileSpec, PRIVILEGE, Script};
 use crate::topology::{ClusterName, Topology};
 
@@ -40,21 +41,25 @@ fn program_file(cluster: &ClusterName) -> String {
 
 /// The unit that looks the names up once.
 pub(crate) fn service(cluster: &ClusterName) -> String {
-    let run = program_file(cluster);
-    format!(
-        "{MANAGED}\n[Unit]\nDescription=Looks up the addresses of servers of the etcd cluster {cluster}\nStartLimitIntervalSec=0\n\n\
-         [Service]\nType=oneshot\nExecStart=/bin/sh {run}\nTimeoutStartSec=120\nLogLevelMax=notice\nSyslogLevel=notice\n\
-         CapabilityBoundingSet={WRITES_HOSTS} CAP_NET_ADMIN CAP_SETGID CAP_SETUID\n{KEPT_FROM}\nProtectSystem=no\n\
-         RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX\n{KEPT_FROM_TOO}\n"
-    )
+    let description = format!("Looks up the addresses of servers of the etcd cluster {cluster}");
+    Unit::service(description, Started::Finished)
+        .without_start_limit()
+        .run(format!("/bin/sh {}", program_file(cluster)))
+        .start_timeout("120")
+        .quiet()
+        .sandbox(&Sandbox {
+            capabilities: &format!("{WRITES_HOSTS} CAP_NET_ADMIN CAP_SETGID CAP_SETUID"),
+            writes: Writes::Everywhere,
+            sockets: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
+            ..Sandbox::default()
+        })
+        .to_string()
 }
 
 /// The unit that starts the service again and again.
 pub(crate) fn timer(cluster: &ClusterName) -> String {
-    format!(
-        "{MANAGED}\n[Unit]\nDescription=Has the addresses of servers of the etcd cluster {cluster} looked up\n\n\
-         [Timer]\nOnActiveSec=1\nOnUnitInactiveSec=10\nAccuracySec=1\n\n[Install]\nWantedBy=timers.target\n"
-    )
+    let description = format!("Has the addresses of servers of the etcd cluster {cluster} looked up");
+    Unit::timer(description).repeats("1", "10").accuracy("1").to_string()
 }
 
 /// Has the names looked up from now on.

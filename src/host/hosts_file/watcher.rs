@@ -3,8 +3,9 @@
 //! A copy of the cluster's block lies in a file of root's. It is written before `/etc/hosts` is, so that it is never behind. The guard puts the block back
 //! from it before each start of etcd; and since etcd looks a name up at each dial, a path unit has the guard do so whenever the file changes.
 
-use super::{WRITES_HOSTS, block, copy};
-use crate::host::init::unit::{KEPT_FROM, KEPT_FROM_TOO, MANAGED, unit_path};
+use super::{PATH, WRITES_HOSTS, block, copy};
+use crate::host::init::sandbox::{Sandbox, Writes};
+use crate::host::init::unit::{Started, Unit, unit_path};
 use crate::host::script::Script;
 use crate::topology::{ClusterName, Topology};
 
@@ -33,20 +34,20 @@ pub fn paths(cluster: &ClusterName) -> [String; 2] {
 #[must_use]
 pub fn units(cluster: &ClusterName, guard: &str) -> [(String, String); 2] {
     let [service, path] = paths(cluster);
-    // `/etc/hosts` may be a link to another place, so all folders can be written to.
-    // How often it may start is not limited: the path unit would give up with it. The script rests before it ends instead.
-    let texts = (
-        format!(
-            "{MANAGED}\n[Unit]\n\
-             Description=Puts the names of the etcd cluster {cluster} back into /etc/hosts\nStartLimitIntervalSec=0\n\n\
-             [Service]\nType=oneshot\nExecStart=/bin/sh {guard} keep-names\nLogLevelMax=notice\nSyslogLevel=notice\n\
-             CapabilityBoundingSet={WRITES_HOSTS}\n{KEPT_FROM}\nProtectSystem=no\nRestrictAddressFamilies=AF_UNIX\n{KEPT_FROM_TOO}\n"
-        ),
-        format!(
-            "{MANAGED}\n[Unit]\n\
-             Description=Waits for changes of /etc/hosts, for the names of the etcd cluster {cluster}\n\n\
-             [Path]\nPathChanged=/etc/hosts\n\n[Install]\nWantedBy=paths.target\n"
-        ),
-    );
-    [(service, texts.0), (path, texts.1)]
+    let description = format!("Puts the names of the etcd cluster {cluster} back into {PATH}");
+    let keeper = Unit::service(description, Started::Finished)
+        // At a limit, the watcher would give up too. The script pauses before it ends instead.
+        .without_start_limit()
+        .run(format!("/bin/sh {guard} keep-names"))
+        .quiet()
+        .sandbox(&Sandbox {
+            capabilities: WRITES_HOSTS,
+            // `/etc/hosts` may be a link to another place.
+            writes: Writes::Everywhere,
+            sockets: "AF_UNIX",
+            ..Sandbox::default()
+        });
+    let description = format!("Waits for changes of {PATH}, for the names of the etcd cluster {cluster}");
+    let watcher = Unit::watcher(description, PATH);
+    [(service, keeper.to_string()), (path, watcher.to_string())]
 }

@@ -345,7 +345,7 @@ pub(super) fn start(
         .line(": >\"$etc/restart-pending\"; rm -f \"$etc/resting\"")
         .write_file(&FileSpec::of_root(CONFIGURATION, 0o600, configuration))
         .write_file(&FileSpec::of_root(
-            "/etc/systemd/system/k3s.service",
+            crate::host::unit::unit_path("k3s.service"),
             0o644,
             unit::k3s(cluster, server.has_etcd()),
         ))

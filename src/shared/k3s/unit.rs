@@ -1,8 +1,10 @@
 //! The files that the translation and k3s need on a server.
 
 use super::{TRUST, directory};
+use crate::etcd::unit::REFUSED_STATUS;
 use crate::etcd::wal::HAS_LOG;
-use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO};
+use crate::host::sandbox::{Sandbox, Writes};
+use crate::host::unit::{FIREWALLS, FOLDER, NETWORK, Restart, Started, Unit, unit_path};
 use crate::host::{FileSpec, PRIVILEGE};
 use crate::topology::translation::table_name;
 use crate::topology::{ClusterName, ServerName, Translation};
@@ -16,14 +18,6 @@ fn of_cluster(text: &str, cluster: &ClusterName, table: &str) -> String {
     text.replace("@CLUSTER@", cluster.as_str()).replace("@TABLE@", table)
 }
 
-/// The sandbox of the translation's services. They may set rules and addresses, and have no other privilege of root.
-fn limits() -> String {
-    format!(
-        "CapabilityBoundingSet=CAP_NET_ADMIN\n{KEPT_FROM}\nReadWritePaths=/run\nRestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX\n\
-         {KEPT_FROM_TOO}\n"
-    )
-}
-
 /// The script that starts k3s.
 pub fn guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
@@ -35,23 +29,27 @@ pub fn guard(cluster: &str) -> String {
 /// The service that puts the translation into place before `service`, the one that checks it, and the timer of that.
 fn translation_units(cluster: &str, service: &str) -> [String; 3] {
     let etc = directory(cluster);
-    let head = format!("# Managed by Terraform.\n[Unit]\nDescription=Addresses of the etcd of k3s cluster {cluster}\n");
-    let service = format!(
-        "{head}After=network-pre.target nftables.service firewalld.service\nBefore={service}\n\n\
-         [Service]\nType=oneshot\nRemainAfterExit=yes\n\
-         ExecStart=/bin/sh {etc}/translation up\nExecReload=/bin/sh {etc}/translation up\n{}\n\
-         [Install]\nWantedBy=multi-user.target\n",
-        limits()
-    );
-    // Its own words of starting and ending, every few seconds, would fill the journal.
-    let check = format!(
-        "{head}\n[Service]\nType=oneshot\nExecStart=/bin/sh {etc}/translation check\nLogLevelMax=notice\nSyslogLevel=notice\n{}",
-        limits()
-    );
-    let timer = format!(
-        "{head}\n[Timer]\nOnActiveSec=5s\nOnUnitInactiveSec=5s\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n"
-    );
-    [service, check, timer]
+    let description = format!("Addresses of the etcd of k3s cluster {cluster}");
+    let sandbox = Sandbox {
+        capabilities: "CAP_NET_ADMIN",
+        writes: Writes::Runtime,
+        sockets: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
+        ..Sandbox::default()
+    };
+    let up = Unit::service(&description, Started::Finished)
+        .after(&[FIREWALLS])
+        .before(service)
+        .stays_active()
+        .run(format!("/bin/sh {etc}/translation up"))
+        .reload(format!("/bin/sh {etc}/translation up"))
+        .sandbox(&sandbox)
+        .at_boot();
+    let check = Unit::service(&description, Started::Finished)
+        .run(format!("/bin/sh {etc}/translation check"))
+        .quiet()
+        .sandbox(&sandbox);
+    let timer = Unit::timer(&description).repeats("5s", "5s").accuracy("1s");
+    [up, check, timer].map(|unit| unit.short_header().to_string())
 }
 
 /// One server's translation: its rules and address, and the units that restore them at boot or after removal.
@@ -61,7 +59,6 @@ pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation
     let address = all
         .own_address(server)
         .map_or_else(String::new, |address| format!("{address}\n"));
-    let units = "/etc/systemd/system";
     let [service, check, timer] = translation_units(cluster.as_str(), service);
     vec![
         FileSpec::of_root(format!("{etc}/rules.nft"), 0o644, all.nft(server)),
@@ -71,15 +68,15 @@ pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation
             0o755,
             of_cluster(include_str!("translation.sh"), cluster, &all.table()),
         ),
-        FileSpec::of_root(format!("{units}/{unit}.service"), 0o644, service),
-        FileSpec::of_root(format!("{units}/{unit}-check.service"), 0o644, check),
-        FileSpec::of_root(format!("{units}/{unit}-check.timer"), 0o644, timer),
+        FileSpec::of_root(unit_path(&format!("{unit}.service")), 0o644, service),
+        FileSpec::of_root(unit_path(&format!("{unit}-check.service")), 0o644, check),
+        FileSpec::of_root(unit_path(&format!("{unit}-check.timer")), 0o644, timer),
     ]
 }
 
 /// The command that takes away by hand what the provider made on a server, except the data. A reboot takes away the rest.
 pub fn put_away(cluster: &str) -> String {
-    let (etc, unit, units) = (directory(cluster), name(cluster), "/etc/systemd/system");
+    let (etc, unit, units) = (directory(cluster), name(cluster), FOLDER);
     let table = ClusterName::parse(cluster)
         .map(|name| table_name(&name))
         .unwrap_or_default();
@@ -92,18 +89,24 @@ pub fn put_away(cluster: &str) -> String {
 /// The unit of k3s itself.
 pub fn k3s(cluster: &str, translated: bool) -> String {
     let etc = directory(cluster);
-    let after = if translated {
-        format!(" {}.service", name(cluster))
+    let translation = format!("{}.service", name(cluster));
+    let needs: &[&str] = if translated {
+        &[NETWORK, &translation]
     } else {
-        String::new()
+        &[NETWORK]
     };
-    format!(
-        "# Managed by Terraform.\n[Unit]\nDescription=k3s server of cluster {cluster}\nDocumentation=https://docs.k3s.io\n\
-         After=network-online.target{after}\nWants=network-online.target{after}\n\n\
-         [Service]\nType=notify\nNotifyAccess=main\nExecStart=/bin/sh {etc}/guard\nKillMode=process\nDelegate=yes\n\
-         LimitNOFILE=1048576\nLimitNPROC=infinity\nLimitCORE=infinity\nTasksMax=infinity\nTimeoutStartSec=0\n\
-         Restart=always\nRestartSec=5s\nRestartPreventExitStatus=78\n\n[Install]\nWantedBy=multi-user.target\n"
-    )
+    Unit::service(format!("k3s server of cluster {cluster}"), Started::Ready)
+        .short_header()
+        .documentation("https://docs.k3s.io")
+        .after(needs)
+        .wants(needs)
+        .run(format!("/bin/sh {etc}/guard"))
+        .runs_containers()
+        .start_timeout("0")
+        .restart(Restart::Always, "5s")
+        .gives_up_on(REFUSED_STATUS)
+        .at_boot()
+        .to_string()
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use crate::host::FileSpec;
-use crate::host::unit::{KEPT_FROM, KEPT_FROM_TOO, unit_path};
+use crate::host::sandbox::Sandbox;
+use crate::host::unit::{self, NETWORK, Restart, Started, unit_path};
 use crate::topology::links::{Links, Route, near_end};
 use crate::topology::{Server, ServerName};
 
@@ -68,13 +69,18 @@ impl Unit {
     }
 
     fn text(&self, cluster: &str) -> String {
-        format!(
-            "# Managed by Terraform.\n[Unit]\nDescription={}\nAfter=network-online.target\nWants=network-online.target\nStartLimitIntervalSec=0\n\n\
-             [Service]\nUser=etcd-link\nExecStart=/bin/sh {FOLDER}/{cluster}/run {}\nExecReload=/bin/kill -HUP $MAINPID\nRestart=always\nRestartSec=1\n\
-             CapabilityBoundingSet=\n{KEPT_FROM}\nRestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX\n{KEPT_FROM_TOO}\n\n\
-             [Install]\nWantedBy=multi-user.target\n",
-            self.description, self.arguments
-        )
+        unit::Unit::service(&self.description, Started::Forked)
+            .short_header()
+            .after(&[NETWORK])
+            .wants(&[NETWORK])
+            .without_start_limit()
+            .user("etcd-link")
+            .run(format!("/bin/sh {FOLDER}/{cluster}/run {}", self.arguments))
+            .reload_by_signal()
+            .restart(Restart::Always, "1")
+            .sandbox(&Sandbox::default())
+            .at_boot()
+            .to_string()
     }
 }
 
