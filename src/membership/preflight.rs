@@ -172,7 +172,7 @@ pub struct Bulk {
 /// The notes of all checks.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
-    notes: Vec<(Severity, Note)>,
+    notes: Vec<Note>,
     /// Firewalls that may be the cause.
     pub filtered: Vec<Filtered>,
 }
@@ -186,32 +186,59 @@ pub enum Severity {
     Error,
 }
 
+/// A finding as users see it. Each check has an enum `Finding`, and one `From` that gives code, severity and text.
 #[derive(Clone, Debug, PartialEq)]
-enum Note {
+struct Note {
+    /// It never changes, so users can search for it. `docs/resources/cluster.md` lists all codes.
+    code: &'static str,
+    severity: Severity,
+    body: Body,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum Body {
     Row(table::Row),
     Text(String),
+}
+
+impl Note {
+    fn new(code: &'static str, severity: Severity, text: String) -> Self {
+        let body = Body::Text(text);
+        Self { code, severity, body }
+    }
+
+    /// An error about a pair of servers.
+    fn row(code: &'static str, row: table::Row) -> Self {
+        let (severity, body) = (Severity::Error, Body::Row(row));
+        Self { code, severity, body }
+    }
 }
 
 impl Verdict {
     /// Whether the apply must not continue.
     pub fn refuses(&self) -> bool {
-        self.notes.iter().any(|(severity, _)| *severity == Severity::Error)
+        self.of(Severity::Error).next().is_some()
+    }
+
+    /// The codes of the notes of this severity.
+    pub fn codes(&self, wanted: Severity) -> BTreeSet<&'static str> {
+        self.of(wanted).map(|note| note.code).collect()
     }
 
     /// The notes of this severity that are not in the [`table()`]. An error begins with the name of its server.
     pub fn texts(&self, wanted: Severity) -> impl Iterator<Item = &str> {
-        self.notes.iter().filter_map(move |(severity, note)| match note {
-            Note::Text(text) if *severity == wanted => Some(text.as_str()),
-            _ => None,
+        self.of(wanted).filter_map(|note| match &note.body {
+            Body::Text(text) => Some(text.as_str()),
+            Body::Row(_) => None,
         })
     }
 
-    fn note(&mut self, severity: Severity, text: String) {
-        self.notes.push((severity, Note::Text(text)));
+    fn of(&self, wanted: Severity) -> impl Iterator<Item = &Note> {
+        self.notes.iter().filter(move |note| note.severity == wanted)
     }
 
-    fn refuse_pair(&mut self, row: table::Row) {
-        let note = (Severity::Error, Note::Row(row));
+    fn note(&mut self, finding: impl Into<Note>) {
+        let note = finding.into();
         // Several members may be reached by one link.
         if !self.notes.contains(&note) {
             self.notes.push(note);

@@ -1,6 +1,6 @@
 //! The clocks of the servers agree.
 
-use super::{Check, Findings, Judge, Severity, Verdict};
+use super::{Check, Findings, Judge, Note, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "clock",
@@ -39,18 +39,38 @@ fn judge(findings: &Findings, verdict: &mut Verdict) {
             .saturating_abs()
             .saturating_sub(uncertain)
             .saturating_sub(middle_uncertain);
-        let off = seconds(off);
         // Ours only has to do with when certificates begin, and these begin an hour before; one of a member that runs is old news.
         if least > CLOCK_REFUSED_MS && servers.get(name).is_some_and(|server| server.new) {
-            let text = format!(
-                "{name}: its clock is {off} the others. Let a time service (chrony, systemd-timesyncd) keep it"
-            );
-            verdict.note(Severity::Error, text);
+            verdict.note(Finding::FarOff(name, off));
         } else if least > CLOCK_WARNS_MS {
-            let text = format!(
-                "The clock of {name} is {off} the others: let a time service (chrony, systemd-timesyncd) keep it"
-            );
-            verdict.note(Severity::Warning, text);
+            verdict.note(Finding::Off(name, off));
+        }
+    }
+}
+
+/// A machine, and its clock minus the others' in ms.
+enum Finding<'a> {
+    FarOff(&'a str, i64),
+    Off(&'a str, i64),
+}
+
+impl From<Finding<'_>> for Note {
+    fn from(finding: Finding<'_>) -> Self {
+        match finding {
+            Finding::FarOff(name, ms) => {
+                let off = seconds(ms);
+                let text = format!(
+                    "{name}: its clock is {off} the others. Let a time service (chrony, systemd-timesyncd) keep it"
+                );
+                Self::new("clock-far-off", Severity::Error, text)
+            }
+            Finding::Off(name, ms) => {
+                let off = seconds(ms);
+                let text = format!(
+                    "The clock of {name} is {off} the others: let a time service (chrony, systemd-timesyncd) keep it"
+                );
+                Self::new("clock-off", Severity::Warning, text)
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The disk of the data is fast enough, and has enough space.
 
-use super::{Answers, Check, Judge, Probe, Server, Severity, Verdict};
+use super::{Answers, Check, Judge, Note, Probe, Server, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "disk",
@@ -61,27 +61,54 @@ fn judge(name: &str, server: &Server, verdict: &mut Verdict) {
     let (place, mut writes) = (&disk.place, disk.writes_ms.clone());
     writes.sort_by(f64::total_cmp);
     if let Some(ms) = writes.get(writes.len() / 2).filter(|ms| **ms > WRITE_REFUSED_MS) {
-        let text = format!(
-            "{name}: every second synchronous write to {place} takes {ms:.0} ms or more, and etcd waits for one at each change. It should take \
-             {WRITE_WARNS_MS:.0} ms or less. Give its data a faster disk"
-        );
-        verdict.note(Severity::Error, text);
+        verdict.note(Finding::TooSlow(name, place, *ms));
     } else if let Some(ms) = writes.get(writes.len() * 3 / 4).filter(|ms| **ms > WRITE_WARNS_MS) {
-        let text = format!(
-            "On {name} one of four synchronous writes to {place} takes {ms:.0} ms or more. It should take {WRITE_WARNS_MS:.0} ms or less"
-        );
-        verdict.note(Severity::Warning, text);
+        verdict.note(Finding::Slow(name, place, *ms));
     }
     let Some(mib) = disk.free_mib else { return };
     if mib < FREE_REFUSED_MIB {
-        let text = format!(
-            "{name}: {mib} MiB are free in {place}, and etcd does not start well below {FREE_REFUSED_MIB} MiB. Make room there"
-        );
-        verdict.note(Severity::Error, text);
+        verdict.note(Finding::Full(name, place, mib));
     } else if mib < FREE_WARNS_MIB {
-        let text = format!(
-            "On {name} only {mib} MiB are free in {place}: less than the {FREE_WARNS_MIB} MiB that etcd's database may grow to"
-        );
-        verdict.note(Severity::Warning, text);
+        verdict.note(Finding::NearlyFull(name, place, mib));
+    }
+}
+
+/// A server, its directory, and the ms of a write or the free MiB.
+enum Finding<'a> {
+    TooSlow(&'a str, &'a str, f64),
+    Slow(&'a str, &'a str, f64),
+    Full(&'a str, &'a str, u64),
+    NearlyFull(&'a str, &'a str, u64),
+}
+
+impl From<Finding<'_>> for Note {
+    fn from(finding: Finding<'_>) -> Self {
+        match finding {
+            Finding::TooSlow(name, place, ms) => {
+                let text = format!(
+                    "{name}: every second synchronous write to {place} takes {ms:.0} ms or more, and etcd waits for one at each change. It should take \
+                     {WRITE_WARNS_MS:.0} ms or less. Give its data a faster disk"
+                );
+                Self::new("disk-too-slow", Severity::Error, text)
+            }
+            Finding::Slow(name, place, ms) => {
+                let text = format!(
+                    "On {name} one of four synchronous writes to {place} takes {ms:.0} ms or more. It should take {WRITE_WARNS_MS:.0} ms or less"
+                );
+                Self::new("disk-slow", Severity::Warning, text)
+            }
+            Finding::Full(name, place, mib) => {
+                let text = format!(
+                    "{name}: {mib} MiB are free in {place}, and etcd does not start well below {FREE_REFUSED_MIB} MiB. Make room there"
+                );
+                Self::new("disk-full", Severity::Error, text)
+            }
+            Finding::NearlyFull(name, place, mib) => {
+                let text = format!(
+                    "On {name} only {mib} MiB are free in {place}: less than the {FREE_WARNS_MIB} MiB that etcd's database may grow to"
+                );
+                Self::new("disk-nearly-full", Severity::Warning, text)
+            }
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The member's user can enter the folder of its configuration. The member itself checks the folders of its data and its program.
 
-use super::{Check, Judge, Probe, Server, Severity, Verdict};
+use super::{Check, Judge, Note, Probe, Server, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "folders",
@@ -15,10 +15,19 @@ pub(super) const CHECK: Check = Check {
 
 fn judge(name: &str, server: &Server, verdict: &mut Verdict) {
     if let Some(folder) = &server.closed_folder {
+        verdict.note(Closed(name, folder));
+    }
+}
+
+/// A server, and its folder.
+struct Closed<'a>(&'a str, &'a str);
+
+impl From<Closed<'_>> for Note {
+    fn from(Closed(name, folder): Closed<'_>) -> Self {
         let text = format!(
             "{name}: the member's user can't enter {folder}. If no other program needs it closed, run there: \
              chown root:root /etc/etcd && chmod o+x /etc/etcd"
         );
-        verdict.note(Severity::Error, text);
+        Self::new("folder-closed", Severity::Error, text)
     }
 }

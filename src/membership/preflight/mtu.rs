@@ -1,7 +1,7 @@
 //! Larger messages arrive in both directions.
 
 use super::table::Row;
-use super::{Check, Judge, Outcome, Pair, Severity, Verdict};
+use super::{Bulk, Check, Judge, Note, Outcome, Pair, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "mtu",
@@ -15,15 +15,34 @@ fn judge(pair: &Pair, verdict: &mut Verdict) {
     for (bulk, from, to) in [(trip.out, &pair.from, &pair.to), (trip.back, &pair.to, &pair.from)] {
         let Some(bulk) = bulk else { continue };
         if bulk.arrived == 0 {
-            let what = format!("open, but larger messages from {from} don't arrive");
-            let remedy = format!("ICMP \"fragmentation needed\" to {from}, or a smaller MTU there");
-            verdict.refuse_pair(Row::of(pair, what, remedy));
+            verdict.note(Finding::Blocked(pair, from));
         } else if bulk.arrived < bulk.sent {
-            let (arrived, sent) = (bulk.arrived / 1024, bulk.sent / 1024);
-            let text = format!(
-                "From {from} to {to} only {arrived} of {sent} KiB arrived in time: the link is very slow, or busy"
-            );
-            verdict.note(Severity::Warning, text);
+            verdict.note(Finding::Partial(from, to, bulk));
+        }
+    }
+}
+
+/// The first name is the sender's.
+enum Finding<'a> {
+    Blocked(&'a Pair, &'a str),
+    Partial(&'a str, &'a str, Bulk),
+}
+
+impl From<Finding<'_>> for Note {
+    fn from(finding: Finding<'_>) -> Self {
+        match finding {
+            Finding::Blocked(pair, from) => {
+                let what = format!("open, but larger messages from {from} don't arrive");
+                let remedy = format!("ICMP \"fragmentation needed\" to {from}, or a smaller MTU there");
+                Self::row("large-messages-lost", Row::of(pair, what, remedy))
+            }
+            Finding::Partial(from, to, bulk) => {
+                let (arrived, sent) = (bulk.arrived / 1024, bulk.sent / 1024);
+                let text = format!(
+                    "From {from} to {to} only {arrived} of {sent} KiB arrived in time: the link is very slow, or busy"
+                );
+                Self::new("large-messages-slow", Severity::Warning, text)
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Each server reaches the peer port of each other one.
 
 use super::table::Row;
-use super::{Check, Judge, Outcome, Pair, Severity, Verdict};
+use super::{Check, Judge, Note, Outcome, Pair, Severity, Verdict};
 
 /// Other code asks whether the user has switched it off.
 pub const CHECK: Check = Check {
@@ -13,17 +13,24 @@ pub const CHECK: Check = Check {
 };
 
 fn judge(pair: &Pair, verdict: &mut Verdict) {
+    if let Some(note) = note(pair) {
+        verdict.note(note);
+    }
+}
+
+/// The findings of this check are the variants of [`Outcome`].
+fn note(pair: &Pair) -> Option<Note> {
     let (from, to) = (&pair.from, &pair.to);
     let leads_elsewhere = |answering: &str| {
         let remedy = format!("let {} lead to {to}", pair.address);
         Row::of(pair, format!("{answering} answers there"), remedy)
     };
-    match &pair.outcome {
+    Some(match &pair.outcome {
         Outcome::Closed(why) => {
             let source = pair.expected_sources.first().map(|source| format!(" ({source})"));
             let source = source.unwrap_or_default();
             let remedy = format!("TCP from {from}{source} to {to} port {}", pair.port);
-            verdict.refuse_pair(Row::of(pair, why.clone(), remedy));
+            Note::row("peer-port-closed", Row::of(pair, why.clone(), remedy))
         }
         Outcome::Unlinked {
             keeper,
@@ -33,14 +40,17 @@ fn judge(pair: &Pair, verdict: &mut Verdict) {
             why,
         } => {
             let remedy = format!("TCP from {keeper} to {relay} port {port}");
-            verdict.refuse_pair(Row([keeper.clone(), relay.clone(), at.clone(), why.clone(), remedy]));
+            Note::row(
+                "link-down",
+                Row([keeper.clone(), relay.clone(), at.clone(), why.clone(), remedy]),
+            )
         }
-        Outcome::Stranger => verdict.refuse_pair(leads_elsewhere("something else")),
-        Outcome::Other(name) => verdict.refuse_pair(leads_elsewhere(name)),
+        Outcome::Stranger => Note::row("stranger-answers", leads_elsewhere("something else")),
+        Outcome::Other(name) => Note::row("other-server-answers", leads_elsewhere(name)),
         Outcome::Untried(why) => {
             let text = format!("Whether {from} reaches {to} could not be tried: {why}");
-            verdict.note(Severity::Warning, text);
+            Note::new("peer-port-untried", Severity::Warning, text)
         }
-        Outcome::Open(_) => {}
-    }
+        Outcome::Open(_) => return None,
+    })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, Findings, Judge, Outcome, Severity, Verdict};
+use super::{Check, Findings, Judge, Note, Outcome, Severity, Verdict};
 
 /// Other code asks whether the user has switched it off.
 pub const CHECK: Check = Check {
@@ -44,19 +44,36 @@ fn judge(findings: &Findings, verdict: &mut Verdict) {
     for ((one, other), link) in links {
         let loss = percent(link.lost, link.sent)
             .filter(|percent| *percent >= LOSS_WARNS_PERCENT && link.lost > LOST_BY_CHANCE);
-        let seen = match (link.round_trip, loss) {
-            (Some(ms), Some(loss)) => {
-                format!("a round trip takes up to {ms:.0} ms, and {loss:.1}% of the packets are lost")
+        match (link.round_trip, loss) {
+            (ms, Some(loss)) => verdict.note(Finding::Lossy(one, other, ms, loss)),
+            (Some(ms), None) if ms >= ROUND_TRIP_WARNS_MS => verdict.note(Finding::Long(one, other, ms)),
+            (_, None) => {}
+        }
+    }
+}
+
+/// Two networks, the longest round trip in ms, and the percentage of lost packets.
+enum Finding<'a> {
+    Long(&'a str, &'a str, f64),
+    Lossy(&'a str, &'a str, Option<f64>, f64),
+}
+
+impl From<Finding<'_>> for Note {
+    fn from(finding: Finding<'_>) -> Self {
+        let (Finding::Long(one, other, _) | Finding::Lossy(one, other, ..)) = finding;
+        let (code, seen) = match finding {
+            Finding::Long(.., ms) => ("round-trip-long", format!("a round trip takes up to {ms:.0} ms")),
+            Finding::Lossy(.., ms, loss) => {
+                let trip = ms.map(|ms| format!("a round trip takes up to {ms:.0} ms, and "));
+                let trip = trip.unwrap_or_default();
+                ("packets-lost", format!("{trip}{loss:.1}% of the packets are lost"))
             }
-            (Some(ms), None) if ms >= ROUND_TRIP_WARNS_MS => format!("a round trip takes up to {ms:.0} ms"),
-            (None, Some(loss)) => format!("{loss:.1}% of the packets are lost"),
-            (_, None) => continue,
         };
         let place = match one == other {
             true => format!("Within network {one}"),
             false => format!("Between the networks {one} and {other}"),
         };
-        verdict.note(Severity::Warning, format!("{place} {seen}: writes wait for that"));
+        Self::new(code, Severity::Warning, format!("{place} {seen}: writes wait for that"))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Note, Pair, Verdict};
+use super::{Body, Pair, Verdict};
 
 const HEAD: [&str; 5] = ["from", "to", "at", "what happened", "what to open or mend"];
 
@@ -18,9 +18,9 @@ impl Row {
 
 /// The table of the errors that are about pairs; empty if there are none.
 pub fn table(verdict: &Verdict) -> String {
-    let rows = verdict.notes.iter().filter_map(|(_, note)| match note {
-        Note::Row(Row(cells)) => Some(cells.clone()),
-        Note::Text(_) => None,
+    let rows = verdict.notes.iter().filter_map(|note| match &note.body {
+        Body::Row(Row(cells)) => Some(cells.clone()),
+        Body::Text(_) => None,
     });
     let rows: Vec<[String; 5]> = rows.collect();
     if rows.is_empty() {

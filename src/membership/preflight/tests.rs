@@ -237,3 +237,17 @@ fn a_check_that_is_switched_off_refuses_nothing() {
     found.switched_off.insert("mtu");
     assert!(!judge(&found).refuses());
 }
+
+#[test]
+fn findings_have_codes() {
+    let verdict = judge(&findings(vec![
+        pair("a1", "b1", Outcome::Closed("refused".to_owned())),
+        pair("b1", "a1", Outcome::Stranger),
+        pair("a1", "c1", open(200.0)),
+    ]));
+    assert_eq!(
+        verdict.codes(Severity::Error),
+        ["peer-port-closed", "stranger-answers"].into()
+    );
+    assert_eq!(verdict.codes(Severity::Warning), ["round-trip-long"].into());
+}

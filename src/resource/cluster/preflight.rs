@@ -358,7 +358,8 @@ pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     if !lines.is_empty() {
         // One for all: Terraform shows only the first of several with the same summary.
         let summary = format!("Preflight warnings for cluster {cluster}");
-        diagnostics.push(Diagnostic::warning(summary, lines.join("\n\n")).at(at));
+        let detail = format!("{}\n\n{}", lines.join("\n\n"), codes(verdict, Severity::Warning));
+        diagnostics.push(Diagnostic::warning(summary, detail).at(at));
     }
     diagnostics
 }
@@ -380,10 +381,15 @@ fn explain(verdict: &Verdict) -> String {
     for refusal in verdict.texts(Severity::Error) {
         let _ = write!(text, "\nServer {refusal}.\n");
     }
+    let _ = write!(text, "\n{}\n", codes(verdict, Severity::Error));
     text.push_str(
         "\nA check that is wrong about your servers can be switched off: see the cluster's attribute preflight.",
     );
     text
+}
+
+fn codes(verdict: &Verdict, severity: Severity) -> String {
+    format!("Codes: {}.", Vec::from_iter(verdict.codes(severity)).join(", "))
 }
 
 /// The unit that answers.
