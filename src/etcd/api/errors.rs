@@ -94,6 +94,11 @@ impl ApiError {
         self.says("database space exceeded") || self.says("corrupt cluster")
     }
 
+    /// Whether etcd refuses because access control is on, and we are no user of it. From 3.6 on it does not even give its status then.
+    pub fn needs_user(&self) -> bool {
+        matches!(self, Self::NotRoot { .. }) || self.says("authentication failed") || self.says("invalid auth token")
+    }
+
     /// Whether the revision that was asked for is compacted already.
     pub fn is_compacted(&self) -> bool {
         self.says("has been compacted")

@@ -18,7 +18,7 @@ use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
-use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::shared::members::foreign::{self, Sight};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::keys::Keys;
@@ -213,14 +213,14 @@ async fn ask(
         async move {
             let api = etcd_client.to(server, READ).await?;
             let status = api.status(READ).await?;
-            Ok::<_, crate::shared::members::etcd_client::EtcdClientError>((server.clone(), Answer { api, status }))
+            Ok::<_, EtcdClientError>((server.clone(), Answer { api, status }))
         }
     });
     let mut answers = BTreeMap::new();
     for (server, outcome) in model.servers.keys().zip(join_all(asked).await) {
         match outcome {
             Ok((server, answer)) => drop(answers.insert(server, answer)),
-            Err(error) if wants_user(&error.to_string()) => return Err(refused(name, AUTHENTICATION)),
+            Err(EtcdClientError::Api(error)) if error.needs_user() => return Err(refused(name, AUTHENTICATION)),
             Err(error) => {
                 let problem =
                     format!("The member on server {server} does not answer: {error}. All members have to be healthy.");
@@ -244,28 +244,16 @@ async fn listed(answers: &BTreeMap<String, Answer>) -> Result<Vec<Member>, Strin
         Err(error) => Err(error),
     };
     asked.map_err(|error| {
-        let text = error.to_string();
-        if wants_user(&text) {
+        if error.needs_user() {
             AUTHENTICATION.to_owned()
         } else {
-            format!("It has no quorum, or does not give its member list: {text}.")
+            format!("It has no quorum, or does not give its member list: {error}.")
         }
     })
 }
 
 const AUTHENTICATION: &str = "Access control is on in it (etcdctl auth enable), and the provider has no certificate of its user root. Give the \
                               private key of its authority for clients to the provider (certificate_authorities). The provider then issues one.";
-
-/// Whether etcd refuses for want of a user: from 3.6 on it does not even say how it is without one.
-fn wants_user(error: &str) -> bool {
-    let marks = [
-        "user name is empty",
-        "permission denied",
-        "authentication failed",
-        "invalid auth token",
-    ];
-    marks.iter().any(|mark| error.contains(mark))
-}
 
 /// The obstacles to adopting the members one at a time.
 fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
