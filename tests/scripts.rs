@@ -149,6 +149,13 @@ fn only_one_module_knows_the_hosts_file() {
 }
 
 #[test]
+fn the_names_of_snapshots_have_one_grammar() {
+    only_in("use etcd/snapshot/name.sh", &["etcd/snapshot/name.sh"], |line| {
+        line.contains("Z-r")
+    });
+}
+
+#[test]
 fn locks_are_roots() {
     only_in("a lock is taken", &["host/privilege.sh"], |line| {
         line.contains("flock -") || line.contains("flock 9") || line.contains("flock \"")

@@ -10,6 +10,7 @@ pub mod calendar;
 use super::layout::{Layout, PathError, ServerPath};
 use super::program;
 use super::restoring;
+use super::snapshot::name;
 use super::textfile;
 use super::version::Version;
 use crate::host::sandbox::{Programs, Sandbox, Writes};
@@ -207,7 +208,7 @@ endpoint={}
 pki={pki}
 tools={tools}
 reader={}
-{PRIVILEGE}{SERVICE_STATE}{}{}{after}",
+{PRIVILEGE}{SERVICE_STATE}{}{}{}{after}",
         layout.cluster(),
         layout.unit_name(),
         what.directory,
@@ -215,6 +216,7 @@ reader={}
         what.endpoint,
         restoring::tool(&what.version),
         program::SCRIPT,
+        name::SCRIPT,
         include_str!("scheduled/snapshot.sh")
     )
 }

@@ -54,7 +54,8 @@ script=/etc/etcd/$cluster/scheduled-snapshot
 if [ -f "$script" ]; then
   directory=$(sed -n 's/^directory=//p' "$script" | head -n 1)
   tell snapshots.directory "$directory"
-  stat -c '%s %n' "$directory/$cluster"-[0-9]*T[0-9]*Z-r[0-9]*.db 2>/dev/null | tell_lines snapshot
+  # The provider reads the names, and skips other files.
+  stat -c '%s %n' "$directory/$cluster"-*.db 2>/dev/null | tell_lines snapshot
   tell snapshots.timer "$(service_value ActiveState "$timer" 2>/dev/null)"
   if [ -f "/etc/etcd/$cluster/s3-copy" ]; then
     for mark in copied uncopied undeleted; do

@@ -13,7 +13,7 @@ use crate::host::{PRIVILEGE, SERVICE_STATE};
 use crate::topology::ClusterName;
 
 /// Functions of the shell that write and delete objects.
-pub const FUNCTIONS: &str = include_str!("bucket.sh");
+pub const FUNCTIONS: &str = concat!(include_str!("../snapshot/name.sh"), include_str!("bucket.sh"));
 const COPY: &str = include_str!("copy.sh");
 /// Tells the copying service which snapshot is the newest. The names alone would mislead after the clock was wrong.
 pub(super) const NOTE_NEWEST: &str =

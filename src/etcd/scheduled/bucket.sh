@@ -129,14 +129,15 @@ delete_objects() { # NEWEST
   [ "$status" = 200 ] || return 1
   earlier=$({
     echo "$1"
-    tr '<' '\n' <"$answer" | sed -n "s|^Key>$s3_folder/\($cluster-[0-9]\{8\}T[0-9]\{6\}Z-r[0-9]\{1,19\}\.db\(\.age\)\{0,1\}\)\$|\1|p"
+    tr '<' '\n' <"$answer" | sed -n "s|^Key>$s3_folder/||p" | while IFS= read -r listed; do
+      if is_snapshot "$cluster" "$listed"; then echo "$listed"; fi
+    done
   } | sort -u | sed "/^$1\$/,\$d")
   beyond=0 limit=0
   if [ -n "$s3_keep" ]; then beyond=$(($(printf '%s\n' "$earlier" | grep -c .) + 1 - s3_keep)); fi
   if [ -n "$s3_max_age" ]; then limit=$(date -u -d "@$(($(date +%s) - s3_max_age))" +%Y%m%d%H%M%S) || limit=0; fi
   for old in $earlier; do
-    stamp=${old#"$cluster"-}
-    [ $beyond -gt 0 ] || [ "$(printf %s "${stamp%%Z*}" | tr -d T)" -lt "$limit" ] || break
+    [ $beyond -gt 0 ] || [ "$(snapshot_time "$cluster" "$old")" -lt "$limit" ] || break
     beyond=$((beyond - 1))
     request DELETE "/$s3_bucket/$s3_folder/$old" '' '' 60
     case $status in 20?) echo "deleted $old in the bucket $s3_bucket" ;; *) return 1 ;; esac

@@ -19,13 +19,6 @@ ctl() {
   "$tools/etcdctl" --endpoints="$endpoint" "$@" 2>"$errors"
 }
 number() { printf '%s\n' "$1" | sed -n "s/.*\"$2\":\([0-9]*\).*/\1/p"; }
-# The names of this cluster's snapshots, the oldest first.
-taken() {
-  for file in "$directory/$cluster"-[0-9][0-9][0-9][0-9][0-9][0-9][0-9][0-9]T[0-9][0-9][0-9][0-9][0-9][0-9]Z-r*.db; do
-    revision=${file##*Z-r}
-    case ${revision%.db} in '' | *[!0-9]*) ;; *) printf '%s\n' "$file" ;; esac
-  done
-}
 
 status_of() { ctl --dial-timeout=3s --command-timeout=5s endpoint status -w json; }
 # Whether the member has all that the cluster has; if not, $why, and whether that may pass in a moment.
@@ -95,7 +88,7 @@ if [ $free -lt $((size + reserve)) ]; then
   none 75 "$free MiB are free in $directory, and the database takes $size; $reserve more have to stay free"
 fi
 
-stamp=$(date -u +%Y%m%dT%H%M%SZ)
+stamp=$(snapshot_stamp)
 # The member may send more than it said. The limit is in blocks of 512 bytes.
 (trap '' XFSZ; ulimit -f $(((size + reserve / 2) * 2048)) && ctl snapshot save "$draft" >/dev/null) || none 1 "the member did not send all of it ($(last_line))"
 said=$("$tools/$reader" snapshot status "$draft" -w json 2>"$errors") || none 1 "what the member sent is no snapshot ($(last_line))"
@@ -106,13 +99,13 @@ if [ "$(head -c $((size - 32)) "$draft" | sha256sum | cut -d ' ' -f 1)" != "$(ta
   none 1 "what the member sent is not whole: its checksum differs"
 fi
 [ -n "$revision" ] || none 1 "what the member sent does not say its revision"
-file=$directory/$cluster-$stamp-r$revision.db
+file=$directory/$(snapshot_name "$cluster" "$stamp" "$revision")
 { sync "$draft" 2>/dev/null || sync; } && mv -T "$draft" "$file" && { sync "$directory" 2>/dev/null || sync; } ||
   none 1 "$file can't be written"
 
 # The one that was just taken counts as the newest, whatever the clock said before.
-others=$(taken | grep -cvxF "$file")
-taken | grep -vxF "$file" | while read -r old; do
+others=$(snapshot_files "$cluster" "$directory" | grep -cvxF "$file")
+snapshot_files "$cluster" "$directory" | grep -vxF "$file" | while read -r old; do
   if [ "$others" -lt "$keep" ]; then break; fi
   rm -f "$old" && echo "deleted $old"
   others=$((others - 1))

@@ -6,6 +6,9 @@ use time::format_description::BorrowedFormatItem;
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
+/// The same grammar as shell functions, for the scripts on servers.
+pub const SCRIPT: &str = include_str!("name.sh");
+
 const STAMP: &[BorrowedFormatItem<'_>] =
     time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
 
@@ -55,6 +58,43 @@ impl fmt::Display for Name {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn shell_says(call: &str, name: &str) -> Vec<String> {
+        let said = crate::host::shells().map(|shell| {
+            let ran = std::process::Command::new(shell[0])
+                .args(&shell[1..])
+                .args(["-c", &format!("set -eu\n{SCRIPT}{call}"), "sh", name])
+                .output();
+            String::from_utf8(ran.unwrap().stdout).unwrap().trim_end().to_owned()
+        });
+        said.collect()
+    }
+
+    #[test]
+    fn servers_and_provider_agree_on_names() {
+        for name in [
+            "main-20260131T235959Z-r4711.db",
+            "main-20260131T235959Z-r0.db.age",
+            "main-20260131T235959Z-r9223372036854775807.db",
+            "main-20260131T235959Z-r10000000000000000000.db",
+            "main-20260131T235959Z-r.db",
+            "main-20260131T235959Z-r1Z-r2.db",
+            "main-20260131T235959Z-r5.db.age.age",
+            "main-20260131T235959Z-r5.db.partial",
+            "main-20260131T235959Z-r5.db\n",
+            "main-2-20260131T235959Z-r5.db",
+            "main-2026131T235959Z-r5.db",
+            "main-*.db",
+        ] {
+            let time = Name::parse("main", name).map_or("", |_| "20260131235959");
+            for said in shell_says("if is_snapshot main \"$1\"; then snapshot_time main \"$1\"; fi", name) {
+                assert_eq!(said, time, "{name}");
+            }
+        }
+        for name in shell_says("snapshot_name main \"$(snapshot_stamp)\" 7", "") {
+            assert_eq!(Name::parse("main", &name).map(|name| name.revision), Some(7), "{name}");
+        }
+    }
 
     #[test]
     fn only_this_clusters_snapshots_have_a_name() {

@@ -196,6 +196,7 @@ pub(crate) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
     let cluster = layout.cluster();
     let script = script
         .set("snapshots_of", cluster.as_str())
+        .line(crate::etcd::snapshot::name::SCRIPT)
         .line(include_str!("../../shared/scripts/scheduled_snapshots.sh"));
     let Some(wanted) = wanted else {
         return script.line("remove_snapshots \"$snapshots_of\" keep_data");

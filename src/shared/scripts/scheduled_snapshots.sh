@@ -1,4 +1,4 @@
-# What a server has for snapshots of its own (`etcd/scheduled.rs`). Safe to repeat, also where there is nothing.
+# The files and units of scheduled snapshots (`etcd/scheduled.rs`). Safe to repeat, also if there are none. Needs etcd/snapshot/name.sh.
 # rest_snapshots CLUSTER: takes none any more until the member is brought up again.
 rest_snapshots() {
   if [ -f "/etc/systemd/system/etcd-snapshot@$1.timer" ]; then
@@ -49,10 +49,7 @@ remove_snapshots() {
     rm -f "$place/.$1.scheduled.partial"* "$place/.$1.server" "$place/.$1.newest" "$place/.$1.copying"* "$place/.$1.copied" "$place/.$1.uncopied" \
       "$place/.$1.undeleted" "$place/.$1.goal"
     if [ "$2" = delete_data ]; then
-      for taken in "$place/$1"-[0-9][0-9][0-9][0-9][0-9][0-9][0-9][0-9]T[0-9][0-9][0-9][0-9][0-9][0-9]Z-r*.db; do
-        rest=${taken##*Z-r}
-        case ${rest%.db} in '' | *[!0-9]*) ;; *) rm -f "$taken" ;; esac
-      done
+      snapshot_files "$1" "$place" | while IFS= read -r taken; do rm -f "$taken"; done
     fi
   done
   rm -f "/etc/etcd/$1/snapshot-folder"
