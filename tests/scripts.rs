@@ -148,6 +148,20 @@ fn only_one_module_knows_the_hosts_file() {
     }
 }
 
+/// The exceptions: a command for the user, and the arguments of a link.
+#[test]
+fn settings_are_read_by_one_function() {
+    let allowed = ["resource/cluster/diagnostics.rs", "shared/linking/forget.sh"];
+    only_in("use host/init/units.sh", &allowed, |line| {
+        ["^ExecStart=", "^User=", "^OnCalendar=", "^Before="]
+            .iter()
+            .any(|key| line.contains(key))
+    });
+    only_in("use etcd/config/value.sh", &["etcd/config/value.sh"], |line| {
+        line.contains(": *//p")
+    });
+}
+
 #[test]
 fn the_names_of_snapshots_have_one_grammar() {
     only_in("use etcd/snapshot/name.sh", &["etcd/snapshot/name.sh"], |line| {

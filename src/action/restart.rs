@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::site::{self, Members, SITE, Site};
+use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::metrics::active_peers;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::Script;
@@ -69,6 +70,7 @@ impl Backend for Members<'_> {
             .timeout(site.remaining().min(Duration::from_secs(90)))
             .set("cluster", &site.model.name)
             .set("token", site.model.token())
+            .line(CONFIG_VALUE)
             .line(include_str!("restart.sh"))
             .line(HAS_LOG)
             .line(include_str!("../shared/scripts/start.sh"));

@@ -7,5 +7,5 @@ if [ "$there" != "$token" ]; then
 fi
 verb=restart
 unit=etcd-$cluster.service
-data=$(sed -n 's/^data-dir: *//p' "$etc/etcd.yaml" | tr -d "\"'")
+data=$(config_value data-dir "$etc/etcd.yaml")
 pending=$etc/restart-pending

@@ -20,6 +20,9 @@ pub use read_back::{extra_options, written_option};
 
 use super::version::{Minor, Version};
 
+/// The shell function `config_value KEY FILE`.
+pub const CONFIG_VALUE: &str = include_str!("config/value.sh");
+
 /// The certificates and the trusted authority for peer connections. Paths on the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerTls {

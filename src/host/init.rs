@@ -16,6 +16,8 @@
 //! | `service_log UNIT LINES`, `service_output UNIT LINES` | its log, with and without the lines of the init system |
 //! | `service_log_of_start UNIT LINES`, `service_log_since UNIT SECONDS` | parts of its log |
 //! | `service_listen UNIT ADDRESS:PORT SCRIPT ENVIRONMENT_FILE` | answers connections for 45 s, without root |
+//! | `unit_user UNIT`, `unit_command UNIT`, `unit_program UNIT` | from its file: the user, the main command, and the last argument of that |
+//! | `unit_schedule TIMER`, `unit_precedes UNIT` | from its file: the calendar expression; the unit that it starts before |
 //! | `schedule_fault EXPRESSION` | prints why a timer can't use it, or nothing |
 //! | `sandbox_omits` | sets `omitted` to the settings of the sandbox that the machine lacks. Fails if it can't tell |
 
@@ -56,6 +58,7 @@ impl Init {
     pub(super) fn functions(self) -> &'static str {
         static SYSTEMD: LazyLock<String> = LazyLock::new(|| {
             let functions = without_comments(concat!(
+                include_str!("init/units.sh"),
                 include_str!("init/systemd.sh"),
                 include_str!("init/sandbox.sh")
             ));
@@ -72,7 +75,8 @@ impl Init {
                 "#!/bin/sh\n{MANAGED}\n{}",
                 without_comments(&[PRIVILEGE, shared, include_str!("init/openrc/supervisor.sh")].concat())
             );
-            let functions = without_comments(&[shared, include_str!("init/openrc.sh")].concat());
+            let functions =
+                without_comments(&[shared, include_str!("init/units.sh"), include_str!("init/openrc.sh")].concat());
             format!("rc_supervisor={}\n{functions}", quote(supervisor.trim_end()))
         });
         match self {

@@ -18,6 +18,7 @@ pub mod snapshot;
 pub const REMOVE_MEMBER: &str = concat!(
     include_str!("scripts/binaries.sh"),
     include_str!("scripts/tcp_retries.sh"),
+    include_str!("../etcd/config/value.sh"),
     include_str!("../etcd/snapshot/name.sh"),
     include_str!("scripts/scheduled_snapshots.sh"),
     include_str!("scripts/put_data_aside.sh"),

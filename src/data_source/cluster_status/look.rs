@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::snapshots::ScheduledLook;
 use crate::etcd::api::{Alarm, Member, Status};
+use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled;
@@ -240,6 +241,7 @@ fn script(topology: &Topology) -> Script {
         .set("taker", scheduled::service_name(cluster))
         .set("copier", scheduled::bucket::service_name(cluster))
         .set("seconds", REJECTED_WITHIN.as_secs().to_string())
+        .line(CONFIG_VALUE)
         .line(include_str!("../../shared/scripts/lend.sh"))
         .line(ports::SCRIPT);
     round_trips::append(hosts_file::with_marks(script, cluster).line(hosts_file::TELL))

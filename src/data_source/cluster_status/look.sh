@@ -12,7 +12,7 @@ tell service "$service"
 if [ "$service" != active ]; then
   report_ports "$own_ports" "$(service_value MainPID "$unit" 2>/dev/null)"
 fi
-tell election-timeout "$(sed -n 's/^election-timeout: *//p' "/etc/etcd/$cluster/etcd.yaml" 2>/dev/null | head -n 1)"
+tell election-timeout "$(config_value election-timeout "/etc/etcd/$cluster/etcd.yaml")"
 tell machine "$(uname -m)"
 # Established connections with a port for peers at either end. Any user here could open tens of thousands.
 for port in $hex_ports; do

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::etcd::config::CONFIG_VALUE;
 use crate::host::{Host, Script};
 
 /// How long an answer is good for. Where a member only starts, no port is its own yet, and dials follow each other quickly.
@@ -53,6 +54,7 @@ impl Elsewhere {
         let script = Script::new("looking at which port the member listens")
             .timeout(QUESTION)
             .set("cluster", &self.0.cluster)
+            .line(CONFIG_VALUE)
             .line(include_str!("elsewhere.sh"));
         let output = host.run_checked(&script).await.ok();
         let port = output.and_then(|output| output.value("port")?.parse().ok());

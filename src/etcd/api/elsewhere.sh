@@ -4,7 +4,7 @@ main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
 case $main in
   '' | 0) ;;
   *)
-    urls=$(sed -n 's/^listen-client-urls: *//p' "/etc/etcd/$cluster/etcd.yaml" 2>/dev/null | head -n 1 | tr -d "\"' ")
+    urls=$(config_value listen-client-urls "/etc/etcd/$cluster/etcd.yaml" | tr -d ' ')
     port=${urls%%,*}
     port=${port##*:}
     case $port in '' | *[!0-9]*) ;; *) tell port "$port" ;; esac

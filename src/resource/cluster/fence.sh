@@ -2,10 +2,9 @@
 # cluster, stamp. Needs host/privilege.sh.
 etc=/etc/etcd/$cluster
 unit=etcd-$cluster.service
-data=
-if [ -f "$etc/etcd.yaml" ]; then data=$(sed -n 's/^data-dir: *//p' "$etc/etcd.yaml" | head -n 1 | tr -d "\"'"); fi
+data=$(config_value data-dir "$etc/etcd.yaml")
 data=${data:-/var/lib/etcd/$cluster}
-user=$(sed -n 's/^User=//p' "/etc/systemd/system/$unit" 2>/dev/null | head -n 1)
+user=$(unit_user "$unit")
 if [ -f "/etc/systemd/system/$unit" ]; then
   service_disable "$unit"
   service_do stop "$unit"

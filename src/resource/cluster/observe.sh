@@ -1,15 +1,14 @@
 # What this server holds of the cluster. Changes nothing. Given: cluster, ports.
 tell date_first "$(date +%s.%N)"
 etc=/etc/etcd/$cluster
-data=
-if [ -f "$etc/etcd.yaml" ]; then data=$(sed -n 's/^data-dir: *//p' "$etc/etcd.yaml" | head -n 1 | tr -d "\"'"); fi
+data=$(config_value data-dir "$etc/etcd.yaml")
 data=${data:-/var/lib/etcd/$cluster}
 await_start "etcd-$cluster.service" "$etc" "$data"
 if [ -f "$etc/token" ]; then tell token "$(cat "$etc/token")"; fi
 if [ -f "$etc/founding-permit" ]; then tell permit "$(sed -n 2p "$etc/founding-permit")"; fi
 if [ -f "$etc/founded" ] && [ -f "$etc/token" ] && [ "$(cat "$etc/founded")" = "$(cat "$etc/token")" ]; then tell founded yes; fi
 if [ -f "$etc/founding.yaml" ]; then
-  tell founding "$(sed -n 's/^initial-cluster: *//p' "$etc/founding.yaml" | head -n 1 | tr -d "\"'")"
+  tell founding "$(config_value initial-cluster "$etc/founding.yaml")"
 fi
 held=
 if has_log "$data"; then tell data "$data"; held=yes; fi
@@ -25,5 +24,4 @@ find "$data/" -maxdepth 1 -name 'member.before-*' 2>/dev/null | tell_aside
 main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
 tell pid "${main:-0}"
 report_ports "$ports" "${main:-0}"
-member_name=
-if [ -f "$etc/etcd.yaml" ]; then member_name=$(sed -n 's/^name: *//p' "$etc/etcd.yaml" | head -n 1 | tr -d "\"'"); fi
+member_name=$(config_value name "$etc/etcd.yaml")

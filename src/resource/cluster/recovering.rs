@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::servers::observe;
 use super::survivor::{self, QUESTION, Recovering};
+use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::{Layout, unit_name};
 use crate::etcd::put_away::{self, Further};
 use crate::host::{Host, PRIVILEGE, RunError, Script};
@@ -271,6 +272,7 @@ impl Backend for Recovering<'_> {
             .set("cluster", &self.before.name)
             .set("stamp", stamp())
             .line(PRIVILEGE)
+            .line(CONFIG_VALUE)
             .line(include_str!("fence.sh"))
             .write_file(&root_file(
                 format!("/etc/etcd/{}/token", self.before.name),
@@ -307,7 +309,7 @@ async fn made_for(host: &Host, unit: &str, data: &str, token: &str) -> Result<bo
         .set("data", data)
         .set("unit", unit)
         .line(PRIVILEGE)
-        .line("user=$(sed -n 's/^User=//p' \"/etc/systemd/system/$unit\" 2>/dev/null | head -n 1)")
+        .line("user=$(unit_user \"$unit\")")
         .line("if [ -f \"$data/member/restored\" ]; then tell restored \"$(as_user \"$user\" 20 head -c 200 \"$data/member/restored\")\"; fi");
     Ok(host.run_checked(&script).await?.value("restored") == Some(token))
 }

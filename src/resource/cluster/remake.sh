@@ -1,7 +1,7 @@
 # Makes data for a cluster of one of what the survivor has, beside that, and puts it in its place. Given: stamp, process (that of the member
 # that has read its log, if it had to), what survivor.sh gives, and what restore_data needs but for data and tool. Safe to repeat: what
 # was made says for which cluster.
-binary=$(sed -n 's|^ExecStart=.* ||p' "/etc/systemd/system/$unit" | head -n 1)
+binary=$(unit_program "$unit")
 tool=${binary%/*}/etcdutl
 if [ ! -x "$tool" ]; then case $(version_of "$binary") in 3.4.*) tool=${binary%/*}/etcdctl ;; esac; fi
 alone_on "restoring-$cluster" 600

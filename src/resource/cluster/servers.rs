@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use super::observation::Observation;
 use super::preflight::Preflight;
+use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::restoring::Order;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::hosts_file::{self, look_up};
@@ -60,6 +61,7 @@ pub async fn observe_and_borrow(
         .line(ports::SCRIPT)
         .line(HAS_LOG)
         .line(include_str!("../../shared/scripts/await_start.sh"))
+        .line(CONFIG_VALUE)
         .line(include_str!("observe.sh"))
         .line(hosts_file::TELL)
         .line(whereabouts::SCRIPT);
@@ -187,6 +189,7 @@ pub async fn prepare(
         // Write the token first: a permit must never exist without it.
         script = script
             .line(HAS_LOG)
+            .line(CONFIG_VALUE)
             .line(include_str!("not_founded.sh"))
             .write_file(&root_file(format!("{directory}/token"), token))
             // A configuration of an earlier founding may name other servers. The member's create writes the one for this permit.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::etcd::api::{ApiTarget, Pages};
+use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::{program, restoring};
 use crate::host::{Host, Output, PRIVILEGE, Script};
@@ -113,6 +114,7 @@ fn survivors(title: &str, cluster: &ClusterModel, wanted: &Wanted) -> Script {
         .line(PRIVILEGE)
         .line(program::SCRIPT)
         .line(restoring::script())
+        .line(CONFIG_VALUE)
         .line(include_str!("survivor.sh"))
 }
 

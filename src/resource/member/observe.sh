@@ -54,7 +54,7 @@ read -r uptime rest </proc/uptime && tell uptime "$uptime"
 started=
 case $main in 0) ;; *) started=$(readlink "/proc/$main/exe" 2>/dev/null) || started= ;; esac
 # The unit has its program mounted on itself (ExecPaths). When the file is replaced this mount has no place any more, and the path is lost with it.
-case $started in '/ (deleted)') started="$(sed -n 's|^ExecStart=.* ||p' "/etc/systemd/system/$unit" 2>/dev/null | head -n 1) (deleted)" ;; esac
+case $started in '/ (deleted)') started="$(unit_program "$unit") (deleted)" ;; esac
 if [ -n "$started" ]; then tell executable "$started"; fi
 # The file was replaced since: what runs may be another version than what lies there.
 case $started in
@@ -62,7 +62,7 @@ case $started in
 esac
 # What a member that does not run ran last; files that it was not started with yet say nothing of that.
 if [ "$main" = 0 ] && [ $content = member ] && [ ! -f "$etc/restart-pending" ]; then
-  last=$(sed -n 's|^ExecStart=.* ||p' "/etc/systemd/system/$unit" 2>/dev/null | head -n 1)
+  last=$(unit_program "$unit")
   if [ -x "$last" ]; then tell last "$(version_of "$last")"; fi
 fi
 # Whose data a member goes on from when it is started.
@@ -109,7 +109,7 @@ if [ -n "$obstacles" ]; then
 fi
 if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then tell snapshots there; fi
 if [ -n "$schedule" ]; then
-  if ! grep -qsxF "OnCalendar=$schedule" "/etc/systemd/system/$timer"; then
+  if [ "$(unit_schedule "$timer")" != "$schedule" ]; then
     why=$(schedule_fault "$schedule")
     if [ -n "$why" ]; then tell snapshots.schedule "$why. Set another \`schedule\`, and apply"; fi
   fi

@@ -9,12 +9,12 @@ tell_file peer-ca "$etc/pki/peer-ca.crt"
 tell_file client-ca "$etc/pki/client-ca.crt"
 timer=/etc/systemd/system/etcd-snapshot@$cluster.timer
 if [ -f "$timer" ] && [ -f "$etc/scheduled-snapshot" ]; then
-  tell snapshots.schedule "$(sed -n 's/^OnCalendar=//p' "$timer" | head -n 1)"
+  tell snapshots.schedule "$(unit_schedule "${timer##*/}")"
   for key in keep directory; do tell snapshots.$key "$(sed -n "s/^$key=//p" "$etc/scheduled-snapshot" | head -n 1)"; done
 fi
 unit=/etc/systemd/system/etcd-$cluster.service
 if [ -f "$unit" ]; then
-  binary=$(sed -n 's/^ExecStart=.* run \(.*\)$/\1/p' "$unit" | head -n 1)
+  binary=$(unit_command "${unit##*/}" | sed -n 's/.* run //p')
   tell binary "$binary"
   tell version "$(version_of "$binary")"
 fi

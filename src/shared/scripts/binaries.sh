@@ -1,6 +1,6 @@
 # binaries_of UNIT: the folder of ours that the unit's etcd is in, if it is one.
 binaries_of() {
-  sed -nE 's,^ExecStart=.* ((/usr/local/lib/etcd|/opt/etcd-releases)/[^/ ]*)/etcd.*,\1,p' "/etc/systemd/system/$1" 2>/dev/null | head -n 1
+  unit_command "$1" | sed -nE 's,.* ((/usr/local/lib/etcd|/opt/etcd-releases)/[^/ ]*)/etcd.*,\1,p'
 }
 # remove_unused FOLDER: removes such a folder when no unit needs it.
 remove_unused() {

@@ -1,9 +1,9 @@
-# Needs host/privilege.sh, host/mounts.sh, put_data_aside.sh, binaries.sh, tcp_retries.sh and scheduled_snapshots.sh.
+# Needs host/privilege.sh, host/mounts.sh, etcd/config/value.sh, put_data_aside.sh, binaries.sh, tcp_retries.sh and scheduled_snapshots.sh.
 # is_anothers CLUSTER NAME: whether the files of the cluster on this server are those of a member with another name. The machine may have become
 # another server's of the same cluster: what lies there is that one's. Answers `anothers`.
 is_anothers() {
   if ! [ -f "/etc/etcd/$1/etcd.yaml" ]; then return 1; fi
-  named=$(sed -n 's/^name: *//p' "/etc/etcd/$1/etcd.yaml" | head -n 1 | tr -d "\"'")
+  named=$(config_value name "/etc/etcd/$1/etcd.yaml")
   if [ -z "$named" ] || [ "$named" = "$2" ]; then return 1; fi
   tell anothers "$named"
 }
@@ -51,8 +51,7 @@ rest_left() {
 }
 # data_of CLUSTER: the data directory of its member on this server, if there is one that is not empty.
 data_of() {
-  data=
-  if [ -f "/etc/etcd/$1/etcd.yaml" ]; then data=$(sed -n 's/^data-dir: *//p' "/etc/etcd/$1/etcd.yaml" | head -n 1 | tr -d "\"'"); fi
+  data=$(config_value data-dir "/etc/etcd/$1/etcd.yaml")
   if [ -n "$data" ] && [ -n "$(find "$data/" -mindepth 1 -maxdepth 1 -print -quit 2>/dev/null)" ]; then printf '%s\n' "$data"; fi
 }
 # forget_names CLUSTER: takes away what puts the cluster's block back into /etc/hosts, and the copy of that.
@@ -98,14 +97,13 @@ remove_member() {
   unit=etcd-$1.service
   unit_file=/etc/systemd/system/$unit
   if ! nothing_mounted_in "$1" "$3"; then exit 0; fi
-  data=
   account=
   binaries=
   remove_snapshots "$1" "$3"
   stop_names "$1"
-  if [ -f "$etc/etcd.yaml" ]; then data=$(sed -n 's/^data-dir: *//p' "$etc/etcd.yaml" | head -n 1 | tr -d "\"'"); fi
+  data=$(config_value data-dir "$etc/etcd.yaml")
   if [ -f "$unit_file" ]; then
-    account=$(sed -n 's/^User=//p' "$unit_file" | head -n 1)
+    account=$(unit_user "$unit")
     binaries=$(binaries_of "$unit")
     service_disable "$unit"
     service_do stop "$unit"
