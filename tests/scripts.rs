@@ -90,7 +90,7 @@ fn answers_are_told() {
 fn programs_are_asked_for_their_version_by_no_root() {
     only_in(
         "a program is run to say its version",
-        &["etcd/program.sh", "host/facts.rs"],
+        &["etcd/program.sh", "host/init.rs"],
         |line| {
             (line.contains(" --version ") || line.ends_with("--version)") || line.contains(" --version;"))
                 && !line.contains('`')
@@ -101,7 +101,7 @@ fn programs_are_asked_for_their_version_by_no_root() {
     });
 }
 
-/// The others ask for systemd's version, or tell a user what to run.
+/// The files outside `host` tell a user what to run.
 #[test]
 fn only_one_module_runs_the_programs_of_an_init_system() {
     let allowed = [
@@ -109,7 +109,6 @@ fn only_one_module_runs_the_programs_of_an_init_system() {
         "host/init/systemd.sh",
         "host/init/sandbox.sh",
         "host/init/openrc.sh",
-        "host/facts.rs",
         "etcd/put_away.rs",
         "shared/k3s/unit.rs",
         "shared/k3s/guard.sh",

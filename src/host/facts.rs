@@ -7,6 +7,7 @@ use super::carried;
 use super::clock::ClockOffset;
 use super::errors::RunError;
 use super::hosts::Host;
+use super::init::{self, InitSystem};
 use super::output::Output;
 use super::said;
 use super::script::Script;
@@ -42,23 +43,6 @@ pub struct Facts {
     pub clock_uncertainty_ms: i64,
     /// The state of cloud-init; `None` if the machine has none.
     pub cloud_init: Option<CloudInit>,
-}
-
-/// The machine's service manager.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum InitSystem {
-    /// systemd, with its version.
-    Systemd {
-        /// The first number that `systemctl --version` prints; 0 when it prints none.
-        version: u32,
-    },
-    /// OpenRC.
-    OpenRc {
-        /// Packages that the server needs and lacks, by Alpine's names. A server with systemd has them all.
-        lacks: Vec<String>,
-    },
-    /// Anything else: the name of process 1.
-    Other(String),
 }
 
 /// The state of cloud-init.
@@ -101,23 +85,14 @@ fi
 tell machine "$(uname -m)"
 read -r kernel </proc/sys/kernel/osrelease && tell kernel "$kernel"
 read -r hostname </proc/sys/kernel/hostname && tell hostname "$hostname"
-read -r init </proc/1/comm && tell init "$init"
-if [ -d /run/systemd/system ]; then tell systemd "$(systemctl --version 2>/dev/null | { read -r _ version _; echo "$version"; })"
-elif [ -f /run/openrc/softlevel ]; then
-  tell openrc yes
-  setpriv --reuid=65534 --ambient-caps=-all true 2>/dev/null && ! flock 2>&1 | grep -q BusyBox || tell_each lacks util-linux
-  command -v useradd >/dev/null || tell_each lacks shadow
-  command -v ss >/dev/null || tell_each lacks iproute2
-fi
-if ! command -v bash >/dev/null || grep -qsiE '^[[:space:]]*MaxSessions[[:space:]=]+[0-3]([^0-9]|$)' /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*; then tell few_means yes; fi
-if sandbox_omits; then
-  for old in /etc/systemd/system/etcd-*.service.d/terraform-sandbox.conf; do
-    if [ -z "$omitted" ] && [ -f "$old" ]; then omitted=$(sed -n 's/=.*//p' "$old" | tr '\n' ' '); fi
-  done
-  tell sandbox_omits "$omitted"
-fi
 "#,
     )
+    .line(init::DETECT)
+    .line(
+        r#"if ! command -v bash >/dev/null || grep -qsiE '^[[:space:]]*MaxSessions[[:space:]=]+[0-3]([^0-9]|$)' /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*; then tell few_means yes; fi
+"#,
+    )
+    .line(init::TELL_SANDBOX)
     .line(ADDRESSES)
     .line(
         r#"if [ -e /run/cloud-init/disabled ]; then tell cloud_init disabled
@@ -137,15 +112,6 @@ fn addresses(output: &Output, key: &str) -> Vec<IpAddr> {
 
 fn parse(output: &Output, received: SystemTime) -> Facts {
     let text = |key| output.value(key).unwrap_or_default().trim().to_owned();
-    let init_system = match output.value("systemd") {
-        Some(version) => InitSystem::Systemd {
-            version: version.trim().parse().unwrap_or(0),
-        },
-        None if output.value("openrc").is_some() => InitSystem::OpenRc {
-            lacks: output.values("lacks").map(said::name).collect(),
-        },
-        None => InitSystem::Other(text("init")),
-    };
     let clock = ClockOffset::of(output, received).unwrap_or(ClockOffset {
         ms: 0,
         uncertainty_ms: i64::MAX,
@@ -156,7 +122,7 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
         os_name: text("os_name"),
         arch: architecture(&text("machine")),
         kernel: text("kernel"),
-        init_system,
+        init_system: InitSystem::of(output),
         sandbox_omits: output
             .value("sandbox_omits")
             .map(|all| all.split_whitespace().take(50).map(said::name).collect()),

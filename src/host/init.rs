@@ -29,6 +29,7 @@ use std::sync::LazyLock;
 use self::unit::MANAGED;
 use super::output::Output;
 use super::privilege::PRIVILEGE;
+use super::said;
 use super::shell::{quote, without_comments};
 
 /// A script for systemd writes this on a server with OpenRC, and does nothing else.
@@ -44,6 +45,107 @@ pub fn retire_by_hand(units: &[String]) -> String {
         "systemctl disable --now {0} || for u in {0}; do u=${{u%.service}}; rc-service $u stop && rc-update del $u && rm /etc/init.d/$u; done",
         units.join(" ")
     )
+}
+
+/// The units filter system calls by the group `@system-service`, which came with this version (systemd's NEWS).
+const OLDEST_SYSTEMD: u32 = 239;
+
+/// Answers for [`InitSystem::of`].
+pub(super) const DETECT: &str = r#"read -r init </proc/1/comm && tell init "$init"
+if [ -d /run/systemd/system ]; then tell systemd "$(systemctl --version 2>/dev/null | { read -r _ version _; echo "$version"; })"
+elif [ -f /run/openrc/softlevel ]; then
+  tell openrc yes
+  setpriv --reuid=65534 --ambient-caps=-all true 2>/dev/null && ! flock 2>&1 | grep -q BusyBox || tell_each lacks util-linux
+  command -v useradd >/dev/null || tell_each lacks shadow
+  command -v ss >/dev/null || tell_each lacks iproute2
+fi
+"#;
+
+/// Answers `sandbox_omits`, if that can be tried.
+pub(super) const TELL_SANDBOX: &str = r#"if sandbox_omits; then
+  for old in /etc/systemd/system/etcd-*.service.d/terraform-sandbox.conf; do
+    if [ -z "$omitted" ] && [ -f "$old" ]; then omitted=$(sed -n 's/=.*//p' "$old" | tr '\n' ' '); fi
+  done
+  tell sandbox_omits "$omitted"
+fi
+"#;
+
+/// The machine's service manager.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InitSystem {
+    /// systemd, with its version.
+    Systemd {
+        /// The first number that `systemctl --version` prints; 0 when it prints none.
+        version: u32,
+    },
+    /// OpenRC.
+    OpenRc {
+        /// Packages that the server needs and lacks, by Alpine's names. A server with systemd has them all.
+        lacks: Vec<String>,
+    },
+    /// Anything else: the name of process 1.
+    Other(String),
+}
+
+impl InitSystem {
+    pub(super) fn of(output: &Output) -> Self {
+        match output.value("systemd") {
+            Some(version) => Self::Systemd {
+                version: version.trim().parse().unwrap_or(0),
+            },
+            None if output.value("openrc").is_some() => Self::OpenRc {
+                lacks: output.values("lacks").map(said::name).collect(),
+            },
+            None => Self::Other(output.value("init").unwrap_or_default().trim().to_owned()),
+        }
+    }
+
+    /// Its name in Terraform's state.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Systemd { .. } => "systemd",
+            Self::OpenRc { .. } => "openrc",
+            Self::Other(name) => name,
+        }
+    }
+
+    /// The summary and the detail of an error, if this server can't run the provider's services.
+    pub fn fault(&self, server: &str) -> Option<(String, String)> {
+        match self {
+            Self::Systemd {
+                version: version @ 1..OLDEST_SYSTEMD,
+            } => Some((
+                format!("The systemd of server {server} is too old"),
+                format!(
+                    "It has version {version}, and the provider needs {OLDEST_SYSTEMD} or later. Nothing was changed. Use a newer system, such as \
+                     RHEL 8, Amazon Linux 2023 or Debian 12."
+                ),
+            )),
+            Self::OpenRc { lacks } if !lacks.is_empty() => Some((
+                format!("Server {server} lacks programs"),
+                format!(
+                    "Nothing was changed. Install these packages there, and apply again. On Alpine, run: apk add {}",
+                    lacks.join(" ")
+                ),
+            )),
+            Self::Other(name) => Some((
+                format!("Server {server} runs neither systemd nor OpenRC"),
+                format!("Its first process is {name}. Members run as services, so a server needs systemd or OpenRC."),
+            )),
+            Self::Systemd { .. } | Self::OpenRc { .. } => None,
+        }
+    }
+
+    /// Tells a user why services run without these settings of the sandbox.
+    pub fn why_it_omits(&self, omits: &[String]) -> String {
+        match self {
+            Self::Systemd { .. } => format!(
+                "This container forbids: {}. To get them, allow nesting for the container.",
+                omits.join(", ")
+            ),
+            Self::OpenRc { .. } | Self::Other(_) => "OpenRC has no sandbox for files and system calls.".to_owned(),
+        }
+    }
 }
 
 /// The init system that a script is rendered for.

@@ -2,16 +2,13 @@
 
 use std::net::IpAddr;
 
-use crate::host::{Facts, InitSystem};
+use crate::host::Facts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::model::server::{self as model, ServerModel};
 use crate::shared::schema::server::SERVER;
 use crate::shared::servers::blind::without_tunnels;
-
-/// The units filter system calls by the group `@system-service`, which came with this version (systemd's NEWS).
-const OLDEST_SYSTEMD: u32 = 239;
 
 /// The checks that need the machine's facts.
 pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
@@ -34,31 +31,11 @@ pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
             .at(SERVER.private_address()),
         );
     }
-    if let InitSystem::Systemd {
-        version: version @ 1..OLDEST_SYSTEMD,
-    } = facts.init_system
-    {
-        diagnostics.push(Diagnostic::error(
-            format!("The systemd of server {} is too old", server.name),
-            format!("It has version {version}, and the provider needs {OLDEST_SYSTEMD} or later. Nothing was changed. Use a newer system, such as RHEL 8, Amazon Linux 2023 or Debian 12."),
-        ));
-    }
     if !facts.has_tunnels {
         diagnostics.push(without_tunnels(&server.name));
     }
-    match &facts.init_system {
-        InitSystem::Other(name) => diagnostics.push(Diagnostic::error(
-            format!("Server {} runs neither systemd nor OpenRC", server.name),
-            format!("Its first process is {name}. Members run as services, so a server needs systemd or OpenRC."),
-        )),
-        InitSystem::OpenRc { lacks } if !lacks.is_empty() => diagnostics.push(Diagnostic::error(
-            format!("Server {} lacks programs", server.name),
-            format!(
-                "Nothing was changed. Install these packages there, and apply again. On Alpine, run: apk add {}",
-                lacks.join(" ")
-            ),
-        )),
-        _ => {}
+    if let Some((summary, detail)) = facts.init_system.fault(&server.name) {
+        diagnostics.push(Diagnostic::error(summary, detail));
     }
     diagnostics
 }

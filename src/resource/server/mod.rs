@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
-use crate::host::{CloudInit, ConnectError, Facts, Host, InitSystem};
+use crate::host::{CloudInit, ConnectError, Facts, Host};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -233,13 +233,7 @@ impl Observed {
 
     fn weaker_sandbox(&self, server: &ServerModel) -> Option<Diagnostic> {
         let omits = self.facts.sandbox_omits.as_ref().filter(|omits| !omits.is_empty())?;
-        let cause = match self.facts.init_system {
-            InitSystem::Systemd { .. } => format!(
-                "This container forbids: {}. To get them, allow nesting for the container.",
-                omits.join(", ")
-            ),
-            _ => "OpenRC has no sandbox for files and system calls.".to_owned(),
-        };
+        let cause = self.facts.init_system.why_it_omits(omits);
         let detail = format!(
             "{cause} The member still has a user of its own, and can't gain privileges. The attribute `sandbox_omits` records this."
         );
@@ -255,7 +249,7 @@ impl Observed {
         ShownKeys::of(&self.host).pin(&mut state);
         state.set(FACTS.os(), facts.os_name.as_str());
         state.set(FACTS.arch(), facts.arch.as_str());
-        state.set(FACTS.init_system(), init_system_name(&facts.init_system));
+        state.set(FACTS.init_system(), facts.init_system.name());
         match facts.sandbox_omits {
             Some(omits) if !omits.is_empty() => state.set(
                 FACTS.sandbox_omits(),
@@ -420,13 +414,5 @@ impl Resource for ServerResource {
             private: Vec::new(),
             diagnostics: Diagnostics::new(),
         }
-    }
-}
-
-fn init_system_name(init_system: &InitSystem) -> String {
-    match init_system {
-        InitSystem::Systemd { .. } => "systemd".to_owned(),
-        InitSystem::OpenRc { .. } => "openrc".to_owned(),
-        InitSystem::Other(name) => name.clone(),
     }
 }
