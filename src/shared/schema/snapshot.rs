@@ -9,8 +9,8 @@ use super::cluster::{ClusterModel, inputs_without_keys};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
-use crate::s3::Location;
 use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
+use crate::shared::snapshot::stores::Stores;
 
 attributes! {
     /// The resource. The action has the attributes of the model, and `member`.
@@ -67,8 +67,7 @@ pub fn check_directory(value: &Value) -> Option<Diagnostic> {
 fn check_place(value: &Value, summary: &str) -> Option<Diagnostic> {
     let text = match value.as_str()? {
         "" => "It is empty.".to_owned(),
-        path if Location::is_meant(path) => format!("It names no place in a bucket: {}.", Location::parse(path).err()?),
-        _ => return None,
+        path => Stores::default().of(path).fault(path)?,
     };
     Some(Diagnostic::error(summary, text))
 }

@@ -1,9 +1,9 @@
 //! The errors and warnings of taking a snapshot.
 
-use super::model::Place;
+use super::place::Place;
+use super::stores::Stores;
 use super::take::{TakeError, Taken};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::s3::Location;
 use crate::shared::schema::snapshot::SNAPSHOT;
 
 /// The error for a block that has the place in `path` or `directory`.
@@ -15,7 +15,7 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
     };
     let detail = match place {
         // The store may have taken the upload, and then failed to say so.
-        Place::File(file) if Location::is_meant(file) => format!("{error}. Nothing was deleted."),
+        Place::File(file) if !Stores::default().of(file).is_local() => format!("{error}. Nothing was deleted."),
         _ => format!("{error}. Nothing was changed: earlier snapshots are as they were."),
     };
     Diagnostic::error(

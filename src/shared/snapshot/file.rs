@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::model::Place;
+use super::place::Place;
 use crate::platform::{create_private, create_private_folder, delete_left_over, is_written, sync_folder};
 
 /// A file that is being written. Dropped before it is kept it goes away.

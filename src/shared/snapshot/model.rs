@@ -1,34 +1,18 @@
 //! A snapshot's configuration.
 
+use super::place::Place;
+use super::stores::Stores;
 use crate::membership::snapshot::Retention;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::s3::Location;
 use crate::shared::model::cluster;
 use crate::shared::model::durations::SNAPSHOT_AGE;
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::reference::remember_cluster;
 use crate::shared::schema::snapshot::SNAPSHOT;
 pub use crate::shared::schema::snapshot::SnapshotModel;
-
-/// Where snapshots go.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// To this file.
-    File(String),
-    /// Into this folder, each under a name of its own.
-    Folder(String),
-}
-
-impl Place {
-    /// The file or the folder.
-    pub fn path(&self) -> &str {
-        let (Self::File(path) | Self::Folder(path)) = self;
-        path
-    }
-}
 
 impl SnapshotModel {
     /// Which earlier snapshots stay.
@@ -98,7 +82,7 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     let is_local = path
         .as_str()
         .or(directory.as_str())
-        .is_some_and(|path| !Location::is_meant(path));
+        .is_some_and(|path| Stores::default().of(path).is_local());
     if is_local && config.known(SNAPSHOT.age_recipients()).is_some() {
         wrong(
             SNAPSHOT.age_recipients().any(),
@@ -107,7 +91,7 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     }
     if path
         .as_str()
-        .is_some_and(|path| path.ends_with('/') || Location::parse(path).is_ok_and(|at| at.is_whole_bucket()))
+        .is_some_and(|path| Stores::default().of(path).is_folder(path))
     {
         wrong(SNAPSHOT.path().any(), "It is a folder. Use directory for one.");
     }

@@ -1,7 +1,4 @@
-//! A place that keeps snapshots. Each kind is one file in `store/`, and one line in `Stores::of`.
-
-pub(super) mod bucket;
-pub(super) mod disk;
+//! A place that keeps snapshots. Each kind is one file in `stores/`, and one line in `Stores::of`.
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +7,7 @@ use async_trait::async_trait;
 use time::OffsetDateTime;
 
 use super::file::Draft;
-use super::model::Place;
+use super::place::Place;
 use crate::etcd::snapshot::name::Name;
 use crate::membership::incarnation::Incarnation;
 use crate::membership::snapshot::Retention;
@@ -42,6 +39,18 @@ pub struct Listed {
 /// Paths are whole, as users write them.
 #[async_trait]
 pub trait Store: Send + Sync {
+    /// Whether its files are on this machine. Other stores get an upload, which may be encrypted.
+    fn is_local(&self) -> bool;
+
+    /// Whether the provider's configuration is known as far as this store needs it.
+    fn is_configured(&self) -> bool;
+
+    /// Tells a user why a path is invalid, if it is.
+    fn fault(&self, path: &str) -> Option<String>;
+
+    /// Whether a path can only name a folder.
+    fn is_folder(&self, path: &str) -> bool;
+
     /// Begins the local file that [`Self::put`] takes.
     fn draft(&self, place: &Place, cluster: &str) -> io::Result<Draft>;
 

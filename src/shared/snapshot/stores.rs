@@ -1,13 +1,16 @@
 //! The store of each path, from the provider's `s3` and `age_identity`.
 
+mod bucket;
+mod disk;
+
 use std::path::PathBuf;
 
 use tokio_util::sync::CancellationToken;
 
+use self::bucket::Bucket;
+use self::disk::Disk;
 use super::file::Draft;
 use super::store::Store;
-use super::store::bucket::Bucket;
-use super::store::disk::Disk;
 use crate::etcd::snapshot::encryption::{decrypt, is_encrypted};
 use crate::etcd::snapshot::{self, Facts, SnapshotError};
 use crate::host::Secret;
@@ -16,12 +19,13 @@ use crate::plugin::value::Value;
 use crate::s3::{Location, Settings};
 use crate::shared::schema::provider::{PROVIDER, S3};
 
-/// The stores that the provider reaches.
+/// The stores that the provider reaches. The default has no settings, and serves to check paths.
 #[derive(Clone, Default)]
 pub struct Stores {
     /// `None` while the configuration is not known.
     s3: Option<Settings>,
     age_identity: Option<Secret>,
+    knows_identity: bool,
     stop: CancellationToken,
 }
 
@@ -56,13 +60,16 @@ impl Stores {
         Self {
             s3: (s3.is_wholly_known() && !identity.is_unknown()).then_some(settings),
             age_identity: identity.as_str().map(Secret::from).or_else(inherited),
+            knows_identity: !identity.is_unknown(),
             stop,
         }
     }
 
     /// Whether the provider's configuration is known as far as reading this file needs it.
     pub fn can_fetch(&self, file: &str) -> bool {
-        self.s3.is_some() || !(Location::is_meant(file) || is_encrypted(file.as_ref()))
+        let store = self.of(file);
+        let may_be_encrypted = !store.is_local() || is_encrypted(file.as_ref());
+        store.is_configured() && (self.knows_identity || !may_be_encrypted)
     }
 
     /// The store of a file or folder.

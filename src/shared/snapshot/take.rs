@@ -8,7 +8,7 @@ use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio_util::sync::CancellationToken;
 
 use super::file::Draft;
-use super::model::Place;
+use super::place::Place;
 use super::store::join;
 use crate::etcd::api::{Api, ApiError, Status};
 use crate::etcd::snapshot::encryption::encrypt;

@@ -6,11 +6,14 @@ use async_trait::async_trait;
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
-use super::{Draft, Incarnation, Place, Store, Stored};
+use crate::membership::incarnation::Incarnation;
 use crate::platform::free_space;
 use crate::s3::{Location, Object, Settings};
+use crate::shared::snapshot::file::Draft;
+use crate::shared::snapshot::place::Place;
+use crate::shared::snapshot::store::{Store, Stored};
 
-pub(crate) struct Bucket {
+pub(super) struct Bucket {
     /// `None` while the provider's configuration is not known.
     pub settings: Option<Settings>,
     pub stop: CancellationToken,
@@ -27,6 +30,25 @@ impl Bucket {
 
 #[async_trait]
 impl Store for Bucket {
+    fn is_local(&self) -> bool {
+        false
+    }
+
+    fn is_configured(&self) -> bool {
+        self.settings.is_some()
+    }
+
+    fn fault(&self, path: &str) -> Option<String> {
+        Some(format!(
+            "It names no place in a bucket: {}.",
+            Location::parse(path).err()?
+        ))
+    }
+
+    fn is_folder(&self, path: &str) -> bool {
+        path.ends_with('/') || Location::parse(path).is_ok_and(|at| at.is_whole_bucket())
+    }
+
     fn draft(&self, _place: &Place, _cluster: &str) -> io::Result<Draft> {
         Draft::temporary()
     }

@@ -6,10 +6,13 @@ use std::path::Path;
 
 use async_trait::async_trait;
 
-use super::{Draft, Incarnation, Place, Store, Stored};
+use crate::membership::incarnation::Incarnation;
 use crate::platform::set_read_only;
+use crate::shared::snapshot::file::Draft;
+use crate::shared::snapshot::place::Place;
+use crate::shared::snapshot::store::{Store, Stored};
 
-pub(crate) struct Disk;
+pub(super) struct Disk;
 
 fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
@@ -20,6 +23,22 @@ fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
 
 #[async_trait]
 impl Store for Disk {
+    fn is_local(&self) -> bool {
+        true
+    }
+
+    fn is_configured(&self) -> bool {
+        true
+    }
+
+    fn fault(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn is_folder(&self, path: &str) -> bool {
+        path.ends_with('/')
+    }
+
     fn draft(&self, place: &Place, cluster: &str) -> io::Result<Draft> {
         Draft::begin(place, cluster)
     }

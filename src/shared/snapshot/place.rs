@@ -1,0 +1,18 @@
+//! The file or the folder that a snapshot goes to.
+
+/// Where snapshots go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// To this file.
+    File(String),
+    /// Into this folder, each under a name of its own.
+    Folder(String),
+}
+
+impl Place {
+    /// The file or the folder.
+    pub fn path(&self) -> &str {
+        let (Self::File(path) | Self::Folder(path)) = self;
+        path
+    }
+}
