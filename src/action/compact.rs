@@ -40,13 +40,14 @@ impl Compact {
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
         let site = Site::of(&self.connections, config)?;
-        let wish = wish(config)?;
+        let history = history_of(config)?;
         let etcd_client = site.etcd_client().await?;
         let seen = site.survey(&etcd_client).await?;
         let current = seen.api.revision(QUESTION).await;
         let current = current.map_err(|error| site.trouble("can't be asked", format!("{error}.")))?;
-        let refused = |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(attribute(wish));
-        let Some(revision) = compaction(current, wish).map_err(refused)? else {
+        let refused =
+            |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(attribute(history));
+        let Some(revision) = compaction(current, history).map_err(refused)? else {
             progress.say(format!(
                 "the cluster is at revision {current}: there is nothing to compact"
             ));
@@ -67,14 +68,14 @@ impl Compact {
     }
 }
 
-fn attribute(wish: History) -> Field<i64> {
-    match wish {
+fn attribute(history: History) -> Field<i64> {
+    match history {
         History::From(_) => COMPACT.revision(),
         History::Keep(_) => COMPACT.keep(),
     }
 }
 
-fn wish(config: &Value) -> Result<History, Diagnostic> {
+fn history_of(config: &Value) -> Result<History, Diagnostic> {
     match (config.known(COMPACT.revision()), config.known(COMPACT.keep())) {
         (Some(revision), None) if revision > 0 => Ok(History::From(revision)),
         (None, Some(keep)) if keep >= 0 => Ok(History::Keep(keep)),
@@ -106,7 +107,7 @@ impl Action for Compact {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = site::validate(config);
         if !config.get(COMPACT.revision()).is_unknown() && !config.get(COMPACT.keep()).is_unknown() {
-            diagnostics.append(wish(config).err().into_iter().collect());
+            diagnostics.append(history_of(config).err().into_iter().collect());
         }
         diagnostics
     }

@@ -136,10 +136,10 @@ impl Api {
             let first = Arc::new(Mutex::new(Some(dialler.dial(Protocol::Grpc).await?)));
             let again = dialler.clone();
             let connector = tower::service_fn(move |_| {
-                let kept = first.lock().unwrap_or_else(PoisonError::into_inner).take();
+                let cached = first.lock().unwrap_or_else(PoisonError::into_inner).take();
                 let again = again.clone();
                 async move {
-                    match kept {
+                    match cached {
                         Some(stream) => Ok::<_, ApiError>(TokioIo::new(stream)),
                         None => again.dial(Protocol::Grpc).await.map(TokioIo::new),
                     }

@@ -12,7 +12,7 @@ use super::version::Version;
 
 /// A member of a cluster that was made by other means.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Former {
+pub struct ForeignMember {
     /// Its data directory, relative to its working directory if it is not absolute.
     pub data_dir: String,
     /// Whether peers and clients use TLS.
@@ -174,7 +174,7 @@ const TAKEN: &[&str] = &[
     "config-file",
 ];
 
-impl Former {
+impl ForeignMember {
     /// Describes the member that runs with these options and etcd's defaults (`embed/config.go`, `NewConfig`).
     ///
     /// # Errors
@@ -308,27 +308,34 @@ mod tests {
             .collect()
     }
 
-    fn of(text: &str) -> Result<Former, Vec<String>> {
+    fn of(text: &str) -> Result<ForeignMember, Vec<String>> {
         let version = Version::parse("3.5.30").unwrap();
-        Former::of(&options(text), &version).map_err(|obstacles| obstacles.iter().map(ToString::to_string).collect())
+        ForeignMember::of(&options(text), &version)
+            .map_err(|obstacles| obstacles.iter().map(ToString::to_string).collect())
     }
 
     #[test]
     fn a_plain_member_is_taken_as_it_is() {
-        let former = of("name=n1 data-dir=/var/lib/etcd/default listen-peer-urls=http://10.0.0.11:2380 proxy=off \
+        let foreign_member = of("name=n1 data-dir=/var/lib/etcd/default listen-peer-urls=http://10.0.0.11:2380 proxy=off \
              listen-client-urls=http://10.0.0.11:2379,http://127.0.0.1:2379 initial-advertise-peer-urls=http://10.0.0.11:2380 \
              snapshot-count=20000 auto-compaction-retention=8h experimental-initial-corrupt-check=true heartbeat-interval=150")
         .unwrap();
-        assert_eq!((former.heartbeat_interval, former.election_timeout), (150, 1000));
-        assert!(!former.tls);
+        assert_eq!(
+            (foreign_member.heartbeat_interval, foreign_member.election_timeout),
+            (150, 1000)
+        );
+        assert!(!foreign_member.tls);
         let expected = [("auto-compaction-retention", "8h"), ("snapshot-count", "20000")];
         assert_eq!(
-            former.config,
+            foreign_member.config,
             expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
             "what is ours by default is no option"
         );
         let own = "10.0.0.11".parse().unwrap();
-        assert!(former.listen_peer[0].takes(&[own]) && !former.listen_peer[0].takes(&["10.0.0.12".parse().unwrap()]));
+        assert!(
+            foreign_member.listen_peer[0].takes(&[own])
+                && !foreign_member.listen_peer[0].takes(&["10.0.0.12".parse().unwrap()])
+        );
         assert_eq!(of("").unwrap().data_dir, "default.etcd");
     }
 

@@ -234,7 +234,7 @@ pub(super) async fn compare_methods(target: &Target, wire: Wire, until: Instant)
         let mut bytes = Vec::new();
         loop {
             match Offer::read(&bytes) {
-                Reading::Whole(offer) => return Some(offer.gaps()),
+                Reading::Complete(offer) => return Some(offer.gaps()),
                 Reading::Nonsense => return None,
                 Reading::Incomplete => {}
             }

@@ -157,21 +157,21 @@ impl Hosts {
         role: Role,
     ) -> Result<Connection, ConnectError> {
         let waiting = Instant::now();
-        let mut kept = tokio::time::timeout_at(until, slot.connection.lock())
+        let mut cached = tokio::time::timeout_at(until, slot.connection.lock())
             .await
             .map_err(|_| ConnectError::TimedOut {
                 server: target.to_string(),
                 step: "waiting for another call's connection",
                 waited: waiting.elapsed(),
             })?;
-        if let Some(connection) = kept
+        if let Some(connection) = cached
             .as_ref()
             .filter(|connection| connection.link.fate().reason().is_none())
         {
             self.fits_pins(target)?;
             return Ok(connection.clone());
         }
-        *kept = None;
+        *cached = None;
         let fate = Arc::new(Fate::default());
         let wire = self.wire(target, &fate, until).await?;
         // A bastion's first channel is a tunnel: one to run commands would only delay it.
@@ -193,7 +193,7 @@ impl Hosts {
             link,
         };
         tracing::info!(server = %target, millis = u64::try_from(waiting.elapsed().as_millis()).unwrap_or(u64::MAX), "connected");
-        *kept = Some(connection.clone());
+        *cached = Some(connection.clone());
         Ok(connection)
     }
 

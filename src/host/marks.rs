@@ -14,7 +14,7 @@ pub const MOST_OUTPUT: usize = 2 << 20;
 /// The most on standard error: some hundred lines, from scripts that fail.
 pub const MOST_ERRORS: usize = 1 << 20;
 /// How many bytes before the start mark are kept. If the mark never comes, they have sudo's error.
-const KEPT: usize = 16 << 10;
+const MOST_BUFFERED: usize = 16 << 10;
 /// An exit code and the end of its line.
 const LONGEST_WORD: usize = 16;
 
@@ -125,8 +125,8 @@ impl Marked {
             self.stage = Stage::Between;
             return Ok(());
         }
-        if self.bytes.len() > 2 * KEPT {
-            self.bytes.drain(..self.bytes.len() - KEPT);
+        if self.bytes.len() > 2 * MOST_BUFFERED {
+            self.bytes.drain(..self.bytes.len() - MOST_BUFFERED);
         }
         self.searched = (self.bytes.len() + 1).saturating_sub(self.start.len());
         Ok(())
@@ -299,7 +299,7 @@ mod tests {
         let mut taken = 0;
         while marked.take(&piece).is_ok() {
             taken += piece.len();
-            assert!(marked.so_far().len() <= 2 * KEPT + piece.len());
+            assert!(marked.so_far().len() <= 2 * MOST_BUFFERED + piece.len());
         }
         assert_eq!(taken, MOST_BEFORE);
         let mut other = super::Marked::new(b"ab<\n".to_vec(), b"\nab>".to_vec(), MOST);

@@ -77,7 +77,7 @@ pub enum Reading {
     /// More has to come.
     Incomplete,
     /// All of it is there.
-    Whole(Offer),
+    Complete(Offer),
     /// It is no offer, and will be none.
     Nonsense,
 }
@@ -126,7 +126,7 @@ impl Offer {
             };
             match packet[1..] {
                 [KEXINIT, ref lists @ ..] => {
-                    return Self::of_lists(lists).map_or(Reading::Nonsense, Reading::Whole);
+                    return Self::of_lists(lists).map_or(Reading::Nonsense, Reading::Complete);
                 }
                 [message, ..] if PASSED_OVER.contains(&message) => rest = next,
                 _ => return Reading::Nonsense,
@@ -214,7 +214,7 @@ mod tests {
     }
 
     fn kinds(lists: [&str; 6]) -> Vec<&'static str> {
-        let Reading::Whole(offer) = Offer::read(&sent(lists)) else {
+        let Reading::Complete(offer) = Offer::read(&sent(lists)) else {
             panic!("it is whole")
         };
         offer.gaps().iter().map(|gap| gap.kind).collect()
@@ -260,7 +260,7 @@ mod tests {
         for length in 0..whole.len() - 4 {
             assert_eq!(Offer::read(&whole[..length]), Reading::Incomplete, "{length}");
         }
-        let Reading::Whole(offer) = Offer::read(&whole) else {
+        let Reading::Complete(offer) = Offer::read(&whole) else {
             panic!("it is whole")
         };
         assert_eq!(offer.key_exchanges, ["a", "b"]);
@@ -269,7 +269,7 @@ mod tests {
         later.extend(packet(&[4, 0, 0]));
         let start = whole.iter().position(|byte| *byte == 0).expect("a length");
         later.extend(&whole[start..]);
-        assert_eq!(Offer::read(&later), Reading::Whole(offer));
+        assert_eq!(Offer::read(&later), Reading::Complete(offer));
         assert_eq!(
             Offer::read(b"SSH-2.0-test\r\n\0\0\0\x05\x04\x01\0\0\0"),
             Reading::Nonsense
@@ -283,7 +283,7 @@ mod tests {
         fn any_bytes_are_survived(bytes in proptest::collection::vec(any::<u8>(), 0..300), version in any::<bool>()) {
             let mut all = if version { b"SSH-2.0-x\n".to_vec() } else { Vec::new() };
             all.extend(bytes);
-            if let Reading::Whole(offer) = Offer::read(&all) {
+            if let Reading::Complete(offer) = Offer::read(&all) {
                 let _ = offer.gaps();
             }
         }

@@ -17,7 +17,7 @@ use super::said::last_lines;
 use crate::platform::shell_line;
 
 /// Bytes of its errors that are kept.
-const KEPT: usize = 4096;
+const MOST_BUFFERED: usize = 4096;
 /// How long the last errors of a program that ended may take. A child of its own may keep them open for ever.
 const LAST_ERRORS: Duration = Duration::from_millis(200);
 
@@ -80,7 +80,7 @@ async fn listen(mut stream: ChildStderr, errors: Arc<Mutex<Vec<u8>>>) {
     while let Ok(count @ 1..) = stream.read(&mut piece).await {
         let mut kept = errors.lock().unwrap_or_else(PoisonError::into_inner);
         kept.extend(&piece[..count]);
-        let excess = kept.len().saturating_sub(KEPT);
+        let excess = kept.len().saturating_sub(MOST_BUFFERED);
         kept.drain(..excess);
     }
 }

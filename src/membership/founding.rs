@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_permit_without_any_data_is_issued_anew() {
+    fn a_lost_permit_without_any_data_is_issued_again() {
         let with_permit = Seen::Reached(Holding {
             permit: true,
             token: Some("t".into()),

@@ -1,6 +1,6 @@
 //! Judges a cluster's health: its quorum, the failures that it tolerates, and its problems.
 
-mod words;
+mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -301,7 +301,7 @@ fn restart(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
         return Step::Refuse(MemberRefusal::PortTaken(*port, process.clone()));
     }
     let first = before_restart(memory, desired).or_else(|| peer_url::before_restart(memory));
-    first.unwrap_or_else(|| Step::Install(anew(memory)))
+    first.unwrap_or_else(|| Step::Install(restart_kind(memory)))
 }
 
 /// The step that must come before a running member is restarted; `None` if it may restart now.
@@ -347,7 +347,7 @@ pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<St
     None
 }
 
-fn anew(memory: &Memory) -> Start {
+fn restart_kind(memory: &Memory) -> Start {
     if memory.old_entries == Some(true) {
         Start::Snapshot
     } else {

@@ -186,8 +186,8 @@ pub enum History {
 ///
 /// # Errors
 /// If that revision has not been yet.
-pub fn compaction(current: i64, wish: History) -> Result<Option<i64>, String> {
-    match wish {
+pub fn compaction(current: i64, history: History) -> Result<Option<i64>, String> {
+    match history {
         History::From(revision) if revision > current => Err(format!(
             "revision {revision} does not exist yet: the cluster is at {current}"
         )),

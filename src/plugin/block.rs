@@ -53,7 +53,7 @@ pub struct ReadResponse {
     pub diagnostics: Diagnostics,
 }
 
-/// The wish to change one resource.
+/// A request to change one resource.
 pub struct PlanRequest {
     /// The state before; null for a create.
     pub prior: Value,

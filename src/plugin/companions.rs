@@ -37,11 +37,11 @@ impl Companions {
     /// `first`, then nothing until the process ends.
     fn open_until_the_end<T: Send + 'static>(&self, first: Option<T>) -> Events<T> {
         let ending = self.ending.clone();
-        let silence = futures::stream::once(async move {
+        let until_closed = futures::stream::once(async move {
             ending.cancelled().await;
             None
         });
-        Box::pin(tokio_stream::iter(first.map(Ok)).chain(silence.filter_map(|item| item)))
+        Box::pin(tokio_stream::iter(first.map(Ok)).chain(until_closed.filter_map(|item| item)))
     }
 }
 

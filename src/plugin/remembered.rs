@@ -22,10 +22,10 @@ use super::schema::{Attribute, Kind, Remembered, Schema, Type};
 use super::value::{Value, from_value};
 
 /// How private state begins that has remembered values; they end with the line, and the block's own follows.
-const WORD: &[u8] = b"remembered=";
+const PREFIX: &[u8] = b"remembered=";
 
 /// The values of remembered attributes by name, as private state has them.
-pub type Kept = BTreeMap<String, Json>;
+pub type Saved = BTreeMap<String, Json>;
 
 /// A state as its block is to see it.
 pub struct Recalled {
@@ -34,7 +34,7 @@ pub struct Recalled {
     /// The block's own part of the private state.
     pub own: Vec<u8>,
     /// The remembered values from the private state.
-    pub kept: Kept,
+    pub saved: Saved,
     /// An attribute whose value is nowhere.
     pub missing: Option<&'static str>,
 }
@@ -65,7 +65,7 @@ pub fn are_left_out(schema: &Schema, config: &Value, value: &Value) -> bool {
 /// Puts the values into a state: from private state, or as they were carried over.
 #[must_use]
 pub fn recall(schema: &Schema, mut state: Value, private: &[u8]) -> Recalled {
-    let (kept, own) = open(private);
+    let (saved, own) = open(private);
     let mut missing = None;
     if !state.is_null() {
         for (one, next) in all(schema) {
@@ -73,7 +73,7 @@ pub fn recall(schema: &Schema, mut state: Value, private: &[u8]) -> Recalled {
             if state.entry(one.name).is_null() {
                 let carried = state.entry(next.carried).as_str();
                 let carried = carried.and_then(|text| serde_json::from_str(text).ok());
-                let value = { [kept.get(one.name), carried.as_ref()] }
+                let value = { [saved.get(one.name), carried.as_ref()] }
                     .into_iter()
                     .flatten()
                     .find_map(|json| decode_state(json, &r#type).ok())
@@ -89,7 +89,7 @@ pub fn recall(schema: &Schema, mut state: Value, private: &[u8]) -> Recalled {
     Recalled {
         state,
         own,
-        kept,
+        saved,
         missing,
     }
 }
@@ -131,14 +131,14 @@ pub fn revise(schema: &Schema, value: &mut Value, before: &[&Value]) {
 }
 
 fn revision(one: &Attribute, now: &Value, named: &str, before: &[&Value]) -> String {
-    let former =
+    let previous =
         || { before.iter() }.filter_map(|before| Some((before.entry(one.name), before.entry(named).as_str()?)));
-    if let Some((_, text)) = former().find(|(value, _)| *value == now) {
+    if let Some((_, text)) = previous().find(|(value, _)| *value == now) {
         return text.to_owned();
     }
     let text = |digits| summary(one, now, digits);
     let short = text(8);
-    if former().any(|(_, former)| former == short) {
+    if previous().any(|(_, previous)| previous == short) {
         return text(32);
     }
     short
@@ -195,19 +195,19 @@ fn without_nulls(json: Json) -> Json {
 }
 
 /// Takes the values out of a plan or state; gives back what was taken.
-pub fn hide(schema: &Schema, value: &mut Value) -> Kept {
-    let mut kept = Kept::new();
+pub fn hide(schema: &Schema, value: &mut Value) -> Saved {
+    let mut saved = Saved::new();
     if value.is_null() {
-        return kept;
+        return saved;
     }
     for (one, _) in all(schema) {
         let taken = value.entry(one.name);
         if !taken.is_null() {
-            kept.insert(one.name.to_owned(), json(&taken.unknown_as_null()));
+            saved.insert(one.name.to_owned(), json(&taken.unknown_as_null()));
         }
         value.set_entry(one.name, Value::Null);
     }
-    kept
+    saved
 }
 
 /// Takes the values out of an older state into what carries them over.
@@ -251,26 +251,26 @@ fn revise_those_there(schema: &Schema, state: &mut Value) {
 
 /// Private state with these values and what is the block's own.
 #[must_use]
-pub fn seal(kept: &Kept, own: &[u8]) -> Vec<u8> {
-    if kept.is_empty() {
+pub fn seal(saved: &Saved, own: &[u8]) -> Vec<u8> {
+    if saved.is_empty() {
         return own.to_vec();
     }
-    let json = serde_json::to_vec(kept).unwrap_or_default();
-    [WORD, STANDARD.encode(json).as_bytes(), b"\n", own].concat()
+    let json = serde_json::to_vec(saved).unwrap_or_default();
+    [PREFIX, STANDARD.encode(json).as_bytes(), b"\n", own].concat()
 }
 
-fn open(private: &[u8]) -> (Kept, Vec<u8>) {
-    let sealed = private.strip_prefix(WORD);
+fn open(private: &[u8]) -> (Saved, Vec<u8>) {
+    let sealed = private.strip_prefix(PREFIX);
     let parts = sealed.and_then(|rest| {
         let end = rest.iter().position(|byte| *byte == b'\n')?;
         Some((&rest[..end], &rest[end + 1..]))
     });
     let Some((line, own)) = parts else {
-        return (Kept::new(), private.to_vec());
+        return (Saved::new(), private.to_vec());
     };
     let json = STANDARD.decode(line).ok();
-    let kept = json.and_then(|json| serde_json::from_slice(&json).ok());
-    (kept.unwrap_or_default(), own.to_vec())
+    let saved = json.and_then(|json| serde_json::from_slice(&json).ok());
+    (saved.unwrap_or_default(), own.to_vec())
 }
 
 /// All texts that represent the values of a state; none where it has none.

@@ -43,7 +43,7 @@ pub struct DesiredState {
     /// Its server.
     pub server: String,
     /// The member's desired state.
-    pub desired: Desired,
+    pub member: Desired,
 }
 
 /// A member that is up.
@@ -87,7 +87,7 @@ trait Kind<B: Backend>: Send {
     /// Whether a connection between members may be missing until another member was restarted.
     const RESTARTS_RECONNECT: bool;
     /// Whether Terraform gets a state for a running member if it asks to stop.
-    const KEPT_IF_STOPPED: bool;
+    const HAS_STATE_IF_STOPPED: bool;
 
     /// Completes the observed state, and asks [`crate::membership`] for the next step.
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step<Self::Operation>, Obstacle<B::Error>>;
@@ -98,22 +98,22 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     kind: K,
     backend: &B,
     session: &Arc<Session>,
-    wish: &DesiredState,
+    desired: &DesiredState,
     limits: &Limits,
 ) -> Result<Up<B>, Obstacle<B::Error>> {
     let mut seen = backend.observe().await?;
     // The delete of another object may be at work on it: it began before this one was known.
-    if session.until_not_removing(&wish.server).await {
+    if session.until_not_removing(&desired.server).await {
         seen = backend.observe().await?;
     }
     let owner = backend.owner(&seen);
     let there = backend.observed(&seen);
-    let ours = !there.bare && there.token.as_ref() == Some(&wish.desired.token);
+    let ours = !there.bare && there.token.as_ref() == Some(&desired.member.token);
     let claimed = ours && backend.claim(owner.as_ref()).await?;
     let mut run = Run {
         backend,
         session,
-        wish,
+        desired,
         limits,
         seen,
         memory: Memory::default(),
@@ -134,7 +134,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     run.give_turn_away().await;
     let stays = match &outcome {
         Ok(_) => true,
-        Err(Obstacle::Stopped { runs: true }) => K::KEPT_IF_STOPPED,
+        Err(Obstacle::Stopped { runs: true }) => K::HAS_STATE_IF_STOPPED,
         Err(Obstacle::Step(error)) => backend.left_running(error),
         Err(_) => false,
     };
@@ -156,7 +156,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
 struct Run<'a, B: Backend> {
     backend: &'a B,
     session: &'a Arc<Session>,
-    wish: &'a DesiredState,
+    desired: &'a DesiredState,
     limits: &'a Limits,
     seen: B::Seen,
     memory: Memory,
@@ -190,7 +190,7 @@ impl<B: Backend> Run<'_, B> {
                 return Err(self.stopped());
             }
             let step = kind.decide(self).await?;
-            tracing::debug!(server = self.wish.server, ?step, "next step");
+            tracing::debug!(server = self.desired.server, ?step, "next step");
             match step {
                 Step::Verify => return self.verify(K::RESTARTS_RECONNECT).await.map(Some),
                 Step::Leave | Step::Done => return Ok(None),
@@ -236,7 +236,7 @@ impl<B: Backend> Run<'_, B> {
     /// Tells the other members of this process that this one waits for its restart.
     fn announce_restart(&mut self) {
         if self.restarting.is_none() {
-            self.restarting = Some(self.session.restarting(&self.wish.server));
+            self.restarting = Some(self.session.restarting(&self.desired.server));
         }
     }
 
@@ -247,7 +247,7 @@ impl<B: Backend> Run<'_, B> {
     async fn install(&mut self, start: Start) -> Result<(), Obstacle<B::Error>> {
         self.installs += u8::from(matches!(start, Start::No | Start::Restart));
         if self.installs > MOST_INSTALLS {
-            return Err(self.backend.not_kept(&self.seen).into());
+            return Err(self.backend.still_differs(&self.seen).into());
         }
         match start {
             Start::Restart | Start::Snapshot => self.may_restart()?,

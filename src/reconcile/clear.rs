@@ -65,20 +65,20 @@ pub struct Cleared {
     /// The member of another server that the files there are of, which were left alone.
     pub anothers: Option<String>,
     /// Where data was kept.
-    pub kept: Option<String>,
+    pub data_left_at: Option<String>,
     /// The mounts below the folders to delete. If there are any, nothing was changed.
     pub mounted: Vec<String>,
 }
 
 impl Cleared {
     /// Whether the server was left as it is, and is still the cluster's.
-    fn is_kept(&self) -> bool {
+    fn remains(&self) -> bool {
         self.runs || self.holds.is_some() || !self.mounted.is_empty()
     }
 
     /// Whether nothing of the cluster is left there.
     pub fn is_gone(&self) -> bool {
-        !self.is_kept() && self.other.is_none() && self.anothers.is_none()
+        !self.remains() && self.other.is_none() && self.anothers.is_none()
     }
 }
 
@@ -97,9 +97,9 @@ pub enum Left {
 
 impl Left {
     /// Whether the server is still the cluster's.
-    fn is_kept(&self) -> bool {
+    fn remains(&self) -> bool {
         match self {
-            Self::Cleared(cleared) => cleared.is_kept(),
+            Self::Cleared(cleared) => cleared.remains(),
             Self::Behind(_) => false,
             Self::Failed(_) | Self::Untouched(_) => true,
         }
@@ -107,9 +107,9 @@ impl Left {
 }
 
 /// Those of the servers that are still the cluster's.
-pub fn kept(left: &[(String, Left)]) -> BTreeSet<String> {
-    let kept = left.iter().filter(|(_, left)| left.is_kept());
-    kept.map(|(name, _)| name.clone()).collect()
+pub fn remaining(left: &[(String, Left)]) -> BTreeSet<String> {
+    let remaining = left.iter().filter(|(_, left)| left.remains());
+    remaining.map(|(name, _)| name.clone()).collect()
 }
 
 /// Why what is left of a member was not touched.

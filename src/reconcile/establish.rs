@@ -280,7 +280,7 @@ impl<B: Backend> Establishing<'_, B> {
             Some(_) => self.backend.founded().await,
         };
         done.founded = founded == Some(true);
-        let wish = match before {
+        let desired = match before {
             None => DesiredState::Found,
             Some(before) if before.recovers || done.founded => DesiredState::Views,
             Some(_) => match self.change.kind {
@@ -289,7 +289,7 @@ impl<B: Backend> Establishing<'_, B> {
             },
         };
         let mut snapshot = None;
-        if wish == DesiredState::Found {
+        if desired == DesiredState::Found {
             snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
         }
         let leave: BTreeSet<String> = { before.iter() }
@@ -297,17 +297,17 @@ impl<B: Backend> Establishing<'_, B> {
             .filter(|name| !self.change.servers.contains_key(*name))
             .cloned()
             .collect();
-        if wish == DesiredState::Views
+        if desired == DesiredState::Views
             && self.change.kind == Kind::Etcd
             && leave.is_empty()
             && self.change.fresh.is_empty()
             && self.change.moved.is_empty()
         {
-            self.write(wish, None, None, done).await;
+            self.write(desired, None, None, done).await;
             return Ok(());
         }
         let look = self.backend.observe(&leave).await;
-        let decided = match self.decide((wish, founded), &look, snapshot, done).await {
+        let decided = match self.decide((desired, founded), &look, snapshot, done).await {
             Ok(decided) => decided,
             Err(obstacle) => {
                 self.backend.end_preflight(&look).await;
@@ -323,7 +323,7 @@ impl<B: Backend> Establishing<'_, B> {
             let snapshot = decided.snapshot.as_ref();
             let founders = &done.founders.clone().unwrap_or_default();
             let permit = decided.permits.then_some(Permit { founders, snapshot });
-            self.write(wish, Some(&look), permit, done).await;
+            self.write(desired, Some(&look), permit, done).await;
         } else {
             self.backend.end_preflight(&look).await;
         }
@@ -343,7 +343,7 @@ impl<B: Backend> Establishing<'_, B> {
 
     async fn write(
         &self,
-        wish: DesiredState,
+        desired: DesiredState,
         look: Option<&B::Look>,
         permit: Option<Permit<'_, B::Snapshot>>,
         done: &mut Established<B::Snapshot>,
@@ -352,7 +352,7 @@ impl<B: Backend> Establishing<'_, B> {
         for (name, outcome) in self.backend.write(look, permit).await {
             match outcome {
                 Ok(()) => {}
-                Err(failure) if wish == DesiredState::Views && failure.cause.is_of_the_connection() => {
+                Err(failure) if desired == DesiredState::Views && failure.cause.is_of_the_connection() => {
                     done.unwritten.insert(name, failure);
                 }
                 Err(failure) => drop(done.failed.insert(name, failure)),

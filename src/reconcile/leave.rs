@@ -112,13 +112,13 @@ impl<E> From<Stopped> for Obstacle<E> {
 pub async fn leave<B: Backend>(
     backend: &B,
     session: &Session,
-    wish: &DesiredState,
+    desired: &DesiredState,
     limits: &Limits,
 ) -> Result<B::Outcome, Obstacle<B::Error>> {
     let departure = Departure {
         backend,
         session,
-        wish,
+        desired,
         limits,
     };
     departure.run().await
@@ -131,26 +131,26 @@ pub async fn leave<B: Backend>(
 pub async fn off_the_server<B: Backend>(
     backend: &B,
     session: &Session,
-    wish: &DesiredState,
+    desired: &DesiredState,
     limits: &Limits,
 ) -> Result<B::Outcome, Obstacle<B::Error>> {
-    if wish.fate == Fate::Gone {
-        session.announce_leaving(&wish.server);
+    if desired.fate == Fate::Gone {
+        session.announce_leaving(&desired.server);
     }
     backend.reach().await.map_err(Obstacle::Step)?;
-    if wish.fate == Fate::Gone {
+    if desired.fate == Fate::Gone {
         limits.pause(CREATES).await?;
     }
-    let _removing = session.removing(&wish.server);
-    if wish.fate == Fate::Gone && backend.has_successor(None).await.map_err(Obstacle::Step)? {
+    let _removing = session.removing(&desired.server);
+    if desired.fate == Fate::Gone && backend.has_successor(None).await.map_err(Obstacle::Step)? {
         return Err(Obstacle::Superseded);
     }
-    let turn = match wish.fate {
+    let turn = match desired.fate {
         Fate::Gone => None,
-        Fate::Replaced => Some(turn_with_others(backend, session, wish, limits).await?),
+        Fate::Replaced => Some(turn_with_others(backend, session, desired, limits).await?),
     };
-    let is_last = wish.fate == Fate::Gone && session.all_leave(&wish.servers);
-    let how = match wish.cluster {
+    let is_last = desired.fate == Fate::Gone && session.all_leave(&desired.servers);
+    let how = match desired.cluster {
         ClusterPlan::Unknown if is_last => Leaving::LeaveRunning,
         _ => Leaving::Gone,
     };
@@ -166,17 +166,17 @@ pub async fn off_the_server<B: Backend>(
 async fn turn_with_others<B: Backend>(
     backend: &B,
     session: &Session,
-    wish: &DesiredState,
+    desired: &DesiredState,
     limits: &Limits,
 ) -> Result<Turn<B::Lock>, Obstacle<B::Error>> {
-    let others = { wish.servers.iter() }.filter(|name| **name != wish.server);
+    let others = { desired.servers.iter() }.filter(|name| **name != desired.server);
     let others: BTreeSet<String> = others.cloned().collect();
     let until = tokio::time::Instant::now() + REPLACING;
     loop {
         let turn = Turn::take(session, limits.deadline).await.map_err(Obstacle::Late)?;
-        let without = backend.without_member(&wish.servers).await.servers;
+        let without = backend.without_member(&desired.servers).await.servers;
         // If this one does not run either, there is nothing to keep.
-        let is_last = !others.is_empty() && without.is_superset(&others) && !without.contains(&wish.server);
+        let is_last = !others.is_empty() && without.is_superset(&others) && !without.contains(&desired.server);
         if !is_last || tokio::time::Instant::now() + AGAIN >= until.min(limits.deadline) {
             return Ok(turn);
         }
@@ -189,7 +189,7 @@ async fn turn_with_others<B: Backend>(
 struct Departure<'a, B> {
     backend: &'a B,
     session: &'a Session,
-    wish: &'a DesiredState,
+    desired: &'a DesiredState,
     limits: &'a Limits,
 }
 
@@ -205,13 +205,13 @@ impl<B: Backend> Departure<'_, B> {
     async fn run(&self) -> Result<B::Outcome, Obstacle<B::Error>> {
         // Said before the server is reached, which takes some servers longer than others. No other call may take this member for one that
         // stays.
-        if self.wish.fate == Fate::Gone {
-            self.session.announce_leaving(&self.wish.server);
+        if self.desired.fate == Fate::Gone {
+            self.session.announce_leaving(&self.desired.server);
         }
         self.backend.reach().await.map_err(Obstacle::Step)?;
         let mut removing = None;
         let (mut how, turn) = self.out_of_cluster(&mut removing).await?;
-        if how == Leaving::Rest && self.wish.cluster == ClusterPlan::Unknown {
+        if how == Leaving::Rest && self.desired.cluster == ClusterPlan::Unknown {
             how = Leaving::LeaveRunning;
         }
         let outcome = self.backend.off_the_server(&how).await.map_err(Obstacle::Step);
@@ -231,7 +231,7 @@ impl<B: Backend> Departure<'_, B> {
         loop {
             let mut turn = match self.way().await? {
                 Way::Together => {
-                    *removing = Some(self.session.removing(&self.wish.server));
+                    *removing = Some(self.session.removing(&self.desired.server));
                     if self.backend.has_successor(None).await.map_err(Obstacle::Step)? {
                         return Err(Obstacle::Superseded);
                     }
@@ -240,7 +240,7 @@ impl<B: Backend> Departure<'_, B> {
                 Way::Alone(turn) => turn,
             };
             // Said before it is asked whether the member has a successor: a create that comes later waits.
-            *removing = Some(self.session.removing(&self.wish.server));
+            *removing = Some(self.session.removing(&self.desired.server));
             match self.alone(&mut turn).await {
                 Ok(Some(Leaving::Refuse(refusal))) => {
                     turn.end().await;
@@ -270,7 +270,7 @@ impl<B: Backend> Departure<'_, B> {
                     turn.end().await;
                     // The others may have been told to leave meanwhile, and what needs a quorum gets none any more.
                     if self.may_go_together()
-                        && (self.session.all_leave(&self.wish.servers) || self.rests_with_others())
+                        && (self.session.all_leave(&self.desired.servers) || self.rests_with_others())
                     {
                         return Ok((Leaving::Rest, None));
                     }
@@ -283,7 +283,7 @@ impl<B: Backend> Departure<'_, B> {
     /// Waits for this member's turn, or for all others to leave too.
     async fn way(&self) -> Result<Way<B::Lock>, Obstacle<B::Error>> {
         let alone = async {
-            if self.wish.fate == Fate::Gone {
+            if self.desired.fate == Fate::Gone {
                 self.limits.pause(TOGETHER).await?;
             }
             let turn = Turn::take(self.session, self.limits.deadline).await;
@@ -292,10 +292,10 @@ impl<B: Backend> Departure<'_, B> {
         let together = async {
             match self.may_go_together() {
                 true => loop {
-                    self.session.until_all_leave(&self.wish.servers).await;
+                    self.session.until_all_leave(&self.desired.servers).await;
                     // Creates of the same members begin at the same time, if only their resource has another name.
                     tokio::time::sleep(CREATES).await;
-                    if self.may_go_together() && self.session.all_leave(&self.wish.servers) {
+                    if self.may_go_together() && self.session.all_leave(&self.desired.servers) {
                         break;
                     }
                     if !self.may_go_together() {
@@ -317,12 +317,12 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     fn may_go_together(&self) -> bool {
-        self.wish.fate == Fate::Gone && !self.stays()
+        self.desired.fate == Fate::Gone && !self.stays()
     }
 
     /// Whether the cluster stays, by the plan, or by what this process was asked for since.
     fn stays(&self) -> bool {
-        self.wish.cluster == ClusterPlan::Stays || self.session.cluster_stays()
+        self.desired.cluster == ClusterPlan::Stays || self.session.cluster_stays()
     }
 
     async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Option<Leaving>, Obstacle<B::Error>> {
@@ -333,7 +333,7 @@ impl<B: Backend> Departure<'_, B> {
                 survey = self.backend.survey().await;
             }
         }
-        if self.wish.fate == Fate::Gone {
+        if self.desired.fate == Fate::Gone {
             let successor = self.backend.has_successor(survey.as_ref()).await;
             if successor.map_err(Obstacle::Step)? {
                 return Err(Obstacle::Superseded);
@@ -344,7 +344,7 @@ impl<B: Backend> Departure<'_, B> {
             Leaving::Refuse(LeavingRefusal::NoQuorum) if self.rests_with_others() => Leaving::Rest,
             decision => decision,
         };
-        tracing::debug!(server = self.wish.server, ?decision, "leaving");
+        tracing::debug!(server = self.desired.server, ?decision, "leaving");
         let (Some(survey), Some(list)) = (&survey, &list) else {
             return Ok(Some(decision));
         };
@@ -392,10 +392,16 @@ impl<B: Backend> Departure<'_, B> {
             gone: &without.servers,
             ending: without.rests,
         };
-        let mut others = self.wish.servers.difference(&leaving);
-        let others_run = others.any(|name| *name != self.wish.server && !without.servers.contains(name));
+        let mut others = self.desired.servers.difference(&leaving);
+        let others_run = others.any(|name| *name != self.desired.server && !without.servers.contains(name));
         let peers = list.map(MemberList::peers);
-        decide(&self.wish.server, self.wish.fate, &run, peers.as_deref(), others_run)
+        decide(
+            &self.desired.server,
+            self.desired.fate,
+            &run,
+            peers.as_deref(),
+            others_run,
+        )
     }
 
     /// The servers are looked at only if the decision needs more than the member list.
@@ -407,7 +413,7 @@ impl<B: Backend> Departure<'_, B> {
         ) {
             return decision;
         }
-        self.decided(list, &self.backend.without_member(&self.wish.servers).await)
+        self.decided(list, &self.backend.without_member(&self.desired.servers).await)
     }
 
     async fn remove(&self, survey: &B::Survey, id: u64) -> Result<(), Obstacle<B::Error>> {

@@ -10,7 +10,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How long members that do not get well are left alone, before stale connections are closed, and between two times. A leader is elected
 /// within two seconds.
-const SILENCE: Duration = Duration::from_secs(10);
+const MEND_AFTER: Duration = Duration::from_secs(10);
 
 /// Terraform asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +62,7 @@ impl Waited {
 
     /// Mends what may be in the way, if it has taken long by now.
     pub async fn mend(&mut self, mend: impl Future<Output = ()>) {
-        if self.0.elapsed() >= SILENCE {
+        if self.0.elapsed() >= MEND_AFTER {
             mend.await;
             *self = Self::from_now();
         }

@@ -181,7 +181,7 @@ struct Place {
 }
 
 impl Translation {
-    /// Gives every server's member its address. `kept` has all earlier assignments, which stay because etcd has stored them. An address that has just
+    /// Gives every server's member its address. `assigned` has all earlier assignments, which stay because etcd has stored them. An address that has just
     /// become free is not reused.
     ///
     /// # Errors
@@ -189,7 +189,7 @@ impl Translation {
     pub fn new(
         topology: &Topology,
         pool: Pool,
-        kept: &BTreeMap<ServerName, Ipv4Addr>,
+        assigned: &BTreeMap<ServerName, Ipv4Addr>,
         join_ports: &[u16],
     ) -> Result<Self, Vec<TranslationError>> {
         let mut errors = Vec::new();
@@ -215,7 +215,7 @@ impl Translation {
             return Err(errors);
         }
         let private = |server: &Server| place(server).map(|place| place.private);
-        let mut taken: BTreeSet<Ipv4Addr> = kept.values().copied().collect();
+        let mut taken: BTreeSet<Ipv4Addr> = assigned.values().copied().collect();
         for server in servers.values() {
             taken.extend(
                 place(server)
@@ -230,8 +230,8 @@ impl Translation {
             let shared = servers
                 .iter()
                 .any(|(other, one)| other != name && private(one) == Some(own))
-                || kept.iter().any(|(other, address)| other != name && *address == own);
-            let address = match kept.get(name) {
+                || assigned.iter().any(|(other, address)| other != name && *address == own);
+            let address = match assigned.get(name) {
                 Some(address) => Some(*address),
                 None if !shared => Some(own),
                 None => pool.addresses().find(|address| !taken.contains(address)),

@@ -69,11 +69,11 @@ impl Pages {
     async fn ask(&self, path: &str, call: &str) -> Result<String, ApiError> {
         let mut open = self.open.lock().await;
         // A caller that gave up in the middle of an answer leaves nothing behind that the next answer could be taken for.
-        if let Some(mut kept) = open.take()
-            && kept.ready().await.is_ok()
-            && let Ok(text) = self.exchange(&mut kept, path, call).await
+        if let Some(mut cached) = open.take()
+            && cached.ready().await.is_ok()
+            && let Ok(text) = self.exchange(&mut cached, path, call).await
         {
-            *open = Some(kept);
+            *open = Some(cached);
             return Ok(text);
         }
         let mut fresh = self.dial().await?;

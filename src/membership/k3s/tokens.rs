@@ -30,7 +30,7 @@ pub struct Peer {
     /// The token that the provider gave it.
     pub given: Option<Fingerprint>,
     /// The token that the provider gave it before that one.
-    pub former: Option<Fingerprint>,
+    pub previous: Option<Fingerprint>,
     /// The token that k3s has stored.
     pub stored: Option<Fingerprint>,
     /// Whether k3s stored its token after the provider gave one.
@@ -84,7 +84,10 @@ pub fn is_new(token: Option<&str>, server: &str, peers: &BTreeMap<String, Peer>)
         return Err(Mismatch::Rotated(name.clone()));
     }
     // A server that has not restarted yet still stores the former token.
-    if let Some((name, _)) = peers.iter().find(|(_, peer)| wanted.is_some() && peer.former == wanted) {
+    if let Some((name, _)) = peers
+        .iter()
+        .find(|(_, peer)| wanted.is_some() && peer.previous == wanted)
+    {
         return Err(Mismatch::Replaced(name.clone()));
     }
     match (token, peers.get(server).and_then(|own| own.given)) {
@@ -103,7 +106,7 @@ mod tests {
     fn peers(all: [(&str, &str, bool); 2]) -> BTreeMap<String, Peer> {
         let peer = |(given, stored, stored_later)| Peer {
             version: None,
-            former: None,
+            previous: None,
             given: Some(Fingerprint::of(given)),
             stored: Some(Fingerprint::of(&format!("K10abc::server:{stored}\n"))),
             stored_later,
@@ -126,7 +129,7 @@ mod tests {
         let interrupted = peers([("old", "new", true), ("new", "old", false)]);
         assert_eq!(is_new(Some("new"), "a1", &interrupted), Ok(true));
         let mut reverted = peers([("new", "new", true), ("new", "old", false)]);
-        reverted.get_mut("a1").unwrap().former = Some(Fingerprint::of("old"));
+        reverted.get_mut("a1").unwrap().previous = Some(Fingerprint::of("old"));
         assert_eq!(
             is_new(Some("old"), "b1", &reverted),
             Err(Mismatch::Replaced("a1".to_owned()))

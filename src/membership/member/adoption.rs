@@ -24,7 +24,7 @@ pub enum Adoption {
 pub(super) fn adopt(adoption: Adoption, memory: &Memory, desired: &Desired) -> Step {
     match adoption {
         Adoption::Runs => before_restart(memory, desired).unwrap_or(Step::Perform(Operation::Adopt)),
-        Adoption::Stopped => Step::Refuse(MemberRefusal::FormerStopped),
+        Adoption::Stopped => Step::Refuse(MemberRefusal::ForeignServiceStopped),
         Adoption::NotImported => Step::Refuse(MemberRefusal::NotImported),
         // The member is already down, so starting it need not wait for the others.
         Adoption::Begun => Step::Perform(Operation::Adopt),

@@ -63,7 +63,7 @@ pub enum MemberRefusal {
         last: u64,
     },
     /// It is to be taken over from a service that does not run it.
-    FormerStopped,
+    ForeignServiceStopped,
     /// The service from which the members are taken over runs one here too, which was not imported.
     NotImported,
     /// It would be too far from the minor version of another member.
@@ -182,7 +182,7 @@ impl fmt::Display for MemberRefusal {
                  to 3.{}, and apply. Then continue from there",
                 last + 1
             ),
-            MemberRefusal::FormerStopped => f.write_str(
+            MemberRefusal::ForeignServiceStopped => f.write_str(
                 "the provider has not taken this member over yet, and the service that runs it is stopped. Nothing was changed on this server. Start \
                  that service (systemctl start), check that the member is healthy, and apply again. If its data is lost, remove the member from the \
                  cluster (etcdctl member remove). Remove it from the state too (terraform state rm). Disable that service, and apply: then a new member joins",

@@ -445,7 +445,7 @@ fn a_member_is_taken_over_when_a_quorum_stays_without_it() {
     );
     // Its data is neither set aside nor its member removed, whatever the cluster says.
     let stopped = at(Adoption::Stopped, lives(Listed::Not, 2, false));
-    assert_eq!(step(&stopped), Step::Refuse(MemberRefusal::FormerStopped));
+    assert_eq!(step(&stopped), Step::Refuse(MemberRefusal::ForeignServiceStopped));
     assert_eq!(step(&at(Adoption::Begun, None)), Step::Perform(Operation::Adopt));
     let started = at(Adoption::Renaming, None);
     assert_eq!(step(&started), Step::AwaitHealth);

@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
-/// A wish to see what there is.
+/// A request to list the objects that exist.
 pub struct ListRequest {
     /// The configuration, with defaults where it had null.
     pub config: Value,

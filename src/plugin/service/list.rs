@@ -56,13 +56,13 @@ impl Service {
             Ok(ready) => ready,
             Err(failed) => return failed,
         };
-        let wish = ListRequest {
+        let query = ListRequest {
             config,
             with_resource: request.include_resource_object,
             limit: usize::try_from(request.limit).ok().filter(|limit| *limit > 0),
         };
         let task = move |provider: Arc<dyn Provider>, context| {
-            async move { entry.block(&*provider).list(&context, wish, &findings).await }.boxed()
+            async move { entry.block(&*provider).list(&context, query, &findings).await }.boxed()
         };
         self.run("ListResource", &name, task).await.unwrap_or_else(Into::into)
     }

@@ -116,8 +116,8 @@ fn misfit(block: &str, what: &str, error: &CodecError) -> Diagnostics {
 }
 
 /// The message of a deferral, where Terraform can wait.
-fn deferred(client: Option<&pb::ClientCapabilities>, wish: Option<Deferral>) -> Option<pb::Deferred> {
-    let reason = match wish? {
+fn deferred(client: Option<&pb::ClientCapabilities>, deferral: Option<Deferral>) -> Option<pb::Deferred> {
+    let reason = match deferral? {
         Deferral::ConfigurationUnknown => pb::deferred::Reason::ResourceConfigUnknown,
         Deferral::ProviderUnknown => pb::deferred::Reason::ProviderConfigUnknown,
         Deferral::PrerequisiteAbsent => pb::deferred::Reason::AbsentPrereq,

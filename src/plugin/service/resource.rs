@@ -246,14 +246,14 @@ impl Service {
             if let Some(name) = recalled.missing {
                 return Err(entry.not_remembered(name).into());
             }
-            let kept = remembered::hide(schema, &mut prior.clone());
+            let saved = remembered::hide(schema, &mut prior.clone());
             let task = move |provider: Arc<dyn Provider>, context| {
                 async move { block.block(&*provider).plan_destroy(&context, &prior, private).await }.boxed()
             };
             let (private, diagnostics) = self.run("PlanResourceChange", &request.type_name, task).await?;
             return Ok(plan_resource_change::Response {
                 planned_state: request.proposed_new_state,
-                planned_private: remembered::seal(&kept, &private).into(),
+                planned_private: remembered::seal(&saved, &private).into(),
                 diagnostics: wire::diagnostics(diagnostics),
                 ..Default::default()
             });
@@ -266,12 +266,12 @@ impl Service {
             remembered::take_from_configuration(schema, &mut prior, &config.unknown_as_null());
         }
         // A delete that belongs to a replacement gets what the plan of the create gives.
-        let kept = match (prior.is_null(), recalled.kept.is_empty()) {
+        let saved = match (prior.is_null(), recalled.saved.is_empty()) {
             // Terraform brings nothing of an object that is tainted. Its delete needs the values too.
             (true, true) if remembered::only(schema, &proposed).is_wholly_known() => {
                 remembered::hide(schema, &mut proposed.clone())
             }
-            (true, _) => recalled.kept,
+            (true, _) => recalled.saved,
             (false, _) => remembered::hide(schema, &mut prior.clone()),
         };
         let planned = plan::propose(schema, &prior, proposed, &config);
@@ -288,7 +288,7 @@ impl Service {
             self.client.show(&entry, &mut planned, &before);
             return Ok(plan_resource_change::Response {
                 planned_state: Some(entry.encode("planned state", &planned)?),
-                planned_private: remembered::seal(&kept, &private).into(),
+                planned_private: remembered::seal(&saved, &private).into(),
                 deferred: Some(deferred),
                 ..Default::default()
             });
@@ -316,7 +316,7 @@ impl Service {
                 .map(visible)
                 .map(|path| wire::path(&path))
                 .collect(),
-            planned_private: remembered::seal(&kept, &answer.private).into(),
+            planned_private: remembered::seal(&saved, &answer.private).into(),
             planned_identity,
             diagnostics: wire::diagnostics(answer.diagnostics),
             deferred: None,
@@ -346,7 +346,7 @@ impl Service {
             Some(_) => remembered::take_from_configuration(&entry.schema, &mut prior, &config),
             None => {}
         }
-        let (before, wish, own) = (prior.clone(), planned.clone(), private.clone());
+        let (before, desired, own) = (prior.clone(), planned.clone(), private.clone());
         // The state to keep if the block panics. A create keeps the plan, since the resource may exist.
         let fallback = if prior.is_null() {
             planned.clone()
@@ -397,7 +397,7 @@ impl Service {
         let new_identity = entry.identity(&*self.provider, &answer.state)?;
         let private = self
             .client
-            .store(&entry, &mut answer.state, answer.private, &[&wish, &before]);
+            .store(&entry, &mut answer.state, answer.private, &[&desired, &before]);
         Ok(apply_resource_change::Response {
             new_state: Some(entry.encode("new state", &answer.state)?),
             private: private.into(),

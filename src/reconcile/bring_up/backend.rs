@@ -70,7 +70,7 @@ pub trait Backend: Sync {
     async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
 
     /// The error for a server that still differs after the files were written again and again.
-    fn not_kept(&self, seen: &Self::Seen) -> Self::Error;
+    fn still_differs(&self, seen: &Self::Seen) -> Self::Error;
     /// Brings all files into place, and starts the member so.
     async fn install(
         &self,

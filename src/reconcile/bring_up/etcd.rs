@@ -50,10 +50,10 @@ pub trait Backend: super::Backend {
 pub async fn bring_up<B: Backend>(
     backend: &B,
     session: &Arc<Session>,
-    wish: &DesiredState,
+    desired: &DesiredState,
     limits: &Limits,
 ) -> Result<Up<B>, Obstacle<B::Error>> {
-    super::bring_up(Etcd, backend, session, wish, limits).await
+    super::bring_up(Etcd, backend, session, desired, limits).await
 }
 
 struct Etcd;
@@ -62,14 +62,14 @@ struct Etcd;
 impl<B: Backend> Kind<B> for Etcd {
     type Operation = Operation;
     const RESTARTS_RECONNECT: bool = false;
-    const KEPT_IF_STOPPED: bool = true;
+    const HAS_STATE_IF_STOPPED: bool = true;
 
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
         let observed = run.prepared().await?;
         run.memory.others_wait = run.others_wait();
-        let step = next_step(&observed, &run.memory, &run.wish.desired);
+        let step = next_step(&observed, &run.memory, &run.desired.member);
         if step == Step::LookAtCluster && run.glance(&observed).await? {
-            return Ok(next_step(&observed, &run.memory, &run.wish.desired));
+            return Ok(next_step(&observed, &run.memory, &run.desired.member));
         }
         Ok(step)
     }
@@ -115,7 +115,7 @@ impl<B: Backend> Kind<B> for Etcd {
                 let started = backend.founders_started().await;
                 run.memory.founders_started = Some(started);
                 // A member that came back may be in a cluster that has few of its founders left.
-                if started < quorum(run.wish.desired.founders)
+                if started < quorum(run.desired.member.founders)
                     && let Ok(status) = backend.ask(false).await?
                 {
                     run.answered(status).await;
@@ -151,7 +151,7 @@ impl<B: Backend> Run<'_, B> {
 
     /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
     async fn glance(&mut self, observed: &Observed) -> Result<bool, Obstacle<B::Error>> {
-        let goes_on = |memory: &Memory, cluster| goes_on_out_of_turn(observed, memory, &self.wish.desired, cluster);
+        let goes_on = |memory: &Memory, cluster| goes_on_out_of_turn(observed, memory, &self.desired.member, cluster);
         if self.turn.is_some() || !goes_on(&self.memory, Cluster::NoQuorum) {
             return Ok(false);
         }

@@ -55,15 +55,15 @@ pub trait Backend: super::Backend {
 pub async fn bring_up<B: Backend>(
     backend: &B,
     session: &Arc<Session>,
-    wish: &DesiredState,
+    desired: &DesiredState,
     limits: &Limits,
 ) -> Result<Up<B>, Obstacle<B::Error>> {
     let facts = Facts {
-        server: wish.server.clone(),
+        server: desired.server.clone(),
         members: backend.members(),
         ..Facts::default()
     };
-    super::bring_up(K3s { facts, prepared: false }, backend, session, wish, limits).await
+    super::bring_up(K3s { facts, prepared: false }, backend, session, desired, limits).await
 }
 
 struct K3s {
@@ -76,7 +76,7 @@ impl<B: Backend> Kind<B> for K3s {
     type Operation = Operation;
     // A server whose address changed keeps its stale connections until its restart.
     const RESTARTS_RECONNECT: bool = true;
-    const KEPT_IF_STOPPED: bool = false;
+    const HAS_STATE_IF_STOPPED: bool = false;
 
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
         let (backend, facts) = (run.backend, &mut self.facts);
@@ -102,7 +102,7 @@ impl<B: Backend> Kind<B> for K3s {
             .as_ref()
             .is_some_and(|survey| backend.list(survey).others().any(|one| !one.voter));
         facts.in_doubt = backend.is_in_doubt();
-        Ok(next_step(&observed, &run.memory, &run.wish.desired, facts))
+        Ok(next_step(&observed, &run.memory, &run.desired.member, facts))
     }
 
     async fn perform(&mut self, run: &mut Run<'_, B>, operation: Operation) -> Result<(), Obstacle<B::Error>> {

@@ -145,7 +145,7 @@ impl<B: Backend> Run<'_, B> {
                 Links::Connected(verified) => return Ok(verified),
                 Links::Missing(lacks) => lacks,
             };
-            if yields && self.session.only_others_restart(&self.wish.server) {
+            if yields && self.session.only_others_restart(&self.desired.server) {
                 self.give_turn_away().await;
                 until = self.limits.deadline.min(Instant::now() + VERIFY);
             }

@@ -16,20 +16,20 @@ impl<B: Backend> Establishing<'_, B> {
     /// `founded`: whether the cluster was founded, if its servers say so.
     pub(super) async fn decide(
         &self,
-        (wish, founded): (DesiredState, Option<bool>),
+        (desired, founded): (DesiredState, Option<bool>),
         look: &B::Look,
         mut snapshot: Option<B::Snapshot>,
         done: &mut Established<B::Snapshot>,
     ) -> Result<Decided<B::Snapshot>, Obstacle> {
         let fleet = self.fleet(look);
         let places = self.places(&fleet.staying);
-        self.identify(wish, &places, &fleet.staying, look).await?;
+        self.identify(desired, &places, &fleet.staying, look).await?;
         let permits = match self.change.kind {
-            Kind::Etcd => self.found(wish, &fleet, done)?,
-            Kind::K3s { .. } | Kind::K3sWithoutEtcd => self.found_k3s(wish, &fleet, done)?,
+            Kind::Etcd => self.found(desired, &fleet, done)?,
+            Kind::K3s { .. } | Kind::K3sWithoutEtcd => self.found_k3s(desired, &fleet, done)?,
         };
         if permits {
-            if wish == DesiredState::FoundAgain {
+            if desired == DesiredState::FoundAgain {
                 snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
             }
             if snapshot.is_none() {
@@ -66,13 +66,13 @@ impl<B: Backend> Establishing<'_, B> {
     /// Refuses servers that are at the machines of others: every view with such an address would be wrong.
     async fn identify(
         &self,
-        wish: DesiredState,
+        desired: DesiredState,
         places: &Places,
         staying: &Each,
         look: &B::Look,
     ) -> Result<(), Obstacle> {
         let mut wrong = misplaced(places);
-        if wish != DesiredState::Views {
+        if desired != DesiredState::Views {
             // The decision on founding judges servers of other clusters.
             for wrong in wrong.values_mut() {
                 wrong.retain(|one| !matches!(one, Misplaced::OtherCluster(_)));
@@ -89,9 +89,14 @@ impl<B: Backend> Establishing<'_, B> {
     }
 
     /// Whether the servers get the right to found the cluster.
-    fn found(&self, wish: DesiredState, fleet: &Fleet, done: &mut Established<B::Snapshot>) -> Result<bool, Obstacle> {
+    fn found(
+        &self,
+        desired: DesiredState,
+        fleet: &Fleet,
+        done: &mut Established<B::Snapshot>,
+    ) -> Result<bool, Obstacle> {
         let servers = seen(&fleet.staying);
-        let decision = match (wish, &self.change.before) {
+        let decision = match (desired, &self.change.before) {
             (DesiredState::Views, _) => Founding::Underway,
             (DesiredState::FoundAgain, Some(before)) => {
                 let mut removed = seen(&fleet.leaving);
@@ -117,14 +122,14 @@ impl<B: Backend> Establishing<'_, B> {
     /// Whether one server gets the right to found a k3s cluster.
     fn found_k3s(
         &self,
-        wish: DesiredState,
+        desired: DesiredState,
         fleet: &Fleet,
         done: &mut Established<B::Snapshot>,
     ) -> Result<bool, Obstacle> {
         let (id, has_etcd) = (&self.change.token, self.change.kind != Kind::K3sWithoutEtcd);
         done.founded |= !has_etcd || k3s::is_founded(&fleet.k3s);
-        let founder = match k3s::misfits(id, &fleet.k3s, wish == DesiredState::Found) {
-            _ if has_etcd && wish != DesiredState::Views => k3s::found(id, &fleet.k3s).map(Some),
+        let founder = match k3s::misfits(id, &fleet.k3s, desired == DesiredState::Found) {
+            _ if has_etcd && desired != DesiredState::Views => k3s::found(id, &fleet.k3s).map(Some),
             misfits if misfits.is_empty() => Ok(None),
             misfits => Err(misfits),
         };

@@ -80,14 +80,14 @@ impl BringUp {
             limits: process.limits(DEADLINE),
             last: Mutex::new(None),
         };
-        let wish = DesiredState {
+        let desired = DesiredState {
             server: name(self.server),
-            desired: self.desired(token),
+            member: self.desired(token),
         };
         let before = (!self.existed).then(|| process.note_newest(self.server, Some(self.object.clone())));
         let done = match member.k3s {
-            true => bring_up::k3s::bring_up(&member, &process.session, &wish, &member.limits).await,
-            false => bring_up::etcd::bring_up(&member, &process.session, &wish, &member.limits).await,
+            true => bring_up::k3s::bring_up(&member, &process.session, &desired, &member.limits).await,
+            false => bring_up::etcd::bring_up(&member, &process.session, &desired, &member.limits).await,
         };
         if let (Some(before), Err(_)) = (before, &done) {
             process.note_newest(self.server, before);
@@ -212,7 +212,7 @@ impl Backend for Member<'_> {
         let _ = given.await;
     }
 
-    fn not_kept(&self, _: &Self::Seen) -> Why {
+    fn still_differs(&self, _: &Self::Seen) -> Why {
         Why::Late
     }
 

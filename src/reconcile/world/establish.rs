@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::turn::{Process, name, servers};
 use crate::membership::founding::{Founding, Holding, Seen, found_again, known};
 use crate::membership::{k3s, whereabouts};
-use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Left, Members, clear_all, kept};
+use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Left, Members, clear_all, remaining};
 use crate::reconcile::establish::{self, Before, Change, Established, Kind, establish};
 use view::View;
 
@@ -27,17 +27,17 @@ const WITHIN: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub(super) enum Establish {
     /// Creates the cluster, after clearing the leftovers of a failed create.
-    Create { ports: Ports, cleared: Option<Former> },
+    Create { ports: Ports, cleared: Option<Previous> },
     /// It is changed.
     Update {
         ports: Ports,
-        before: Former,
+        before: Previous,
         places: Places,
         /// Servers whose members are to have another port for peers.
         moved: Servers,
     },
     /// It is destroyed.
-    Delete(Former),
+    Delete(Previous),
 }
 
 /// The servers that swap their machines in a change.
@@ -60,7 +60,7 @@ impl Places {
 
 /// The cluster as its state has it.
 #[derive(Clone, Debug)]
-pub(super) struct Former {
+pub(super) struct Previous {
     pub token: u32,
     pub servers: Servers,
     pub founders: Servers,
@@ -82,7 +82,7 @@ pub(super) struct Made {
     /// Servers that don't have their view.
     pub unwritten: Servers,
     /// Servers that are still the cluster's.
-    pub kept: Servers,
+    pub remaining: Servers,
 }
 
 /// The servers in the form that the decision on founding takes.
@@ -143,12 +143,12 @@ pub(super) fn names(servers: &Servers) -> BTreeSet<String> {
 impl Establish {
     /// Makes the call.
     pub(super) async fn run(&self, world: &Shared, process: &Process, token: u32) -> (Made, Outcome) {
-        let on = |former| Cluster::of(former, world, process);
+        let on = |previous| Cluster::of(previous, world, process);
         match self {
-            Self::Delete(former) => (Made::default(), on(former).delete().await),
+            Self::Delete(previous) => (Made::default(), on(previous).delete().await),
             Self::Create { ports, cleared } => {
-                if let Some(former) = cleared {
-                    let outcome = on(former).delete().await;
+                if let Some(previous) = cleared {
+                    let outcome = on(previous).delete().await;
                     if !matches!(outcome, Outcome::Done) {
                         return (Made::default(), outcome);
                     }
@@ -157,7 +157,7 @@ impl Establish {
                     world,
                     process,
                     token,
-                    former: None,
+                    previous: None,
                 };
                 let (made, outcome) = new.establish(ports, &Places::default(), &Servers::new()).await;
                 let cleared = cleared.is_some();
@@ -178,21 +178,21 @@ struct Cluster<'a> {
     world: &'a Shared,
     process: &'a Process,
     token: u32,
-    former: Option<&'a Former>,
+    previous: Option<&'a Previous>,
 }
 
 impl<'a> Cluster<'a> {
-    fn of(former: &'a Former, world: &'a Shared, process: &'a Process) -> Self {
+    fn of(previous: &'a Previous, world: &'a Shared, process: &'a Process) -> Self {
         Self {
             world,
             process,
-            token: former.token,
-            former: Some(former),
+            token: previous.token,
+            previous: Some(previous),
         }
     }
 
     async fn delete(&self) -> Outcome {
-        let servers = self.former.map(|former| names(&former.servers));
+        let servers = self.previous.map(|previous| names(&previous.servers));
         outcome(&clear_all(self, &servers.unwrap_or_default()).await)
     }
 
@@ -208,7 +208,7 @@ impl<'a> Cluster<'a> {
             };
             (name(*server), place)
         };
-        let before = self.former;
+        let before = self.previous;
         let is_new = |server: &&Server| {
             before.is_none_or(|before| !before.servers.contains(*server)) || places.machine(**server) != **server
         };
@@ -304,7 +304,7 @@ fn made(done: &Established<()>) -> Made {
         founded: done.founded,
         founders: done.founders.as_ref().map(servers),
         unwritten: servers(unwritten),
-        kept: servers(&kept(&done.left)),
+        remaining: servers(&remaining(&done.left)),
     }
 }
 
@@ -332,10 +332,10 @@ fn outcome(left: &[(String, Left)]) -> Outcome {
 impl Clear for Cluster<'_> {
     async fn founded(&self) -> Option<bool> {
         self.world.moment().await;
-        match self.former {
+        match self.previous {
             None => Some(false),
-            Some(former) if former.founded => Some(true),
-            Some(former) => is_known(&self.world.lock(), self.token, &former.founders, &former.servers),
+            Some(previous) if previous.founded => Some(true),
+            Some(previous) => is_known(&self.world.lock(), self.token, &previous.founders, &previous.servers),
         }
     }
 

@@ -36,14 +36,14 @@ pub(super) struct Leave<'a> {
 impl Leave<'_> {
     /// Takes it out of its cluster, and off its server.
     pub(super) async fn run(&self, fate: Fate, cluster: ClusterPlan) -> Outcome {
-        let wish = DesiredState {
+        let desired = DesiredState {
             server: name(self.server),
             servers: self.servers.iter().copied().map(name).collect(),
             fate,
             cluster,
         };
         let limits = self.process.limits(DEADLINE);
-        match leave(self, &self.process.session, &wish, &limits).await {
+        match leave(self, &self.process.session, &desired, &limits).await {
             Ok(()) => Outcome::Done,
             Err(Obstacle::Refused(refusal)) => Outcome::Failed(Why::Leaving(refusal)),
             Err(Obstacle::Late(_)) => Outcome::Failed(Why::Late),

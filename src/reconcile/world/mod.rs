@@ -1,4 +1,4 @@
-//! Whole clusters, simulated: random servers, wishes, faults and interruptions. The loops are those that ship ([`super::establish`],
+//! Whole clusters, simulated: random servers, configurations, faults and interruptions. The loops are those that ship ([`super::establish`],
 //! [`super::bring_up`], [`super::leave`], [`super::recover`], [`super::upkeep`]), for etcd and for k3s. A violation of what must always hold ends the story.
 //!
 //! * [`machine`], [`history`], [`etcd`]: servers, what the members agree on, and etcd's own doing.
@@ -105,7 +105,7 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
             ..story(seed, 5, vec![founds, rolls])
         };
         let mut stage = Stage::new(&story);
-        assert_eq!(stage.play(&story), Ok(End::Whole));
+        assert_eq!(stage.play(&story), Ok(End::Converged));
         assert_eq!(stage.world.lock().seen["not back from its restart"], 1);
     }
 }
@@ -125,7 +125,7 @@ fn a_recovery_waits_until_all_other_members_are_stopped() {
         };
         let story = story(seed, 5, vec![founds, recovers]);
         let mut stage = Stage::new(&story);
-        assert_eq!(stage.play(&story), Ok(End::Whole));
+        assert_eq!(stage.play(&story), Ok(End::Converged));
         assert_eq!(stage.world.lock().seen["recovered"], 1);
     }
 }
@@ -189,18 +189,18 @@ fn members_go_on_in_a_block_with_another_name() {
         };
         let story = story(seed as u64, 3, vec![founds, renames]);
         let mut stage = Stage::new(&story);
-        assert_eq!(stage.play(&story), Ok(End::Whole), "{}", Stage::told(&story));
+        assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
         let seen = std::mem::take(&mut stage.world.lock().seen);
         left_running += seen.get("left running").copied().unwrap_or_default();
     }
     assert!(left_running > 0, "no story came to that");
 }
 
-/// The stories are about something: each of these comes about, and most stories end as it was wished.
+/// The stories are about something: each of these comes about, and most stories converge.
 #[test]
 fn the_stories_tell_of_everything() {
     let mut runner = TestRunner::deterministic();
-    let (mut seen, mut whole, mut told) = (BTreeMap::new(), 0, 0);
+    let (mut seen, mut converged, mut told) = (BTreeMap::new(), 0, 0);
     let wanted = [
         "found",
         "permits",
@@ -246,7 +246,7 @@ fn the_stories_tell_of_everything() {
         let mut stage = Stage::new(&story);
         let end = stage.play(&story);
         told += 1;
-        whole += usize::from(matches!(end, Ok(End::Whole | End::WholeAfter(_))));
+        converged += usize::from(matches!(end, Ok(End::Converged | End::ConvergedAfter(_))));
         for (what, times) in std::mem::take(&mut stage.world.lock().seen) {
             *seen.entry(what).or_insert(0) += times;
         }
@@ -254,8 +254,5 @@ fn the_stories_tell_of_everything() {
     for what in wanted {
         assert!(seen.contains_key(what), "{what}: {seen:?}");
     }
-    assert!(
-        whole * 8 > told * 5,
-        "{whole} of {told} ended as it was wished: {seen:?}"
-    );
+    assert!(converged * 8 > told * 5, "{converged} of {told} converged: {seen:?}");
 }

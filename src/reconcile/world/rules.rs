@@ -180,15 +180,15 @@ impl World {
         }
     }
 
-    /// Before views are written. `look`: the observed state of the servers. `former`: the cluster's previous servers.
+    /// Before views are written. `look`: the observed state of the servers. `previous`: the cluster's previous servers.
     pub(super) fn may_write(
         &mut self,
         change: &Change,
         look: Option<&Fleet>,
         permits: bool,
-        former: Option<&Servers>,
+        previous: Option<&Servers>,
     ) -> Result<(), Violation> {
-        let leaving: Servers = { former.into_iter().flatten().copied() }
+        let leaving: Servers = { previous.into_iter().flatten().copied() }
             .filter(|server| !change.servers.contains_key(&format!("s{server}")))
             .collect();
         // A server without data may leave while no quorum answers. Its member never started, or can't come back.

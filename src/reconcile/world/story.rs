@@ -104,10 +104,10 @@ fn bits(mask: u16) -> Servers {
 /// How a story ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Everything is as it was wished, and a second run finds nothing to do.
-    Whole,
+    /// Everything is as configured, and a second run finds nothing to do.
+    Converged,
     /// So it is after what was refused at first was tried again.
-    WholeAfter(Box<End>),
+    ConvergedAfter(Box<End>),
     /// It was refused, for these reasons, and is so again.
     Refused(Vec<(Option<Server>, Why)>),
     /// The plan was refused.
@@ -160,7 +160,7 @@ impl Stage {
                     self.event(event, act).await?;
                     continue;
                 }
-                self.wish(act, number == 0);
+                self.configure(act, number == 0);
                 self.act(act).await?;
             }
             self.tell(|| "all faults are gone".to_owned());
@@ -189,7 +189,7 @@ impl Stage {
         told[last..].join("\n")
     }
 
-    fn wish(&mut self, act: &Act, first: bool) {
+    fn configure(&mut self, act: &Act, first: bool) {
         let config = &mut self.config;
         config.places = Places::default();
         if first {

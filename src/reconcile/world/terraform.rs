@@ -184,8 +184,8 @@ impl Run {
         let members = members.map(|(server, one)| Planned::Delete(one.delete(*server, Fate::Gone)));
         self.todo = members.chain(self.state.deletes_of_deposed()).collect();
         if let Some(cluster) = &self.state.cluster {
-            let former = cluster.former(self.founded);
-            self.todo.push(Planned::Cluster(Establish::Delete(former)));
+            let previous = cluster.previous(self.founded);
+            self.todo.push(Planned::Cluster(Establish::Delete(previous)));
         }
     }
 
@@ -223,7 +223,7 @@ impl Run {
                 verified: true,
                 unreached: false,
                 drift: false,
-                joins_anew: false,
+                joins_again: false,
                 orphan: false,
                 other_url: false,
             };
@@ -238,7 +238,7 @@ impl Run {
                 if config.wanted.minor < prior.running_minor || config.wanted.minor > prior.running_minor + 1 {
                     return Err(PlanRefused::Version);
                 }
-                verify = !(prior.runs && prior.verified) || prior.joins_anew;
+                verify = !(prior.runs && prior.verified) || prior.joins_again;
             }
             let up = BringUp {
                 server: *server,
@@ -277,7 +277,7 @@ impl Run {
             // Terraform first deletes a resource whose create failed.
             self.todo.push(Planned::Cluster(Establish::Create {
                 ports: config.ports(),
-                cleared: before.map(|before| before.former(self.founded)),
+                cleared: before.map(|before| before.previous(self.founded)),
             }));
             return Ok(fresh);
         };
@@ -303,7 +303,7 @@ impl Run {
             let moved = after.ports.iter().filter(other_port).map(|(server, _)| *server);
             self.todo.push(Planned::Cluster(Establish::Update {
                 ports: config.ports(),
-                before: before.former(self.founded),
+                before: before.previous(self.founded),
                 places: config.places.clone(),
                 moved: moved.collect(),
             }));
@@ -413,15 +413,15 @@ impl Run {
                             cluster.founders = made.founders.unwrap_or_else(|| cluster.founders.clone());
                             cluster.phase = if made.founded { Phase::Founded } else { cluster.phase };
                         }
-                        cluster.servers.extend(&made.kept);
-                        let kept = prior.iter().flat_map(|prior| &prior.ports);
-                        let kept = kept.filter(|(server, _)| made.kept.contains(server));
-                        cluster.ports.extend(kept.map(|(server, port)| (*server, *port)));
-                        let kept = prior.iter().flat_map(|prior| &prior.addresses);
-                        let kept = kept.filter(|(server, _)| made.kept.contains(server));
+                        cluster.servers.extend(&made.remaining);
+                        let remaining = prior.iter().flat_map(|prior| &prior.ports);
+                        let remaining = remaining.filter(|(server, _)| made.remaining.contains(server));
+                        cluster.ports.extend(remaining.map(|(server, port)| (*server, *port)));
+                        let remaining = prior.iter().flat_map(|prior| &prior.addresses);
+                        let remaining = remaining.filter(|(server, _)| made.remaining.contains(server));
                         cluster
                             .addresses
-                            .extend(kept.map(|(server, address)| (*server, *address)));
+                            .extend(remaining.map(|(server, address)| (*server, *address)));
                         cluster.views_differ = !made.unwritten.is_empty();
                         // Terraform makes again what it could not create.
                         cluster.tainted = !well && prior.is_none();

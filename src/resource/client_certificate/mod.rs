@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_issued_anew_before_its_end_and_when_it_is_to_say_something_else() {
+    fn one_is_issued_again_before_its_end_and_when_it_is_to_say_something_else() {
         // 1 700 000 000 is 2023-11-14T22:13:20Z.
         let fresh = state("2023-11-20T00:00:00Z");
         assert!(due(&Value::Null, &fresh));

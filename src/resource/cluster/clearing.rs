@@ -47,7 +47,7 @@ impl Before {
 }
 
 /// The servers of a cluster that is in the state.
-pub(super) struct Former<'a> {
+pub(super) struct Previous<'a> {
     /// The block, which asks whether the cluster was founded.
     pub block: &'a ClusterResource,
     /// The state.
@@ -59,7 +59,7 @@ pub(super) struct Former<'a> {
 }
 
 #[async_trait]
-impl Clear for Former<'_> {
+impl Clear for Previous<'_> {
     async fn founded(&self) -> Option<bool> {
         self.block.founded(self.prior).await
     }

@@ -18,7 +18,7 @@ use crate::reconcile::clear::{Cause, Cleared, Failure, Left, Untouched};
 use crate::reconcile::establish::{Established, Obstacle};
 use crate::shared::members::complaints::Kind;
 use crate::shared::model::server::ServerModel;
-use crate::shared::ownership::former::{how_to_keep, set_aside};
+use crate::shared::ownership::previous::{how_to_keep, set_aside};
 use crate::shared::ownership::refounding::TAINTED;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::server::SERVER;
@@ -33,7 +33,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
         None | Some(Obstacle::Preflight) => {}
         Some(Obstacle::Snapshot(why)) => diagnostics.push(unusable(why)),
         Some(Obstacle::Misplaced(wrong)) => diagnostics.push(match of_other_clusters(wrong) {
-            Some(tokens) => former(change.topology.cluster(), &tokens),
+            Some(tokens) => left_by_previous_cluster(change.topology.cluster(), &tokens),
             None => whereabouts::refusal(cluster, wrong, &change.cluster.servers),
         }),
         Some(Obstacle::Founding(reasons)) => {
@@ -92,7 +92,7 @@ fn of_other_clusters(wrong: &BTreeMap<String, Vec<Misplaced>>) -> Option<Vec<(&s
 }
 
 /// One error for machines that are to come into a cluster, and have what another one of its name has left there.
-fn former(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
+fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
     let mut detail = String::from("Nothing was changed on any server.\n\n");
     for (server, token) in tokens {
         let _ = writeln!(
@@ -253,7 +253,7 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
             ),
         ));
     }
-    if let Some(directory) = &cleared.kept {
+    if let Some(directory) = &cleared.data_left_at {
         diagnostics.push(Diagnostic::warning(
             format!("Data was kept on server {name}"),
             format!("A member that no state had was removed. Its data is in {directory} there."),

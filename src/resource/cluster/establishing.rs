@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
-use super::clearing::{Before, Former};
+use super::clearing::{Before, Previous};
 use super::observation::Observation;
 use super::preflight::Preflight;
 use super::restoring::Restoring;
@@ -36,7 +36,7 @@ pub(super) struct Establishing<'a> {
     pub(super) cluster: &'a ClusterModel,
     pub(super) topology: &'a Topology,
     /// The cluster as its state has it.
-    pub(super) former: Option<Former<'a>>,
+    pub(super) previous: Option<Previous<'a>>,
     /// The servers that come, or are at another place now.
     fresh: BTreeSet<String>,
     /// Those whose members are to listen for peers at another port.
@@ -63,11 +63,11 @@ impl<'a> Establishing<'a> {
     pub(super) fn new(
         connections: &'a Connections,
         (cluster, topology): (&'a ClusterModel, &'a Topology),
-        former: Option<Former<'a>>,
+        previous: Option<Previous<'a>>,
         (fresh, moved): (BTreeSet<String>, BTreeSet<String>),
         within: Duration,
     ) -> Result<Self, Diagnostic> {
-        let before = former.as_ref().map(|former| linked(&former.before.topology));
+        let before = previous.as_ref().map(|previous| linked(&previous.before.topology));
         Ok(Self {
             linking: Linking {
                 connections,
@@ -83,7 +83,7 @@ impl<'a> Establishing<'a> {
             connections,
             cluster,
             topology,
-            former,
+            previous,
             fresh,
             moved,
             within,
@@ -116,7 +116,7 @@ impl<'a> Establishing<'a> {
     }
 
     pub(super) fn before(&self) -> Option<&'a Before> {
-        self.former.as_ref().map(|former| former.before)
+        self.previous.as_ref().map(|previous| previous.before)
     }
 
     /// Makes the links, once for a change.
@@ -137,14 +137,14 @@ impl<'a> Establishing<'a> {
         let stays = |name: &str| before.is_some_and(|before| before.cluster.servers.contains_key(name));
         self.linking.unmake(|name| !stays(name)).await;
         if let Some(before) = before {
-            let former = Linking {
+            let previous = Linking {
                 cluster: &before.cluster,
                 topology: &before.topology,
                 rotation: ca_rotation(&before.cluster),
                 before: linked(self.topology),
                 ..self.linking
             };
-            former.make().await;
+            previous.make().await;
         }
     }
 
@@ -165,15 +165,15 @@ impl<'a> Establishing<'a> {
 #[async_trait]
 impl Clear for Establishing<'_> {
     async fn founded(&self) -> Option<bool> {
-        match &self.former {
-            Some(former) => former.founded().await,
+        match &self.previous {
+            Some(previous) => previous.founded().await,
             None => Some(false),
         }
     }
 
     async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
-        match &self.former {
-            Some(former) => former.clear(servers, members).await,
+        match &self.previous {
+            Some(previous) => previous.clear(servers, members).await,
             None => BTreeMap::new(),
         }
     }

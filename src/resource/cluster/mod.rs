@@ -36,7 +36,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
-use crate::reconcile::clear::{clear_all, kept};
+use crate::reconcile::clear::{clear_all, remaining};
 use crate::reconcile::establish::establish;
 use crate::shared::linking;
 use crate::shared::model::authority_checks;
@@ -56,7 +56,7 @@ use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
 use crate::topology::{ClusterName, Topology};
 use async_trait::async_trait;
-use clearing::{Before, Former};
+use clearing::{Before, Previous};
 use establishing::Establishing;
 use servers::seen;
 
@@ -139,14 +139,14 @@ impl ClusterResource {
         };
         let moved = preflight::at_another_port(&prior, &state);
         let establishing = || {
-            let former = before.as_ref().map(|before| Former {
+            let previous = before.as_ref().map(|before| Previous {
                 block: self,
                 prior: &prior,
                 before,
                 within,
             });
             let tried = (fresh.clone(), moved.clone());
-            Establishing::new(&self.connections, (&cluster, &topology), former, tried, within)
+            Establishing::new(&self.connections, (&cluster, &topology), previous, tried, within)
         };
         let (backend, trial) = match (establishing(), establishing()) {
             (Ok(backend), Ok(trial)) => (backend, trial),
@@ -212,7 +212,7 @@ impl ClusterResource {
                 &prior,
                 &[CLUSTER.members()],
                 &failed,
-                &kept(&established.left),
+                &remaining(&established.left),
             );
         }
         ApplyResponse {
@@ -465,14 +465,14 @@ impl Resource for ClusterResource {
         let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);
         if let (Ok(cluster), Some(topology)) = (to_model(&request.prior), topology) {
             let before = Before { cluster, topology };
-            let former = Former {
+            let previous = Previous {
                 block: self,
                 prior: &request.prior,
                 before: &before,
                 within,
             };
             let servers = before.cluster.servers.keys().cloned().collect();
-            let left = clear_all(&former, &servers).await;
+            let left = clear_all(&previous, &servers).await;
             diagnostics.append(diagnostics::left(&before.cluster.name, &left));
         }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)

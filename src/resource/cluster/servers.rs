@@ -247,7 +247,7 @@ pub async fn clear(
         holds: output.value("holds").map(str::to_owned),
         other: output.value("other").map(str::to_owned),
         anothers: output.value("anothers").map(said::name),
-        kept: output.value("kept").map(str::to_owned),
+        data_left_at: output.value("kept").map(str::to_owned),
         mounted: mounted::read(&output),
     })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{K3sClusterResource, WholeResource};
+use super::{Decoded, K3sClusterResource};
 use crate::etcd::yaml;
 use crate::membership::whereabouts::{Misplaced, Server};
 use crate::plugin::value::Value;
@@ -15,7 +15,7 @@ impl K3sClusterResource {
     /// The servers at whose new public address another server's member answers. `places` are those of the map, with the machines that answered.
     pub(super) async fn answered_by_others(
         &self,
-        whole: &WholeResource,
+        decoded: &Decoded,
         (prior, planned): (&Value, &Value),
         places: &BTreeMap<String, Server>,
         observed: &Each<Observation>,
@@ -35,8 +35,8 @@ impl K3sClusterResource {
         };
         let answering = Answering {
             connections: &self.connections,
-            servers: &whole.cluster.servers,
-            topology: &whole.topology,
+            servers: &decoded.cluster.servers,
+            topology: &decoded.topology,
             authority_pem,
             names: seen()
                 .filter_map(|(name, seen)| Some((node(seen)?, name.clone())))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::{FOUNDED, K3sClusterResource, WholeResource, whole};
+use super::{Decoded, FOUNDED, K3sClusterResource, decoded};
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{MOUNTS, Script};
 use crate::membership::k3s::Data;
@@ -35,7 +35,7 @@ const QUESTION: Duration = Duration::from_secs(10);
 
 /// A cluster as its state has it.
 pub(super) struct Before {
-    pub(super) whole: WholeResource,
+    pub(super) decoded: Decoded,
     founded: bool,
 }
 
@@ -46,7 +46,7 @@ impl Before {
             return None;
         }
         Some(Self {
-            whole: whole(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
+            decoded: decoded(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
             founded: prior.known(K3S_CLUSTER.founding()) == Some(FOUNDED),
         })
     }
@@ -57,18 +57,18 @@ impl Before {
         let Some(address) = said.strip_prefix('@') else {
             return Some(said.clone());
         };
-        let mut members = self.whole.translation.iter().flat_map(|all| all.members());
+        let mut members = self.decoded.translation.iter().flat_map(|all| all.members());
         let found = members.find(|(_, own)| own.to_string() == address);
         found.map(|(name, _)| name.to_string())
     }
 
     pub(super) async fn survey(&self, connections: &Connections, etcd: &ClusterModel) -> Option<Survey> {
-        let WholeResource {
+        let Decoded {
             cluster,
             topology,
             translation,
             ..
-        } = &self.whole;
+        } = &self.decoded;
         let tls = etcd_client::borrowed(connections, cluster, "").await?;
         let etcd_client = EtcdClient::new(connections, etcd, topology, Some(tls)).by_address(translation.as_ref()?);
         survey_as(&etcd_client, "", None, topology).await
@@ -77,7 +77,7 @@ impl Before {
 
 /// The servers of a map with the machines that answered.
 pub(super) fn places(
-    whole: &WholeResource,
+    decoded: &Decoded,
     prior: &Value,
     before: Option<&Before>,
     observed: &Each<Observation>,
@@ -86,11 +86,11 @@ pub(super) fn places(
         let there = prior.get(K3S_CLUSTER.servers()).entry(name);
         there.is_null()
     };
-    whereabouts::servers(&whole.topology, moved, |name| {
+    whereabouts::servers(&decoded.topology, moved, |name| {
         let seen = observed.get(name)?.as_ref().ok()?;
         let mut machine = seen.machine.clone();
         let holds = seen.holding.runs || seen.holding.data == Data::Etcd;
-        let ours = seen.holding.id.as_deref() == Some(whole.cluster.id());
+        let ours = seen.holding.id.as_deref() == Some(decoded.cluster.id());
         machine.member = before
             .filter(|_| holds && ours)
             .and_then(|before| before.name_of(&machine));
@@ -105,14 +105,14 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
         return None;
     }
     let before = Before::of(prior).filter(|before| before.founded)?;
-    let cluster = &before.whole.cluster;
+    let cluster = &before.decoded.cluster;
     let mut asked = cluster.servers.clone();
     asked.retain(|name, _| shifted.values().any(|other| other == name));
     let observed = on_each(connections, &asked, QUESTION, false, |_, host| async move {
         observe(&host, cluster).await
     })
     .await;
-    let there = places(&before.whole, prior, Some(&before), &observed);
+    let there = places(&before.decoded, prior, Some(&before), &observed);
     let wrong = shifted.into_iter().filter(|(_, other)| {
         let machine = there.get(other).and_then(|server| server.machine.as_ref());
         machine.is_some_and(|machine| machine.member.as_ref() == Some(other))
@@ -236,7 +236,7 @@ impl Clear for Clearing<'_> {
                     holds: output.value("holds").map(|_| DATA.to_owned()),
                     other: output.value("other").map(str::to_owned),
                     anothers: None,
-                    kept: output.value("kept").map(str::to_owned),
+                    data_left_at: output.value("kept").map(str::to_owned),
                     mounted: mounted::read(&output),
                 })
             },
@@ -284,7 +284,7 @@ fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
         );
         all.push(error(name, format!("The cluster has data on server {name}"), detail));
     }
-    if let Some(path) = &cleared.kept {
+    if let Some(path) = &cleared.data_left_at {
         all.push(Diagnostic::warning(
             format!("Data was kept on server {name}"),
             format!("It is in {path} there."),

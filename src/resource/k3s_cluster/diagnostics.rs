@@ -9,7 +9,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::establish::{Established, Obstacle};
 use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::members::complaints::Kind;
-use crate::shared::ownership::former;
+use crate::shared::ownership::previous;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::whereabouts;
 
@@ -28,7 +28,7 @@ pub(super) fn refusal(cluster: &K3sClusterModel, obstacle: &Obstacle, checks: Op
 /// The errors and warnings about single servers, after a change.
 pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) -> Diagnostics {
     let at = |name: &str| K3S_CLUSTER.servers().entry(name);
-    let mut all: Diagnostics = former::set_aside(Kind::K3s, &cluster.name, &done.aside)
+    let mut all: Diagnostics = previous::set_aside(Kind::K3s, &cluster.name, &done.aside)
         .into_iter()
         .collect();
     for (name, failure) in &done.unwritten {
@@ -58,7 +58,7 @@ fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<Foundi
     let all = all.map(|(server, refusal)| {
         let mut detail = format!("Server {server} {refusal}.\nNothing was changed on any server.");
         if std::mem::take(&mut is_there) {
-            detail.push_str(&former::how_to_keep(Kind::K3s, name, &cluster.servers));
+            detail.push_str(&previous::how_to_keep(Kind::K3s, name, &cluster.servers));
         }
         Diagnostic::error(format!("k3s cluster {name} can't be on these servers"), detail)
             .at(K3S_CLUSTER.servers().entry(server))

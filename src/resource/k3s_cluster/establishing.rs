@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::WholeResource;
+use super::Decoded;
 use super::clearing::{Before, Clearing, places};
 use super::prepare::prepare;
 use crate::etcd::lock::Lock;
@@ -29,9 +29,9 @@ use crate::shared::servers::each::{Each, on_each};
 
 /// One create or update.
 pub(super) struct Establishing<'a> {
-    pub former: Clearing<'a>,
+    pub previous: Clearing<'a>,
     pub before: Option<&'a Before>,
-    pub whole: &'a WholeResource,
+    pub decoded: &'a Decoded,
     pub planned: &'a Value,
     /// The errors of the last checks.
     pub refused: OnceLock<Diagnostics>,
@@ -46,14 +46,14 @@ pub(super) struct Look {
 impl Establishing<'_> {
     pub(super) fn change(&self, stranded: bool) -> Change {
         Change {
-            kind: match self.whole.translation {
+            kind: match self.decoded.translation {
                 Some(_) => Kind::K3s { stranded },
                 None => Kind::K3sWithoutEtcd,
             },
-            token: self.whole.cluster.id().to_owned(),
+            token: self.decoded.cluster.id().to_owned(),
             servers: self.places(&Each::new()),
             before: self.before.map(|before| establish::Before {
-                servers: before.whole.cluster.servers.keys().cloned().collect(),
+                servers: before.decoded.cluster.servers.keys().cloned().collect(),
                 founders: BTreeSet::new(),
                 recovers: false,
             }),
@@ -64,19 +64,19 @@ impl Establishing<'_> {
     }
 
     fn connections(&self) -> &Connections {
-        &self.former.resource.connections
+        &self.previous.resource.connections
     }
 
     fn places(&self, observed: &Each<Observation>) -> BTreeMap<String, Server> {
-        places(self.whole, self.former.prior, self.before, observed)
+        places(self.decoded, self.previous.prior, self.before, observed)
     }
 
     /// The former cluster, with only the servers that leave.
     fn leaving(&self) -> K3sClusterModel {
-        let mut leaving = self.former.cluster.clone();
+        let mut leaving = self.previous.cluster.clone();
         leaving
             .servers
-            .retain(|name, _| !self.whole.cluster.servers.contains_key(name));
+            .retain(|name, _| !self.decoded.cluster.servers.contains_key(name));
         leaving
     }
 
@@ -84,9 +84,9 @@ impl Establishing<'_> {
         on_each(
             self.connections(),
             &of.servers,
-            self.former.within,
+            self.previous.within,
             false,
-            |_, host| async move { observe::observe(&host, &self.whole.cluster).await },
+            |_, host| async move { observe::observe(&host, &self.decoded.cluster).await },
         )
         .await
     }
@@ -95,11 +95,11 @@ impl Establishing<'_> {
 #[async_trait]
 impl Clear for Establishing<'_> {
     async fn founded(&self) -> Option<bool> {
-        self.former.founded().await
+        self.previous.founded().await
     }
 
     async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
-        self.former.clear(servers, members).await
+        self.previous.clear(servers, members).await
     }
 }
 
@@ -116,7 +116,7 @@ impl Backend for Establishing<'_> {
 
     async fn observe(&self, _: &BTreeSet<String>) -> Look {
         let leaving = self.leaving();
-        let (staying, leaving) = tokio::join!(self.observe_all(&self.whole.cluster), self.observe_all(&leaving));
+        let (staying, leaving) = tokio::join!(self.observe_all(&self.decoded.cluster), self.observe_all(&leaving));
         Look { staying, leaving }
     }
 
@@ -150,16 +150,16 @@ impl Backend for Establishing<'_> {
     }
 
     async fn answered_by_others(&self, look: &Look, _: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
-        let (change, places) = ((self.former.prior, self.planned), self.places(&look.staying));
-        self.former
+        let (change, places) = ((self.previous.prior, self.planned), self.places(&look.staying));
+        self.previous
             .resource
-            .answered_by_others(self.whole, change, &places, &look.staying)
+            .answered_by_others(self.decoded, change, &places, &look.staying)
             .await
     }
 
     async fn survey(&self, _: &Look) -> Option<Survey> {
         let before = self.before?;
-        before.survey(self.connections(), &before.whole.etcd).await
+        before.survey(self.connections(), &before.decoded.etcd).await
     }
 
     fn members(&self, survey: &Survey) -> BTreeMap<String, u64> {
@@ -175,10 +175,10 @@ impl Backend for Establishing<'_> {
     }
 
     async fn last_checks(&self) -> bool {
-        let (former, within) = (self.before.map(|before| &before.whole), self.former.within);
-        let errors = match self.former.resource.refuse_in_use(&self.leaving(), within).await {
+        let (previous, within) = (self.before.map(|before| &before.decoded), self.previous.within);
+        let errors = match self.previous.resource.refuse_in_use(&self.leaving(), within).await {
             Some(refusal) => refusal.into(),
-            None => self.whole.link(self.connections(), former, within).await,
+            None => self.decoded.link(self.connections(), previous, within).await,
         };
         !self.refused.get_or_init(|| errors).has_errors()
     }
@@ -196,13 +196,13 @@ impl Backend for Establishing<'_> {
     ) -> BTreeMap<String, Result<(), Failure>> {
         let written = on_each(
             self.connections(),
-            &self.whole.cluster.servers,
-            self.former.within,
+            &self.decoded.cluster.servers,
+            self.previous.within,
             false,
             |name, host| async move {
                 prepare(
                     &host,
-                    self.whole,
+                    self.decoded,
                     name,
                     permit.is_some_and(|permit| permit.founders.contains(name)),
                 )

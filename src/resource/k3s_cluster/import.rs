@@ -1,6 +1,6 @@
 //! Import of a k3s cluster that this provider made and that no state knows of any more.
 
-use super::{K3sClusterResource, fill, whole};
+use super::{K3sClusterResource, decoded, fill};
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
@@ -34,11 +34,11 @@ impl K3sClusterResource {
         let mut state = find(&self.connections, &given).await?.cluster;
         let mut diagnostics = Diagnostics::new();
         let addresses = state.get(K3S_CLUSTER.addresses()).clone();
-        let Some(whole) = whole(&state, &addresses, &mut diagnostics) else {
+        let Some(decoded) = decoded(&state, &addresses, &mut diagnostics) else {
             return Err(diagnostics);
         };
         // The read that follows looks at the rules that are in force, and whether the cluster was founded.
-        fill(&mut state, &whole);
+        fill(&mut state, &decoded);
         Ok((state, diagnostics))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::WholeResource;
+use super::Decoded;
 use crate::host::{Host, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::k3s::observe::{self, Observation};
@@ -11,7 +11,7 @@ use crate::shared::linking::{self, Linking, linked};
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::connections::Connections;
 
-impl WholeResource {
+impl Decoded {
     fn linking<'a>(
         &'a self,
         connections: &'a Connections,
@@ -41,8 +41,8 @@ impl WholeResource {
         linking
             .unmake(|name| before.is_none_or(|before| !before.cluster.servers.contains_key(name)))
             .await;
-        if let Some(former) = before.and_then(|before| before.linking(connections, Some(self), within)) {
-            former.make().await;
+        if let Some(previous) = before.and_then(|before| before.linking(connections, Some(self), within)) {
+            previous.make().await;
         }
         let causes: BTreeSet<String> = { down.iter() }
             .map(|one| {

@@ -28,7 +28,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{FormError, Value, from_value};
-use crate::reconcile::clear::{Left, clear_all, kept};
+use crate::reconcile::clear::{Left, clear_all, remaining};
 use crate::reconcile::establish::establish;
 use crate::shared::k3s::API_PORT;
 use crate::shared::k3s::model::{self, K3sClusterModel};
@@ -64,7 +64,7 @@ pub struct K3sClusterResource {
 }
 
 /// The desired cluster, with no unknown values.
-struct WholeResource {
+struct Decoded {
     cluster: K3sClusterModel,
     /// The same cluster for the code that etcd's clusters use.
     etcd: ClusterModel,
@@ -100,58 +100,58 @@ impl K3sClusterResource {
             }
         }
         let mut diagnostics = Diagnostics::new();
-        let Some(whole) = whole(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
+        let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
             return refused(diagnostics);
         };
-        fill(&mut planned, &whole);
+        fill(&mut planned, &decoded);
         let before = Before::of(&prior);
-        let former = before.as_ref().map(|before| &before.whole);
+        let previous = before.as_ref().map(|before| &before.decoded);
         let backend = Establishing {
-            former: Clearing {
+            previous: Clearing {
                 resource: self,
                 prior: &prior,
-                cluster: &former.unwrap_or(&whole).cluster,
+                cluster: &previous.unwrap_or(&decoded).cluster,
                 within,
             },
             before: before.as_ref(),
-            whole: &whole,
+            decoded: &decoded,
             planned: &planned,
             refused: OnceLock::new(),
         };
         let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
-        let session = self.connections.session(whole.cluster.id());
+        let session = self.connections.session(decoded.cluster.id());
         let done = establish(&backend, &session, &change, within).await;
         if let Some(obstacle) = &done.obstacle {
             return refused(diagnostics::refusal(
-                &whole.cluster,
+                &decoded.cluster,
                 obstacle,
                 backend.refused.into_inner(),
             ));
         }
-        diagnostics.append(diagnostics::of_servers(&whole.cluster, &done));
+        diagnostics.append(diagnostics::of_servers(&decoded.cluster, &done));
         for name in done.unwritten.keys() {
             session.says_first(&not_written(name));
         }
         if planned.get(K3S_CLUSTER.founding()).is_unknown() {
             planned.set(K3S_CLUSTER.founding(), if done.founded { FOUNDED } else { PREPARED });
         }
-        if let Some(former) = former {
+        if let Some(previous) = previous {
             let is_cleared = |name: &str| {
                 done.left
                     .iter()
                     .any(|(one, left)| one == name && matches!(left, Left::Cleared(cleared) if cleared.is_gone()))
             };
-            former.unlink(&self.connections, within, is_cleared).await;
+            previous.unlink(&self.connections, within, is_cleared).await;
         }
-        let (failed, kept) = (done.failed.into_keys().collect(), kept(&done.left));
+        let (failed, remaining) = (done.failed.into_keys().collect(), remaining(&done.left));
         if !prior.is_null() {
-            unfinished::put_back(&mut planned, &prior, &[K3S_CLUSTER.rules()], &failed, &kept);
+            unfinished::put_back(&mut planned, &prior, &[K3S_CLUSTER.rules()], &failed, &remaining);
             unfinished::put_back(
                 &mut planned,
                 &prior,
                 &[K3S_CLUSTER.addresses(), K3S_CLUSTER.urls()],
                 &BTreeSet::new(),
-                &kept,
+                &remaining,
             );
         }
         ApplyResponse {
@@ -166,14 +166,20 @@ fn to_model(block: &Value) -> Result<K3sClusterModel, FormError> {
     from_value(&block.unknown_as_null())
 }
 
-fn whole(block: &Value, kept: &Value, diagnostics: &mut Diagnostics) -> Option<WholeResource> {
+fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
     let topology = model::topology(block, &Path::root(), diagnostics)?;
     let translation = match model::has_etcd(block)? {
-        true => Some(model::translation(block, &topology, kept, &Path::root(), diagnostics)?),
+        true => Some(model::translation(
+            block,
+            &topology,
+            assigned,
+            &Path::root(),
+            diagnostics,
+        )?),
         false => None,
     };
     match to_model(block) {
-        Ok(cluster) => Some(WholeResource {
+        Ok(cluster) => Some(Decoded {
             etcd: cluster.as_etcd(),
             cluster,
             topology,
@@ -187,10 +193,10 @@ fn whole(block: &Value, kept: &Value, diagnostics: &mut Diagnostics) -> Option<W
 }
 
 /// Sets the attributes that are computed from the servers.
-fn fill(block: &mut Value, whole: &WholeResource) {
+fn fill(block: &mut Value, decoded: &Decoded) {
     let map = |of: &dyn Fn(&Translation, &ServerName) -> String| {
-        let all = whole.translation.iter().flat_map(|all| {
-            let names = whole.topology.servers().keys();
+        let all = decoded.translation.iter().flat_map(|all| {
+            let names = decoded.topology.servers().keys();
             names.map(move |name| (name.to_string(), Value::from(of(all, name))))
         });
         Value::Map(all.collect())
@@ -200,8 +206,8 @@ fn fill(block: &mut Value, whole: &WholeResource) {
         map(&|all, name| all.members().get(name).map_or_else(String::new, ToString::to_string)),
     );
     block.set(K3S_CLUSTER.rules(), map(&|all, name| rules::digest(&all.nft(name))));
-    block.set(K3S_CLUSTER.links(), linking::value(&whole.topology));
-    let urls = { whole.topology.servers().iter() }
+    block.set(K3S_CLUSTER.links(), linking::value(&decoded.topology));
+    let urls = { decoded.topology.servers().iter() }
         .filter(|(_, server)| !server.outbound_only)
         .map(|(name, server)| {
             let address = server.public_ip().unwrap_or(server.private_address);
@@ -272,9 +278,9 @@ impl Resource for K3sClusterResource {
         ] {
             planned.set(name, Value::Unknown);
         }
-        if let Some(whole) = whole(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
-            fill(&mut planned, &whole);
-            for warning in whole.topology.failure_domains().warnings {
+        if let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
+            fill(&mut planned, &decoded);
+            for warning in decoded.topology.failure_domains().warnings {
                 if let FailureDomainWarning::FewRelays { .. } = warning {
                     diagnostics.push(
                         Diagnostic::warning("This cluster is weaker than it looks", warning.to_string())
@@ -282,8 +288,8 @@ impl Resource for K3sClusterResource {
                     );
                 }
             }
-            let voters = whole.cluster.servers.len();
-            if whole.translation.is_some() && voters % 2 == 0 {
+            let voters = decoded.cluster.servers.len();
+            if decoded.translation.is_some() && voters % 2 == 0 {
                 let detail = format!(
                     "{voters} servers bear no more failures than {} do, and one more of them can fail. Use an odd number.",
                     voters - 1
@@ -412,7 +418,7 @@ impl Resource for K3sClusterResource {
             Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
         };
         if let Some(before) = Before::of(&request.prior).filter(|_| !diagnostics.has_errors()) {
-            before.whole.unlink(&self.connections, within, |_| true).await;
+            before.decoded.unlink(&self.connections, within, |_| true).await;
         }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)
     }

@@ -1,14 +1,14 @@
 //! Writes a k3s cluster's files on a server, before k3s is installed.
 
-use super::WholeResource;
+use super::Decoded;
 use crate::host::{Host, PRIVILEGE, RunError, Script};
 use crate::shared::k3s::{directory, unit};
 use crate::shared::servers::each::root_file;
 use crate::topology::{ClusterName, ServerName};
 
 /// Writes a server's translation and puts it into place; with the permit, where it is to found.
-pub(super) async fn prepare(host: &Host, whole: &WholeResource, server: &str, permit: bool) -> Result<(), RunError> {
-    let cluster = &whole.cluster;
+pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, permit: bool) -> Result<(), RunError> {
+    let cluster = &decoded.cluster;
     let etc = directory(&cluster.name);
     let mut script = Script::new("putting addresses into place")
         .set("etc", &etc)
@@ -18,7 +18,7 @@ pub(super) async fn prepare(host: &Host, whole: &WholeResource, server: &str, pe
         // Records which of the cluster's servers this machine is.
         .write_file(&root_file(format!("{etc}/server"), server));
     if let (Some(all), Ok(name), Ok(of)) = (
-        &whole.translation,
+        &decoded.translation,
         ServerName::parse(server),
         ClusterName::parse(&cluster.name),
     ) {

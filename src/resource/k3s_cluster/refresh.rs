@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{FOUNDED, K3sClusterResource, PREPARED, READ, STRANDED, rules, whole};
+use super::{FOUNDED, K3sClusterResource, PREPARED, READ, STRANDED, decoded, rules};
 use crate::membership::k3s::{is_stranded, known};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
@@ -15,24 +15,24 @@ use crate::shared::servers::each::on_each;
 impl K3sClusterResource {
     pub(super) async fn refresh(&self, mut state: Value, unwritten: &BTreeSet<String>) -> (Value, Diagnostics) {
         let mut diagnostics = Diagnostics::new();
-        let kept = state.get(K3S_CLUSTER.addresses()).clone();
-        let Some(whole) = whole(&state, &kept, &mut diagnostics) else {
+        let assigned = state.get(K3S_CLUSTER.addresses()).clone();
+        let Some(decoded) = decoded(&state, &assigned, &mut diagnostics) else {
             return (state, diagnostics);
         };
-        let (cluster, whole) = (&whole.cluster, &whole);
+        let (cluster, decoded) = (&decoded.cluster, &decoded);
         let observed = on_each(
             &self.connections,
             &cluster.servers,
             READ,
             false,
-            |name, host| async move { whole.observe(&host, name).await },
+            |name, host| async move { decoded.observe(&host, name).await },
         )
         .await;
         let mut rules = state.known(K3S_CLUSTER.rules()).cloned().unwrap_or_default();
         let mut unreached = BTreeMap::new();
         for (name, outcome) in &observed {
             match outcome {
-                Ok(seen) if whole.translation.is_some() => {
+                Ok(seen) if decoded.translation.is_some() => {
                     let drift = linking::drift(name, &seen.stopped, seen.keys_due);
                     // Without rules in the state, the plan has an update.
                     let active = seen.rules.as_deref().filter(|_| drift.is_empty()).unwrap_or_default();
@@ -59,7 +59,7 @@ impl K3sClusterResource {
             return (state, error.into());
         }
         state.set(K3S_CLUSTER.rules(), rules);
-        state.set(K3S_CLUSTER.links(), linking::value(&whole.topology));
+        state.set(K3S_CLUSTER.links(), linking::value(&decoded.topology));
         let servers = observe::seen(&observed);
         let founded = known(&servers);
         if let Some(founded) = founded {

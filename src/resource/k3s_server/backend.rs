@@ -73,15 +73,15 @@ impl BringUp<'_> {
             program: OnceCell::new(),
             last: Mutex::default(),
         };
-        let wish = DesiredState {
+        let desired = DesiredState {
             server: self.server.server.clone(),
-            desired: Desired {
+            member: Desired {
                 token: self.server.cluster.id().to_owned(),
                 ..Desired::default()
             },
         };
         let limits = self.connections.limits(self.deadline)?;
-        if let Err(obstacle) = Box::pin(bring_up(&backend, &session, &wish, &limits)).await {
+        if let Err(obstacle) = Box::pin(bring_up(&backend, &session, &desired, &limits)).await {
             return Err(self.explain(obstacle).await);
         }
         Ok(Up {
@@ -242,7 +242,7 @@ impl Backend for Reached<'_, '_> {
             .map_err(|source| BringUpError::Turn { server, source })
     }
 
-    fn not_kept(&self, _: &Installed) -> BringUpError {
+    fn still_differs(&self, _: &Installed) -> BringUpError {
         self.up
             .not_now("its files differ again each time that they are written".to_owned())
     }
@@ -384,7 +384,7 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
             self.host.run_checked(&install::to_be_restarted(cluster)).await?;
         }
         let to = &self.program().await?.version;
-        if let Some(from) = self.up.former {
+        if let Some(from) = self.up.previous {
             upgrades(from, to, self.up.server.has_etcd()).map_err(|misstep| BringUpError::Version {
                 server: self.name().to_owned(),
                 from: from.to_owned(),

@@ -44,7 +44,7 @@ pub(super) struct BringUp<'a> {
     /// The object that is to have it.
     pub claim: &'a Claim,
     /// The version that it has run, as its state has it.
-    pub former: Option<&'a str>,
+    pub previous: Option<&'a str>,
     /// Its program and the SHA-256 that this is to have: the configuration's, or what the last apply left.
     pub left: Option<(&'a str, &'a str)>,
 }

@@ -4,7 +4,7 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::install::Installed;
 use super::model::K3sServerModel;
-use super::{ANSWER, K3sServerResource, WholeResource};
+use super::{ANSWER, Decoded, K3sServerResource};
 use crate::etcd::api::TlsMaterial;
 use crate::host::Host;
 use crate::membership::damage::{Damage, copied};
@@ -26,24 +26,25 @@ impl K3sServerResource {
     pub(super) async fn complaints(
         &self,
         state: &mut Value,
-        whole: &WholeResource,
+        decoded: &Decoded,
         host: &Host,
         seen: &Installed,
     ) -> Diagnostics {
-        let mut diagnostics: Diagnostics = of_program(whole, seen).into_iter().collect();
-        let Some(all) = &whole.translation else {
+        let mut diagnostics: Diagnostics = of_program(decoded, seen).into_iter().collect();
+        let Some(all) = &decoded.translation else {
             return diagnostics;
         };
         let Some(tls) = certificate(host).await else {
             return diagnostics;
         };
-        let etcd_client = EtcdClient::new(&self.connections, &whole.etcd, &whole.topology, Some(tls)).by_address(all);
+        let etcd_client =
+            EtcdClient::new(&self.connections, &decoded.etcd, &decoded.topology, Some(tls)).by_address(all);
         let of_cluster = of_cluster(
             &self.connections,
-            (&whole.etcd, &whole.server.cluster.name),
+            (&decoded.etcd, &decoded.server.cluster.name),
             &etcd_client,
         );
-        let server = &whole.server.server;
+        let server = &decoded.server.server;
         if seen.ends_again {
             diagnostics.push(of_cluster.of_end(host, server).await);
         }
@@ -76,7 +77,7 @@ impl K3sServerResource {
             }
             None => {
                 if !seen.runs() && seen.data_id.is_some() {
-                    let survey = survey_as(&etcd_client, server, None, &whole.topology).await;
+                    let survey = survey_as(&etcd_client, server, None, &decoded.topology).await;
                     damage = survey.and_then(|survey| survey.damage((server, false), seen.data_id));
                 }
                 diagnostics.append(of_cluster.quorum().await.into_iter().collect());
@@ -137,9 +138,9 @@ fn of_cluster<'a>(
 }
 
 /// A warning if another user can have root run something else than k3s.
-fn of_program(whole: &WholeResource, seen: &Installed) -> Option<Diagnostic> {
+fn of_program(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
     let loose = seen.loose.as_ref()?;
-    let server = &whole.server.server;
+    let server = &decoded.server.server;
     let detail = format!(
         "k3s runs as root, and another user can change its program ({loose}). So it is not started again, not even at the next boot. Make it \
          root's alone (`chown root:root`, `chmod go-w`), the folders above it too."

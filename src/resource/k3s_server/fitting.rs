@@ -32,7 +32,7 @@ impl BringUp<'_> {
     /// Refuses a version that is too far from the others. Has the cluster forget the node password of a former machine with this name.
     pub(super) async fn fit_in(&self, seen: &Installed, version: &str) -> Result<(), BringUpError> {
         let is_new_node = self.server.has_agent() && !seen.runs() && !seen.node_password;
-        let is_new_version = self.former != Some(version);
+        let is_new_version = self.previous != Some(version);
         if !is_new_node && !is_new_version {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Import of a k3s server that this provider made and that no state knows of any more.
 
-use super::{K3sServerResource, model, refine, whole};
+use super::{K3sServerResource, decoded, model, refine};
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::declare::object;
@@ -35,7 +35,7 @@ impl K3sServerResource {
             on_destroy: "keep_data"
         });
         let mut diagnostics = Diagnostics::new();
-        let Some(plain) = whole(&state, &mut diagnostics) else {
+        let Some(plain) = decoded(&state, &mut diagnostics) else {
             return Err(diagnostics);
         };
         let further = model::further_options(&options, &plain.configuration);

@@ -196,7 +196,7 @@ impl<'a> Leave<'a> {
         if !cluster.servers.contains_key(&self.server.server) {
             return Diagnostics::new();
         }
-        let wish = DesiredState {
+        let desired = DesiredState {
             server: self.server.server.clone(),
             servers: cluster.servers.keys().cloned().collect(),
             fate,
@@ -204,9 +204,9 @@ impl<'a> Leave<'a> {
         };
         let session = self.connections.session(cluster.id());
         let outcome = match self.translation {
-            Some(_) => leave::leave(self, &session, &wish, &self.limits).await,
+            Some(_) => leave::leave(self, &session, &desired, &self.limits).await,
             // Its data is not on the server, and it is in no member list.
-            None => leave::off_the_server(self, &session, &wish, &self.limits).await,
+            None => leave::off_the_server(self, &session, &desired, &self.limits).await,
         };
         match outcome {
             Ok(diagnostics) => diagnostics,

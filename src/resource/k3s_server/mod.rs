@@ -70,7 +70,7 @@ pub struct K3sServerResource {
 }
 
 /// A server with what follows from it.
-struct WholeResource {
+struct Decoded {
     server: K3sServerModel,
     topology: Topology,
     translation: Option<Translation>,
@@ -96,16 +96,16 @@ impl K3sServerResource {
             Ok(claim) => claim,
             Err(diagnostic) => return ApplyResponse::refused(prior, private, diagnostic.into()),
         };
-        let keep = |diagnostics| ApplyResponse::refused(prior.clone(), claim.kept().write(), diagnostics);
+        let keep = |diagnostics| ApplyResponse::refused(prior.clone(), claim.private_state().write(), diagnostics);
         let mut diagnostics = Diagnostics::new();
-        let Some(mut whole) = whole(&planned, &mut diagnostics) else {
+        let Some(mut decoded) = decoded(&planned, &mut diagnostics) else {
             diagnostics.push(Diagnostic::error(
                 "The server can't be read",
                 "Something in it is not known.",
             ));
             return keep(diagnostics);
         };
-        download_password::add(&mut whole.server.install.url, config.get(K3S_SERVER.install()));
+        download_password::add(&mut decoded.server.install.url, config.get(K3S_SERVER.install()));
         let given = [
             config.get(K3S_SERVER.token_wo()),
             config.get(K3S_SERVER.cluster().token()),
@@ -118,18 +118,18 @@ impl K3sServerResource {
         let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.known(K3S_SERVER.binary_sha256()));
         let bring_up = BringUp {
             connections: &self.connections,
-            server: &whole.server,
-            topology: &whole.topology,
-            translation: whole.translation.as_ref(),
-            etcd: &whole.etcd,
-            configuration: &whole.configuration,
+            server: &decoded.server,
+            topology: &decoded.topology,
+            translation: decoded.translation.as_ref(),
+            etcd: &decoded.etcd,
+            configuration: &decoded.configuration,
             token: token.as_ref(),
             deadline: Instant::now() + within,
             claim: &claim,
-            former: prior.known(K3S_SERVER.running_version()),
+            previous: prior.known(K3S_SERVER.running_version()),
             left: { planned.known(K3S_SERVER.binary()) }.zip(sum),
         };
-        let thing = thing(whole.server.cluster.id(), &whole.server.server);
+        let thing = thing(decoded.server.cluster.id(), &decoded.server.server);
         let creating = prior
             .is_null()
             .then(|| Creating::new(&self.connections, thing, claim.object()));
@@ -139,23 +139,23 @@ impl K3sServerResource {
         }
         match outcome {
             Ok(up) => ApplyResponse {
-                state: state_of(planned, &whole, &up),
-                private: claim.kept().write(),
+                state: state_of(planned, &decoded, &up),
+                private: claim.private_state().write(),
                 diagnostics: Diagnostics::new(),
             },
             // A failed create returns no state on purpose, as that of a member: the next one goes on from what it finds.
             Err(error) => self
-                .left(&whole, (&prior, &planned), &error, &claim)
-                .unwrap_or_else(|| keep(error.diagnostic(&whole.server.server).into())),
+                .left(&decoded, (&prior, &planned), &error, &claim)
+                .unwrap_or_else(|| keep(error.diagnostic(&decoded.server.server).into())),
         }
     }
 
     async fn refresh(&self, mut state: Value, private: &[u8]) -> (Value, Diagnostics) {
         let mut diagnostics = Diagnostics::new();
-        let Some(whole) = whole(&state, &mut diagnostics) else {
+        let Some(decoded) = decoded(&state, &mut diagnostics) else {
             return (state, diagnostics);
         };
-        let name = &whole.server.server;
+        let name = &decoded.server.server;
         let unknown = |error: &dyn std::fmt::Display| {
             let detail = format!("The last known state is kept. {error}");
             Diagnostics::from(Diagnostic::warning(
@@ -163,13 +163,13 @@ impl K3sServerResource {
                 detail,
             ))
         };
-        let Some(server) = whole.server.cluster.servers.get(name) else {
+        let Some(server) = decoded.server.cluster.servers.get(name) else {
             return (state, diagnostics);
         };
         let host = match self.connections.connect(server, READ, false).await {
             Ok(host) => host,
             Err(error) => {
-                let cluster = &whole.server.cluster;
+                let cluster = &decoded.server.cluster;
                 if let Some(blind) = blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
                 {
                     return (state, blind.into());
@@ -185,18 +185,18 @@ impl K3sServerResource {
                 return (state, unseen.explain(&error));
             }
         };
-        let binary = whole.server.binary.clone().unwrap_or_default();
-        let seen = match install::look(&host, &whole.server, &binary).await {
+        let binary = decoded.server.binary.clone().unwrap_or_default();
+        let seen = match install::look(&host, &decoded.server, &binary).await {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error)),
         };
         if seen.is_nothing() {
             return (Value::Null, diagnostics);
         }
-        observed(&mut state, &whole, &seen);
-        if seen.runs() && seen.has_another_program(whole.server.binary_sha256.as_deref()) {
+        observed(&mut state, &decoded, &seen);
+        if seen.runs() && seen.has_another_program(decoded.server.binary_sha256.as_deref()) {
             ServiceState::RestartPending.set(&mut state);
-            diagnostics.push(complaints::of_other_program(&whole.server));
+            diagnostics.push(complaints::of_other_program(&decoded.server));
         } else if let Some(sum) = &seen.sum {
             // The next start takes the program that is there.
             state.set(K3S_SERVER.binary_sha256(), sum.as_str());
@@ -206,11 +206,11 @@ impl K3sServerResource {
         if let Some(version) = &seen.version {
             state.set(K3S_SERVER.running_version(), version.as_str());
         }
-        let rotated = tokens::differs(name, &peers(&self.connections, &whole.server.cluster).await);
+        let rotated = tokens::differs(name, &peers(&self.connections, &decoded.server.cluster).await);
         if rotated
             && self
                 .connections
-                .session(whole.server.cluster.id())
+                .session(decoded.server.cluster.id())
                 .says_first("rotated token")
         {
             let detail = "k3s does not start again with the former token. Write the new one into `token` or `token_wo`, and apply. The servers restart one at a time.";
@@ -225,13 +225,13 @@ impl K3sServerResource {
         if is_superseded(PrivateState::read(private).object.as_ref(), seen.object.as_ref()) {
             ServiceState::TakenOver.set(&mut state);
         }
-        diagnostics.append(self.complaints(&mut state, &whole, &host, &seen).await);
+        diagnostics.append(self.complaints(&mut state, &decoded, &host, &seen).await);
         (state, diagnostics)
     }
 }
 
 /// Reads a plan or state. `None` while something is unknown, or where there are errors.
-fn whole(block: &Value, diagnostics: &mut Diagnostics) -> Option<WholeResource> {
+fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
     let cluster = block.get(K3S_SERVER.cluster());
     let at = K3S_SERVER.cluster().to_path();
     let topology = cluster_model::topology(cluster, &at, diagnostics)?;
@@ -268,7 +268,7 @@ fn whole(block: &Value, diagnostics: &mut Diagnostics) -> Option<WholeResource> 
     let address = place.public_ip().unwrap_or(place.private_address);
     let url = format!("https://{}", std::net::SocketAddr::new(address, API_PORT));
     let configuration = model::configuration(&server, &topology, translation.as_ref())?;
-    Some(WholeResource {
+    Some(Decoded {
         etcd: server.cluster.as_etcd(),
         server,
         topology,
@@ -326,7 +326,7 @@ impl Resource for K3sServerResource {
                 K3S_SERVER.config().any(),
             ];
             let known = needed.iter().all(|name| block.get(name).is_wholly_known());
-            known.then(|| whole(block, &mut Diagnostics::new())).flatten()
+            known.then(|| decoded(block, &mut Diagnostics::new())).flatten()
         };
         diagnostics.append(another_server::refuse(self.name(), &request.prior, &planned));
         let version = |block: &Value, name: Field<String>| block.known(name).map(install::version_text);
@@ -408,18 +408,18 @@ impl Resource for K3sServerResource {
         let within = timeouts::get(&request.prior, K3S_SERVER.timeouts().delete(), DELETE);
         let (plan, private) = PrivateState::read(&request.private).take_cluster();
         let mut diagnostics = Diagnostics::new();
-        if let Some(whole) = whole(&request.prior, &mut diagnostics) {
+        if let Some(decoded) = decoded(&request.prior, &mut diagnostics) {
             let fate = if private.has(Note::Created) {
                 Fate::Replaced
             } else {
                 Fate::Gone
             };
             let owner = match fate {
-                Fate::Gone => self.owner(&whole, &private).await,
+                Fate::Gone => self.owner(&decoded, &private).await,
                 Fate::Replaced => Owner::Itself,
             };
             if owner != Owner::Itself {
-                let server = &whole.server.server;
+                let server = &decoded.server.server;
                 diagnostics.append(owner.remark("k3s server", server).into_iter().collect());
                 tracing::info!(
                     server,
@@ -428,15 +428,15 @@ impl Resource for K3sServerResource {
                 return ApplyResponse::deleted(request.prior, Vec::new(), diagnostics);
             }
             let limits = self.connections.limits(Instant::now() + within);
-            let translation = whole.translation.as_ref();
+            let translation = decoded.translation.as_ref();
             match limits {
                 Ok(limits) => {
-                    let object = (&whole.server, &whole.topology);
+                    let object = (&decoded.server, &decoded.topology);
                     let leave = Leave::new(
                         (&self.connections, limits, private.object.clone()),
                         object,
                         translation,
-                        &whole.etcd,
+                        &decoded.etcd,
                     );
                     diagnostics.append(leave.run(fate, plan).await);
                 }
@@ -447,10 +447,10 @@ impl Resource for K3sServerResource {
         if private.has(Note::Created)
             && object.is_none()
             && diagnostics.has_errors()
-            && let Some(whole) = whole(&request.prior, &mut Diagnostics::new())
+            && let Some(decoded) = decoded(&request.prior, &mut Diagnostics::new())
         {
             // The plan for one that is tainted does not get what was kept.
-            object = self.belongs_to(&whole).await;
+            object = self.belongs_to(&decoded).await;
         }
         ApplyResponse::deleted(request.prior, PrivateState::of(object).write(), diagnostics)
     }

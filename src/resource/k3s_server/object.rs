@@ -2,7 +2,7 @@
 
 use super::errors::BringUpError;
 use super::state::unreached;
-use super::{K3sServerResource, WholeResource};
+use super::{Decoded, K3sServerResource};
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::ApplyResponse;
 use crate::plugin::diagnostics::Diagnostics;
@@ -26,7 +26,7 @@ const MEMBERS: Members = Members {
     thing,
 };
 
-impl WholeResource {
+impl Decoded {
     fn on_server<'a>(&'a self, folder: &'a str) -> Option<OnServer<'a>> {
         let (name, cluster) = (&self.server.server, &self.server.cluster);
         Some(OnServer {
@@ -42,7 +42,7 @@ impl K3sServerResource {
     /// The answer to an update whose server was not reached, if it may wait: `None` is for an error.
     pub(super) fn left(
         &self,
-        whole: &WholeResource,
+        decoded: &Decoded,
         (prior, planned): (&Value, &Value),
         error: &BringUpError,
         claim: &Claim,
@@ -51,14 +51,14 @@ impl K3sServerResource {
             return None;
         }
         let (name, session) = (
-            &whole.server.server,
-            self.connections.session(whole.server.cluster.id()),
+            &decoded.server.server,
+            self.connections.session(decoded.server.cluster.id()),
         );
         let state = unreached(prior, planned)?;
         let warning = { session.says_first(&not_written(name)) }.then(|| error.not_changed(name));
         Some(ApplyResponse {
             state,
-            private: claim.kept().write(),
+            private: claim.private_state().write(),
             diagnostics: warning.into_iter().collect(),
         })
     }
@@ -68,15 +68,15 @@ impl K3sServerResource {
         MEMBERS.refuse_twice(&self.connections, prior, private, goes)
     }
 
-    pub(super) async fn owner(&self, whole: &WholeResource, private: &PrivateState) -> Owner {
-        match whole.on_server(&directory(&whole.server.cluster.name)) {
+    pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
+        match decoded.on_server(&directory(&decoded.server.cluster.name)) {
             Some(on_server) => on_server.owner(&self.connections, private).await,
             None => Owner::Itself,
         }
     }
 
-    pub(super) async fn belongs_to(&self, whole: &WholeResource) -> Option<Incarnation> {
-        let folder = directory(&whole.server.cluster.name);
-        whole.on_server(&folder)?.belongs_to(&self.connections).await
+    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<Incarnation> {
+        let folder = directory(&decoded.server.cluster.name);
+        decoded.on_server(&folder)?.belongs_to(&self.connections).await
     }
 }

@@ -1,6 +1,6 @@
 //! The plan of a k3s server.
 
-use super::{install, whole};
+use super::{decoded, install};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::model::service_state::ServiceState;
@@ -12,13 +12,13 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     ServiceState::Running.set(&mut planned);
     let known =
         planned.get(K3S_SERVER.install()).is_wholly_known() && planned.get(K3S_SERVER.config()).is_wholly_known();
-    let whole = if known && planned.known(K3S_SERVER.server()).is_some() {
-        whole(&planned, &mut diagnostics)
+    let decoded = if known && planned.known(K3S_SERVER.server()).is_some() {
+        decoded(&planned, &mut diagnostics)
     } else {
         None
     };
-    let (binary, sum) = { whole.as_ref() }
-        .and_then(|whole| install::wanted(&whole.server.install))
+    let (binary, sum) = { decoded.as_ref() }
+        .and_then(|decoded| install::wanted(&decoded.server.install))
         .unzip();
     planned.set(K3S_SERVER.binary(), binary.map_or(Value::Unknown, Value::from));
     let text = |value: &Value| value.as_str().map(install::version_text);
@@ -47,22 +47,22 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             version => text(&version).map_or(Value::Unknown, Value::from),
         },
     );
-    match whole {
-        Some(whole) => {
-            let (server, cluster) = (&whole.server.server, &whole.server.cluster.name);
+    match decoded {
+        Some(decoded) => {
+            let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
             // The ID is unknown until k3s runs, so its users wait for k3s.
             match prior.is_null() {
                 true => planned.set(K3S_SERVER.id(), Value::Unknown),
                 false => planned.set(K3S_SERVER.id(), format!("{cluster}/{server}")),
             }
-            let address = { whole.translation.iter().flat_map(|all| all.members()) }
+            let address = { decoded.translation.iter().flat_map(|all| all.members()) }
                 .find(|(name, _)| name.as_str() == server)
                 .map(|(_, address)| address.to_string());
             planned.set(K3S_SERVER.member_address(), address);
-            planned.set(K3S_SERVER.configuration(), whole.configuration);
-            planned.set(K3S_SERVER.url(), whole.url.as_str());
+            planned.set(K3S_SERVER.configuration(), decoded.configuration);
+            planned.set(K3S_SERVER.url(), decoded.url.as_str());
             // The address in it.
-            if prior.known(K3S_SERVER.url()) != Some(&whole.url) {
+            if prior.known(K3S_SERVER.url()) != Some(&decoded.url) {
                 planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
             }
         }

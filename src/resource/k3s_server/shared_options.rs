@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::WholeResource;
+use super::Decoded;
 use super::model::shared;
 use crate::membership::k3s::shared::{Difference, Shared};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -21,7 +21,7 @@ pub(super) fn place(config: Option<&BTreeMap<String, String>>, option: &str) -> 
 }
 
 /// Compares what is planned with what was before, and with what is planned for the other servers.
-pub(super) fn check(connections: &Connections, before: Option<&WholeResource>, now: &WholeResource) -> Diagnostics {
+pub(super) fn check(connections: &Connections, before: Option<&Decoded>, now: &Decoded) -> Diagnostics {
     let own = shared(&now.configuration);
     let others = connections.shared_options(&key(&now.server.cluster), &now.server.server, &own);
     compare(

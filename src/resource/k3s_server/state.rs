@@ -1,6 +1,6 @@
 //! Builds the state of a k3s server.
 
-use super::WholeResource;
+use super::Decoded;
 use super::bring_up::Up;
 use super::install::Installed;
 use crate::plugin::value::Value;
@@ -10,7 +10,7 @@ use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::k3s::K3S_SERVER;
 
 /// Writes the observed state into the attributes.
-pub(super) fn observed(state: &mut Value, whole: &WholeResource, seen: &Installed) {
+pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
     let service = match seen.active.as_deref() {
         Some("active" | "reloading") => ServiceState::Running,
         Some("activating") => ServiceState::Starting,
@@ -20,7 +20,10 @@ pub(super) fn observed(state: &mut Value, whole: &WholeResource, seen: &Installe
     service.set(state);
     if let Some(kubeconfig) = &seen.kubeconfig {
         let here = format!("https://127.0.0.1:{API_PORT}");
-        state.set(K3S_SERVER.kubeconfig(), kubeconfig.expose().replace(&here, &whole.url));
+        state.set(
+            K3S_SERVER.kubeconfig(),
+            kubeconfig.expose().replace(&here, &decoded.url),
+        );
     }
     // Where the token is never stored this, which has it, isn't either.
     if let Some(token) = &seen.join_token
@@ -31,13 +34,13 @@ pub(super) fn observed(state: &mut Value, whole: &WholeResource, seen: &Installe
 }
 
 /// The state of a server that was brought up.
-pub(super) fn state_of(planned: Value, whole: &WholeResource, up: &Up) -> Value {
+pub(super) fn state_of(planned: Value, decoded: &Decoded, up: &Up) -> Value {
     let mut state = planned;
     let token = state.get(K3S_SERVER.join_token()).clone();
     let kubeconfig = state.get(K3S_SERVER.kubeconfig()).clone();
     let sum = state.get(K3S_SERVER.binary_sha256()).clone();
     state.set(K3S_SERVER.binary_sha256(), up.program.sum.clone());
-    observed(&mut state, whole, &up.installed);
+    observed(&mut state, decoded, &up.installed);
     // Values that the plan left unchanged must stay unchanged.
     for (name, before) in [
         (K3S_SERVER.join_token(), token),
@@ -48,7 +51,7 @@ pub(super) fn state_of(planned: Value, whole: &WholeResource, up: &Up) -> Value 
             state.set(name, before);
         }
     }
-    let (server, cluster) = (&whole.server.server, &whole.server.cluster.name);
+    let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
     state.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
     ServiceState::Running.set(&mut state);
     state.set(K3S_SERVER.binary(), up.program.path.as_str());

@@ -44,8 +44,13 @@ impl BringUp<'_> {
         if !self.existed {
             return (seen.foreign_runs() && seen.port_taken.is_some()).then_some(Adoption::NotImported);
         }
-        seen.former
-            .map(|former| if former.runs { Adoption::Runs } else { Adoption::Stopped })
+        seen.foreign_service.map(|foreign_service| {
+            if foreign_service.runs {
+                Adoption::Runs
+            } else {
+                Adoption::Stopped
+            }
+        })
     }
 
     /// Brings the files into place, stops the former service, and starts the member's own with the same data, in one script.
@@ -67,7 +72,7 @@ impl BringUp<'_> {
         if self.adoption(seen) != Some(Adoption::Begun) {
             let survey = survey.ok_or_else(|| self.refused(MemberRefusal::NoQuorum))?;
             let data = self.still_the_same(host, survey, &service).await?;
-            let plan = self.plan_for(seen, &former_hosts(survey))?;
+            let plan = self.plan_for(seen, &previous_hosts(survey))?;
             script = self.asking_etcd(script, &plan, seen)?;
             script = self.with_files(script, &plan, &service, &data);
         }
@@ -137,7 +142,7 @@ impl BringUp<'_> {
         }
         self.dialled_by_name(survey, own).await?;
         self.update_urls(RENAMING, survey, own.id, &[url]).await?;
-        self.dialled_anew(survey, own).await;
+        self.force_redial(survey, own).await;
         Ok(true)
     }
 
@@ -233,7 +238,7 @@ impl BringUp<'_> {
     }
 
     /// Closes the others' connections to the member, so that it shows at once whether they dial it by its name.
-    async fn dialled_anew(&self, survey: &Survey, own: &Member) {
+    async fn force_redial(&self, survey: &Survey, own: &Member) {
         let members: BTreeSet<&String> = survey.names.values().collect();
         let mut servers = self.member.cluster.servers.clone();
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
@@ -247,7 +252,7 @@ impl BringUp<'_> {
             async move {
                 let script = Script::new("closing connections to the member")
                     .set("places", places.join("\n"))
-                    .line(include_str!("dial_anew.sh"));
+                    .line(include_str!("close_connections.sh"));
                 host.run_checked(&script).await.map(drop)
             }
         })
@@ -256,7 +261,7 @@ impl BringUp<'_> {
 }
 
 /// The hosts at which the members dial this one.
-fn former_hosts(survey: &Survey) -> Vec<String> {
+fn previous_hosts(survey: &Survey) -> Vec<String> {
     let urls = own_entry(survey).into_iter().flat_map(|own| &own.peer_urls);
     urls.filter_map(|url| Some(Endpoint::parse(url)?.host)).collect()
 }

@@ -60,14 +60,14 @@ impl BringUp<'_> {
             host: &host,
             left: Mutex::default(),
         };
-        let wish = DesiredState {
+        let desired = DesiredState {
             server: self.member.server.clone(),
-            desired: self.desired(),
+            member: self.desired(),
         };
         let (session, limits) = (self.session(), self.connections.limits(self.deadline)?);
         let outcome = {
             // In a box: with all that is awaited in it, it is too large to lie in the caller's.
-            let mut run = Box::pin(bring_up::etcd::bring_up(&backend, &session, &wish, &limits));
+            let mut run = Box::pin(bring_up::etcd::bring_up(&backend, &session, &desired, &limits));
             tokio::select! {
                 outcome = &mut run => outcome,
                 () = self.connect_early() => run.await,
@@ -214,9 +214,9 @@ impl Backend for Reached<'_, '_> {
         self.member.claim.give_back(self.host, folder, before).await;
     }
 
-    fn not_kept(&self, sight: &Sight) -> BringUpError {
+    fn still_differs(&self, sight: &Sight) -> BringUpError {
         let differing = sight.plan.files.iter().filter(|file| !file.is_there(&sight.seen));
-        BringUpError::NotKept {
+        BringUpError::StillDiffers {
             server: self.member.member.server.clone(),
             files: differing.map(|file| file.path.clone()).collect(),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use tokio::time::Instant;
 
-use super::WholeResource;
+use super::Decoded;
 use super::observe::{Process, Seen};
 use crate::etcd::api::{Api, Status};
 use crate::host::{Host, Script};
@@ -38,7 +38,7 @@ pub(super) struct Complaints<'a> {
     /// The connections to the servers.
     pub connections: &'a Connections,
     /// The member.
-    pub whole: &'a WholeResource,
+    pub decoded: &'a Decoded,
     /// The client for the members.
     pub etcd_client: &'a EtcdClient<'a>,
 }
@@ -46,7 +46,7 @@ pub(super) struct Complaints<'a> {
 impl Complaints<'_> {
     /// A warning if certificates of the member have ended.
     pub(super) fn of_ended(&self, ended: &BTreeMap<&'static str, OffsetDateTime>) -> Option<Diagnostic> {
-        self.of_cluster().of_ended(&self.whole.member.server, ended)
+        self.of_cluster().of_ended(&self.decoded.member.server, ended)
     }
 
     /// Of a member whose service does not run.
@@ -71,8 +71,8 @@ impl Complaints<'_> {
             Some(_) => "The others have a quorum without it.",
             None => "It may wait for a quorum: too few of the other servers were reached to say.",
         };
-        let server = &self.whole.member.server;
-        let found = log::read(host, &self.whole.layout.unit_name()).await;
+        let server = &self.decoded.member.server;
+        let found = log::read(host, &self.decoded.layout.unit_name()).await;
         let detail = format!(
             "{others} `terraform apply` waits for it and says more. The last lines of its log:\n{}",
             found.lines
@@ -85,7 +85,7 @@ impl Complaints<'_> {
 
     /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.
     pub(super) async fn settles(&self, host: &Host, seen: &Seen) -> Settled {
-        let server = &self.whole.member.server;
+        let server = &self.decoded.member.server;
         let until = Instant::now() + STARTING;
         loop {
             if let Ok(api) = self.etcd_client.to(server, QUESTION).await
@@ -95,7 +95,7 @@ impl Complaints<'_> {
             }
             let script = Script::new("looking whether the member's process is the same still")
                 .timeout(QUESTION)
-                .set("unit", self.whole.layout.unit_name())
+                .set("unit", self.decoded.layout.unit_name())
                 .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
             if let Ok(output) = host.run_checked(&script).await
                 && Process::of(&output) != seen.process
@@ -112,20 +112,20 @@ impl Complaints<'_> {
     }
 
     pub(super) fn of_cluster(&self) -> ClusterComplaints<'_> {
-        let cluster = &self.whole.member.cluster;
+        let cluster = &self.decoded.member.cluster;
         ClusterComplaints {
             connections: self.connections,
             cluster,
             name: &cluster.name,
             etcd_client: self.etcd_client,
-            unit: self.whole.layout.unit_name(),
+            unit: self.decoded.layout.unit_name(),
             kind: Kind::Etcd,
         }
     }
 
     /// A warning if the member's process ends again and again.
     pub(super) async fn of_loop(&self, host: &Host, seen: &Seen) -> Option<Diagnostic> {
-        let server = &self.whole.member.server;
+        let server = &self.decoded.member.server;
         if !seen.ends_again || self.answers(server).await {
             return None;
         }
@@ -134,12 +134,12 @@ impl Complaints<'_> {
 
     /// Of a member whose process has ended, or ends again and again.
     pub(super) async fn of_end(&self, host: &Host) -> Diagnostic {
-        self.of_cluster().of_end(host, &self.whole.member.server).await
+        self.of_cluster().of_end(host, &self.decoded.member.server).await
     }
 
     /// A warning if the member's data is wrong, with what to do.
     pub(super) async fn of_damage(&self, damage: &Damage) -> Diagnostic {
-        let server = &self.whole.member.server;
+        let server = &self.decoded.member.server;
         let summary = format!("The member on server {server} is not itself");
         Diagnostic::warning(summary, self.of_cluster().replacing(server, damage).await).at(MEMBER.server())
     }

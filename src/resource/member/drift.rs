@@ -5,7 +5,7 @@ pub(super) mod difference;
 pub(super) use difference::{Difference, Drift, Kind, add};
 use difference::{has, kinds};
 
-use super::WholeResource;
+use super::Decoded;
 use super::binary;
 use super::observe::Seen;
 use super::revoked;
@@ -28,13 +28,13 @@ const SERVER: &str = "server";
 
 /// Whether the member was imported and its former service has it still, though that may be stopped by now. `state` is that of the last refresh.
 pub(super) fn awaits_adoption(state: &Value, seen: &Seen) -> bool {
-    seen.token.is_none() && (seen.foreign_runs() || (is_to_be_adopted(state) && seen.former.is_some()))
+    seen.token.is_none() && (seen.foreign_runs() || (is_to_be_adopted(state) && seen.foreign_service.is_some()))
 }
 
 /// Compares what was seen with what the state says.
-pub(super) fn drift(whole: &WholeResource, seen: &Seen, awaits_adoption: bool) -> Drift {
+pub(super) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Drift {
     let mut found = Drift::default();
-    if let Some(service) = &whole.member.cluster.adopted_from {
+    if let Some(service) = &decoded.member.cluster.adopted_from {
         let kind = match seen.adopting {
             true => Some(Kind::AdoptionBegun),
             false => awaits_adoption.then_some(Kind::NotAdopted),
@@ -44,16 +44,16 @@ pub(super) fn drift(whole: &WholeResource, seen: &Seen, awaits_adoption: bool) -
             return found;
         }
     }
-    if let Ok(executable) = binary::executable(&whole.member, &whole.version, seen) {
+    if let Ok(executable) = binary::executable(&decoded.member, &decoded.version, seen) {
         let executable = executable.as_str();
         let program = match seen.binary.as_deref() {
             _ if seen.loose.is_some() => Some(Kind::ProgramWritable.into()),
             None => Some(Kind::ProgramMissing.into()),
             Some("") => Some(Difference::with(Kind::ProgramDiffers, "is no etcd")),
-            Some(version) if version != whole.version.to_string() => {
+            Some(version) if version != decoded.version.to_string() => {
                 Some(Difference::with(Kind::ProgramDiffers, format!("is etcd {version}")))
             }
-            Some(_) if is_other_program(whole, seen) => Some(Difference::with(
+            Some(_) if is_other_program(decoded, seen) => Some(Difference::with(
                 Kind::ProgramDiffers,
                 "is not the program that the last apply left there",
             )),
@@ -73,14 +73,20 @@ pub(super) fn drift(whole: &WholeResource, seen: &Seen, awaits_adoption: bool) -
             }
         }
     }
-    let files = service_files(&whole.member, &whole.topology, &whole.layout, &whole.version, seen);
-    let textfile = textfile::wanted(&whole.member, &whole.layout, &seen.certificates);
+    let files = service_files(
+        &decoded.member,
+        &decoded.topology,
+        &decoded.layout,
+        &decoded.version,
+        seen,
+    );
+    let textfile = textfile::wanted(&decoded.member, &decoded.layout, &seen.certificates);
     for file in files.iter().flatten().chain(&textfile) {
         if let Some(kind) = file.difference(seen) {
             found.note(&file.path, kind);
         }
     }
-    if let Ok(Some(list)) = revoked::wanted(&whole.member, &whole.layout)
+    if let Ok(Some(list)) = revoked::wanted(&decoded.member, &decoded.layout)
         && let Some(kind) = list.difference(seen)
     {
         let text = match kind {
@@ -89,20 +95,26 @@ pub(super) fn drift(whole: &WholeResource, seen: &Seen, awaits_adoption: bool) -
         };
         found.note(&list.path, Difference::with(Kind::RevocationList, text));
     }
-    if let Ok(wanted) = scheduled::wanted(&whole.member, &whole.topology, &whole.layout, &whole.version, seen) {
-        found.extend(scheduled::differences(wanted.as_ref(), &whole.layout, seen));
+    if let Ok(wanted) = scheduled::wanted(
+        &decoded.member,
+        &decoded.topology,
+        &decoded.layout,
+        &decoded.version,
+        seen,
+    ) {
+        found.extend(scheduled::differences(wanted.as_ref(), &decoded.layout, seen));
     }
     if seen.data != Data::Member {
-        found.note(whole.layout.data_dir().as_str(), Kind::NoData);
+        found.note(decoded.layout.data_dir().as_str(), Kind::NoData);
     }
     if !seen.enabled {
         found.note(BOOT, Kind::NotEnabled);
     }
     found.extend(wanted::certificate_drift(
-        &whole.member,
-        &whole.topology,
-        &whole.layout,
-        &whole.version,
+        &decoded.member,
+        &decoded.topology,
+        &decoded.layout,
+        &decoded.version,
         seen,
     ));
     found
@@ -189,8 +201,8 @@ pub(super) fn is_only_unreached(state: &Value) -> bool {
     kinds(state).all(|kind| kind == Some(Kind::Unreached))
 }
 
-fn is_other_program(whole: &WholeResource, seen: &Seen) -> bool {
-    let left = whole.member.binary_sha256.as_ref();
+fn is_other_program(decoded: &Decoded, seen: &Seen) -> bool {
+    let left = decoded.member.binary_sha256.as_ref();
     left.zip(seen.binary_sum.as_ref())
         .is_some_and(|(left, there)| left != there)
 }

@@ -45,7 +45,7 @@ pub(crate) enum BringUpError {
          files, or its sha256sum is faulty. Correct that, and apply again",
         if .files.is_empty() { String::new() } else { format!(" in {}", .files.join(", ")) }
     )]
-    NotKept { server: String, files: Vec<String> },
+    StillDiffers { server: String, files: Vec<String> },
     /// The decision was no.
     #[error("server {server}: {refusal}.{}", not_well(.down))]
     Refused {

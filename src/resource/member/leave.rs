@@ -202,14 +202,14 @@ impl<'a> Leave<'a> {
         if self.member.server().is_none() {
             return Diagnostics::new();
         }
-        let wish = DesiredState {
+        let desired = DesiredState {
             server: self.member.server.clone(),
             servers: self.member.cluster.servers.keys().cloned().collect(),
             fate: self.fate,
             cluster: self.plan,
         };
         let session = self.connections.session(self.member.cluster.token());
-        match leave::leave(self, &session, &wish, &self.limits).await {
+        match leave::leave(self, &session, &desired, &self.limits).await {
             Ok(diagnostics) => diagnostics,
             Err(Obstacle::Superseded) => left_to_successor("etcd member", &self.member.server, self.host().is_some()),
             Err(obstacle) => {

@@ -87,7 +87,7 @@ pub struct MemberResource {
 }
 
 /// A member with what follows from it.
-struct WholeResource {
+struct Decoded {
     member: MemberModel,
     topology: Topology,
     layout: Layout,
@@ -110,40 +110,46 @@ impl MemberResource {
         };
         // A failed update keeps the prior state and private state.
         let private = PrivateState::read(&request.private);
-        let keep = |diagnostics| ApplyResponse::refused(prior.clone(), claim.kept_with(&private).write(), diagnostics);
-        let mut whole = match whole(&request.planned) {
-            Ok(whole) => whole,
+        let keep = |diagnostics| {
+            ApplyResponse::refused(
+                prior.clone(),
+                claim.private_state_after_failure(&private).write(),
+                diagnostics,
+            )
+        };
+        let mut decoded = match decoded(&request.planned) {
+            Ok(decoded) => decoded,
             Err(diagnostics) => return keep(diagnostics),
         };
-        scheduled::add_secret(&mut whole.member, &request.config);
-        if let Some(binary) = &mut whole.member.binary {
+        scheduled::add_secret(&mut decoded.member, &request.config);
+        if let Some(binary) = &mut decoded.member.binary {
             download_password::add(&mut binary.url, request.config.get(MEMBER.binary()));
         }
-        let session = self.connections.session(whole.member.cluster.token());
-        session.announce_coming(&whole.member.server);
-        let keys = self.keys(&request.config, &whole.member);
+        let session = self.connections.session(decoded.member.cluster.token());
+        session.announce_coming(&decoded.member.server);
+        let keys = self.keys(&request.config, &decoded.member);
         // Changing a running, verified member does not affect its connections to peers.
         let verified = ServiceState::Running.is_in(&prior) && !private.has(Note::Unverified);
         // One that may have joined again is asked who it is now.
         let verify = !verified || request.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&prior);
         let bring_up = BringUp {
             connections: &self.connections,
-            member: &whole.member,
-            topology: &whole.topology,
-            layout: &whole.layout,
-            version: &whole.version,
+            member: &decoded.member,
+            topology: &decoded.topology,
+            layout: &decoded.layout,
+            version: &decoded.version,
             keys: &keys,
             verify,
             existed: !prior.is_null(),
             suspect: drift::is_copied(&prior),
             program: Known::new(&prior, &request.planned),
-            moved: moved::moved(&whole.member, &whole.topology, &prior),
+            moved: moved::moved(&decoded.member, &decoded.topology, &prior),
             deadline,
             claim: &claim,
             etcd_client: OnceLock::new(),
             founding: Notify::new(),
         };
-        let thing = thing(whole.member.cluster.token(), &whole.member.server);
+        let thing = thing(decoded.member.cluster.token(), &decoded.member.server);
         let creating = prior
             .is_null()
             .then(|| Creating::new(&self.connections, thing, claim.object()));
@@ -154,9 +160,9 @@ impl MemberResource {
         match outcome {
             Ok(up) => ApplyResponse {
                 diagnostics: [
-                    unverified(&whole.member.server, &up.verified.outside),
-                    remarkable(&whole.member.server, &up.verified.remarks),
-                    not_dialled(&whole.member, &up.left),
+                    unverified(&decoded.member.server, &up.verified.outside),
+                    remarkable(&decoded.member.server, &up.verified.remarks),
+                    not_dialled(&decoded.member, &up.left),
                     { up.arch.filter(|arch| *arch != Arch::Amd64) }
                         .and_then(|arch| plan::unknown_release(&prior, &request.planned, arch))
                         .map_or_else(Diagnostics::new, Diagnostics::from),
@@ -165,18 +171,18 @@ impl MemberResource {
                 .flatten()
                 .collect(),
                 state: state_of(request.planned, &up),
-                private: claim.kept().write(),
+                private: claim.private_state().write(),
             },
             // A running member belongs in the state, and an error would make Terraform replace it.
             Err(error @ BringUpError::Stopped { runs: true }) => {
                 let state = request.planned.unknown_as_null();
                 let warning = Diagnostic::warning(
-                    format!("Member {} is not verified", whole.member.server),
+                    format!("Member {} is not verified", decoded.member.server),
                     error.to_string(),
                 );
                 ApplyResponse {
                     state,
-                    private: claim.kept().with(Note::Unverified).write(),
+                    private: claim.private_state().with(Note::Unverified).write(),
                     diagnostics: warning.into(),
                 }
             }
@@ -185,19 +191,19 @@ impl MemberResource {
                     && !self.connections.stopped()
                     && plan::only_views_differ(&prior, &request.planned) =>
             {
-                let session = self.connections.session(whole.member.cluster.token());
-                let first = session.says_first(&cluster::not_written(&whole.member.server));
+                let session = self.connections.session(decoded.member.cluster.token());
+                let first = session.says_first(&cluster::not_written(&decoded.member.server));
                 unreached(
-                    &whole.member,
+                    &decoded.member,
                     &prior,
                     request.planned,
                     first.then_some(&error),
-                    claim.kept(),
+                    claim.private_state(),
                 )
             }
             // A failed create returns no state on purpose: Terraform would mark the member as tainted and replace it,
             // data and all, where the next create can go on from what it finds.
-            Err(error) => keep(explain(&whole.member, !prior.is_null(), &error).into()),
+            Err(error) => keep(explain(&decoded.member, !prior.is_null(), &error).into()),
         }
     }
 
@@ -235,7 +241,7 @@ fn unreached(
     mut planned: Value,
     // If it is to be said.
     error: Option<&BringUpError>,
-    kept: PrivateState,
+    private_state: PrivateState,
 ) -> ApplyResponse {
     for name in [MEMBER.certificate_expiry().any(), MEMBER.certificate_serials().any()] {
         planned.set(name, prior.get(name).clone());
@@ -249,13 +255,13 @@ fn unreached(
     });
     ApplyResponse {
         state: planned.unknown_as_null(),
-        private: kept.with(Note::Unreached).write(),
+        private: private_state.with(Note::Unreached).write(),
         diagnostics: warning.into_iter().collect(),
     }
 }
 
 /// Reads a plan or state.
-fn whole(block: &Value) -> Result<WholeResource, Diagnostics> {
+fn decoded(block: &Value) -> Result<Decoded, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let unreadable = |what: String| Diagnostics::from(Diagnostic::error("The member can't be read", what));
     let topology = cluster::topology_in(block, MEMBER.cluster(), &mut diagnostics);
@@ -270,7 +276,7 @@ fn whole(block: &Value) -> Result<WholeResource, Diagnostics> {
     let layout = plan::layout(block, topology.cluster())?;
     let version = Version::parse(&member.version)
         .map_err(|error| Diagnostic::error("Invalid version of etcd", error.to_string()).at(MEMBER.version()))?;
-    Ok(WholeResource {
+    Ok(Decoded {
         member,
         topology,
         layout,
@@ -389,16 +395,16 @@ impl Resource for MemberResource {
         let within = timeouts::get(&request.prior, MEMBER.timeouts().delete(), DELETE);
         let (plan, private) = PrivateState::read(&request.private).take_cluster();
         let replaced = private.has(Note::Created);
-        let diagnostics = match whole(&request.prior) {
-            Ok(whole) if drift::is_to_be_adopted(&request.prior) => not_ours(&whole.member).into(),
-            Ok(whole) if private.has(Note::Lost) => self.forget(&whole.member).await,
-            Ok(whole) => {
+        let diagnostics = match decoded(&request.prior) {
+            Ok(decoded) if drift::is_to_be_adopted(&request.prior) => not_ours(&decoded.member).into(),
+            Ok(decoded) if private.has(Note::Lost) => self.forget(&decoded.member).await,
+            Ok(decoded) => {
                 let (fate, owner) = match replaced {
                     true => (Fate::Replaced, Owner::Itself),
-                    false => (Fate::Gone, self.owner(&whole, &private).await),
+                    false => (Fate::Gone, self.owner(&decoded, &private).await),
                 };
                 if owner != Owner::Itself {
-                    let server = &whole.member.server;
+                    let server = &decoded.member.server;
                     tracing::info!(
                         server,
                         ?owner,
@@ -409,7 +415,7 @@ impl Resource for MemberResource {
                 }
                 match self.connections.limits(Instant::now() + within) {
                     Ok(limits) => {
-                        let object = (&whole.member, &whole.topology, &whole.layout);
+                        let object = (&decoded.member, &decoded.topology, &decoded.layout);
                         let own = private.object.clone();
                         let leave = Leave::new((&self.connections, limits), object, fate, plan, own);
                         leave.run().await
@@ -428,10 +434,10 @@ impl Resource for MemberResource {
         if replaced
             && private.object.is_none()
             && diagnostics.has_errors()
-            && let Ok(whole) = whole(&request.prior)
+            && let Ok(decoded) = decoded(&request.prior)
         {
             // The plan for one that is tainted does not get what was kept.
-            private = PrivateState::of(self.belongs_to(&whole).await);
+            private = PrivateState::of(self.belongs_to(&decoded).await);
         }
         ApplyResponse::deleted(request.prior, private.write(), diagnostics)
     }

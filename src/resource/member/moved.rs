@@ -16,7 +16,7 @@ pub(super) struct Moved {
     /// The peers that it dials at another address than before, by name, and where.
     pub peers: BTreeMap<String, Endpoint>,
     /// Those of them that may be at their former port still, or at the wanted one already, and their former ports.
-    pub former_ports: BTreeMap<String, u16>,
+    pub previous_ports: BTreeMap<String, u16>,
     /// Whether its own address changed. Connections from the old address, or through a NAT with it, may be stale.
     pub itself: bool,
     /// Whether the member list may have another peer URL of it than the wanted one.
@@ -56,18 +56,18 @@ pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) ->
         // no move: etcd learns of it by the member list.
         host(&before).is_some_and(|before| Some(before) != host(&now) || private_changed(name))
     });
-    let former_ports = before.iter().filter_map(|(name, url)| {
+    let previous_ports = before.iter().filter_map(|(name, url)| {
         let (server, port) = (member.cluster.servers.get(*name)?, place(url)?.1);
         (server.peer_port != port).then(|| ((*name).to_owned(), port))
     });
-    let former_ports: BTreeMap<String, u16> = former_ports.collect();
+    let previous_ports: BTreeMap<String, u16> = previous_ports.collect();
     let public = member.server().and_then(|own| own.public_address.as_deref());
     let itself = private_changed(&member.server) || changed(&member.server, SERVER.public_address(), public);
     Moved {
         peers,
         itself,
-        peer_url: former_ports.contains_key(&member.server) || drift::lists_another_url(prior),
-        former_ports,
+        peer_url: previous_ports.contains_key(&member.server) || drift::lists_another_url(prior),
+        previous_ports,
     }
 }
 

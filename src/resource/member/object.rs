@@ -2,7 +2,7 @@
 
 use super::bring_up::BringUp;
 use super::model::MemberModel;
-use super::{MemberResource, READ, WholeResource};
+use super::{Decoded, MemberResource, READ};
 use crate::etcd::api::Status;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -26,7 +26,7 @@ const MEMBERS: Members = Members {
     thing,
 };
 
-impl WholeResource {
+impl Decoded {
     fn on_server(&self) -> Option<OnServer<'_>> {
         let (member, token) = (&self.member, self.member.cluster.token());
         Some(OnServer {
@@ -44,15 +44,15 @@ impl MemberResource {
         MEMBERS.refuse_twice(&self.connections, prior, private, goes)
     }
 
-    pub(super) async fn owner(&self, whole: &WholeResource, private: &PrivateState) -> Owner {
-        match whole.on_server() {
+    pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
+        match decoded.on_server() {
             Some(on_server) => on_server.owner(&self.connections, private).await,
             None => Owner::Itself,
         }
     }
 
-    pub(super) async fn belongs_to(&self, whole: &WholeResource) -> Option<Incarnation> {
-        whole.on_server()?.belongs_to(&self.connections).await
+    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<Incarnation> {
+        decoded.on_server()?.belongs_to(&self.connections).await
     }
 
     /// A member whose server is gone for good: there is no quorum to take it out of the cluster, and the one that its cluster becomes

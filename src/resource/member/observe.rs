@@ -57,7 +57,7 @@ pub struct Seen {
     /// Whether it was to be taken over from its former service, and that has not come to its end yet.
     pub adopting: bool,
     /// The state of its former service, if one of that name exists.
-    pub former: Option<ForeignService>,
+    pub foreign_service: Option<ForeignService>,
     /// Whether it was stopped when no other member of its cluster was left, with its data in place.
     pub resting: bool,
     /// Whether its delete left it running, since its cluster may stay.
@@ -134,7 +134,7 @@ pub struct ForeignService {
 impl Seen {
     /// Whether its former service runs it still.
     pub fn foreign_runs(&self) -> bool {
-        self.former.is_some_and(|former| former.runs)
+        self.foreign_service.is_some_and(|foreign_service| foreign_service.runs)
     }
 
     /// Fills in the binary and the processor from `before`, if this observation skipped them.
@@ -338,7 +338,7 @@ pub(super) fn seen(output: &Output) -> Seen {
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
         scheduled: SeenScheduled::of(output),
         adopting: output.value("adopting").is_some(),
-        former: (output.value("former.LoadState") == Some("loaded")).then(|| ForeignService {
+        foreign_service: (output.value("former.LoadState") == Some("loaded")).then(|| ForeignService {
             runs: output.value("former.MainPID").is_some_and(|pid| pid != "0"),
         }),
         resting: output.value("resting").is_some(),

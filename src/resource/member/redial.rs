@@ -30,17 +30,17 @@ impl BringUp<'_> {
         let peers = dialled(&self.member.server, self.topology);
         let own = self.member.server();
         let list = |all: &mut dyn Iterator<Item = String>| all.collect::<Vec<_>>().join(" ");
-        let former = &self.moved.former_ports;
-        let at_former = |name: &String, place: &Endpoint| {
-            let (address, port) = (place.address.clone(), *former.get(name)?);
+        let previous = &self.moved.previous_ports;
+        let at_previous = |name: &String, place: &Endpoint| {
+            let (address, port) = (place.address.clone(), *previous.get(name)?);
             Some(Endpoint { address, port })
         };
         let both = |all: &BTreeMap<String, Endpoint>| {
-            let formerly = all.iter().filter_map(|(name, address)| at_former(name, address));
+            let previously = all.iter().filter_map(|(name, address)| at_previous(name, address));
             let all: Vec<String> = all
                 .values()
                 .cloned()
-                .chain(formerly)
+                .chain(previously)
                 .map(|one| one.to_string())
                 .collect();
             all.join(" ")
@@ -49,10 +49,14 @@ impl BringUp<'_> {
             .topology
             .peer_ports()
             .into_iter()
-            .chain(former.values().copied())
+            .chain(previous.values().copied())
             .collect();
         // Where those listen whose port changes too is not known here.
-        let awaited = self.moved.peers.iter().filter(|(name, _)| !former.contains_key(*name));
+        let awaited = self
+            .moved
+            .peers
+            .iter()
+            .filter(|(name, _)| !previous.contains_key(*name));
         let script = Script::new("dialling the peers that moved")
             .set("unit", self.layout.unit_name())
             .set("ports", list(&mut ports.iter().map(ToString::to_string)))

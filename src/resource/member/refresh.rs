@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use super::complaints::{Complaints, Settled};
 use super::observe::{self, Look, Seen};
 use super::state::rfc3339;
-use super::{ANSWER, MemberResource, READ, WholeResource, binary, copied, drift, revoked, wanted, whole};
+use super::{ANSWER, Decoded, MemberResource, READ, binary, copied, decoded, drift, revoked, wanted};
 use crate::etcd::api::{Api, Status};
 use crate::etcd::certificates::{self, parse};
 use crate::host::Host;
@@ -36,19 +36,19 @@ fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
 
 impl MemberResource {
     pub(super) async fn refresh(&self, mut state: Value, private: &[u8]) -> (Value, Diagnostics) {
-        let whole = match whole(&state) {
-            Ok(whole) => whole,
+        let decoded = match decoded(&state) {
+            Ok(decoded) => decoded,
             Err(diagnostics) => return (state, diagnostics),
         };
         let private = PrivateState::read(private);
-        let server = &whole.member.server;
+        let server = &decoded.member.server;
         let unknown = |error: &dyn std::fmt::Display| {
             Diagnostic::warning(
                 format!("Member {server} could not be observed"),
                 format!("Keeping the last known state. {error}"),
             )
         };
-        let Some(model) = whole.member.server() else {
+        let Some(model) = decoded.member.server() else {
             return (state, Diagnostics::new());
         };
         let host = match self.connections.connect(model, READ, false).await {
@@ -58,7 +58,7 @@ impl MemberResource {
                     // Nothing else would make the next plan show that changes are still to be made there.
                     state.set(MEMBER.drift(), drift::of_unreached());
                 }
-                let cluster = &whole.member.cluster;
+                let cluster = &decoded.member.cluster;
                 if let Some(blind) = blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
                 {
                     return (state, blind.into());
@@ -72,15 +72,15 @@ impl MemberResource {
                 return (state, unseen.explain(&error));
             }
         };
-        let binary = binary::path(&whole.member, &whole.version);
-        let files = wanted::compared_files(&whole.layout);
+        let binary = binary::path(&decoded.member, &decoded.version);
+        let files = wanted::compared_files(&decoded.layout);
         let look = Look {
             binary: &binary,
             files: &files,
             key: true,
             ..Look::default()
         };
-        let seen = observe::observe(&host, &whole.member, &whole.layout, look).await;
+        let seen = observe::observe(&host, &decoded.member, &decoded.layout, look).await;
         let seen = match seen {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error).into()),
@@ -89,7 +89,7 @@ impl MemberResource {
             return (Value::Null, Diagnostics::new());
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
-        let (mut state, diagnostics) = self.seen_state(state, &whole, &host, seen).await;
+        let (mut state, diagnostics) = self.seen_state(state, &decoded, &host, seen).await;
         if other {
             drift::note_other_object(&mut state);
         }
@@ -99,7 +99,7 @@ impl MemberResource {
     async fn seen_state(
         &self,
         mut state: Value,
-        whole: &WholeResource,
+        decoded: &Decoded,
         host: &Host,
         mut seen: Seen,
     ) -> (Value, Diagnostics) {
@@ -112,7 +112,7 @@ impl MemberResource {
             Service::Failed => ServiceState::Failed,
         };
         service.set(&mut state);
-        if whole.member.cluster.tls_enabled() {
+        if decoded.member.cluster.tls_enabled() {
             let end = |file: &str| {
                 seen.certificates
                     .get(file)
@@ -138,11 +138,14 @@ impl MemberResource {
             state.set(MEMBER.running_version(), last.as_str());
         }
         let awaits_adoption = drift::awaits_adoption(&state, &seen);
-        state.set(MEMBER.drift(), drift::drift(whole, &seen, awaits_adoption).into_value());
+        state.set(
+            MEMBER.drift(),
+            drift::drift(decoded, &seen, awaits_adoption).into_value(),
+        );
         let etcd_client = EtcdClient::borrow(
             &self.connections,
-            &whole.member.cluster,
-            &whole.topology,
+            &decoded.member.cluster,
+            &decoded.topology,
             seen.lent.take(),
         );
         let Some(etcd_client) = etcd_client else {
@@ -150,7 +153,7 @@ impl MemberResource {
         };
         let looked = Complaints {
             connections: &self.connections,
-            whole,
+            decoded,
             etcd_client: &etcd_client,
         };
         let mut diagnostics: Diagnostics = looked.of_loop(host, &seen).await.into_iter().collect();
@@ -161,13 +164,13 @@ impl MemberResource {
         diagnostics.append(looked.of_ended(&ended).into_iter().collect());
         if seen.service != Service::Running {
             if seen.data == Data::Member && !awaits_adoption {
-                let survey = whole.member.survey(&etcd_client, &whole.topology).await;
+                let survey = decoded.member.survey(&etcd_client, &decoded.topology).await;
                 // A member that was taken out of the cluster ends by itself, and can't come back with its data.
                 let removed = |list: &MemberList| list.own.is_none() || seen.data_id.is_some_and(|id| !list.has(id));
                 if survey.as_ref().is_some_and(|survey| removed(&survey.list)) {
                     drift::note_removed(&mut state);
                 }
-                if let Some(damage) = copied::of_data(&whole.member, &whole.topology, &seen, survey.as_ref()) {
+                if let Some(damage) = copied::of_data(&decoded.member, &decoded.topology, &seen, survey.as_ref()) {
                     drift::note_damage(&mut state, &damage);
                     diagnostics.push(looked.of_damage(&damage).await);
                 }
@@ -176,7 +179,7 @@ impl MemberResource {
             return (state, diagnostics);
         }
         let answered = async {
-            let api = etcd_client.to(&whole.member.server, ANSWER).await.ok()?;
+            let api = etcd_client.to(&decoded.member.server, ANSWER).await.ok()?;
             let status = api.status(ANSWER).await.ok()?;
             Some(Settled::Answers(Box::new((api, status))))
         };
@@ -200,7 +203,7 @@ impl MemberResource {
             }
             Settled::Answers(answers) => {
                 let (api, status) = *answers;
-                let said = Self::of_answer(&mut state, whole, &looked, &api, status).await;
+                let said = Self::of_answer(&mut state, decoded, &looked, &api, status).await;
                 diagnostics.append(said);
             }
         }
@@ -210,7 +213,7 @@ impl MemberResource {
     /// Writes the status of a member that answers into the state.
     async fn of_answer(
         state: &mut Value,
-        whole: &WholeResource,
+        decoded: &Decoded,
         looked: &Complaints<'_>,
         api: &Api,
         status: Status,
@@ -227,7 +230,7 @@ impl MemberResource {
             false => api.members(ANSWER).await.unwrap_or_default(),
         };
         if let Some(damage) = copied(
-            &whole.member.server,
+            &decoded.member.server,
             status.member_id,
             &looked.etcd_client.names_of(&members),
         ) {
@@ -237,8 +240,8 @@ impl MemberResource {
         }
         diagnostics.append(looked.of_cluster().of_split(api, &members).await.into_iter().collect());
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
-        let wanted =
-            { whole.topology.find(&whole.member.server).ok() }.and_then(|(name, _)| whole.topology.peer_url(name).ok());
+        let wanted = { decoded.topology.find(&decoded.member.server).ok() }
+            .and_then(|(name, _)| decoded.topology.peer_url(name).ok());
         let own = members.iter().find(|one| one.id == status.member_id);
         if let (Some(own), Some(wanted)) = (own, wanted) {
             drift::note_peer_url(state, &own.peer_urls, &wanted);

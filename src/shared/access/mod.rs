@@ -285,11 +285,11 @@ fn refuse_moved(
 pub fn plan_destroy(connections: &Connections, kind: &str, prior: &Value, private: &[u8]) -> (Vec<u8>, Diagnostics) {
     let token = prior.known(AUTH.cluster().token());
     let stays = token.is_some_and(|token| connections.session(token).cluster_stays());
-    let kept = PrivateState::of(PrivateState::read(private).object).with_if(stays, Note::ClusterStays);
+    let private_state = PrivateState::of(PrivateState::read(private).object).with_if(stays, Note::ClusterStays);
     let thing = Thing::of(kind, prior);
-    let mut refused = refuse_moved(connections, (kind, &thing), true, kept.object.as_ref());
+    let mut refused = refuse_moved(connections, (kind, &thing), true, private_state.object.as_ref());
     refused.append(thing.refuse_twice(connections, private, true));
-    (kept.write(), refused)
+    (private_state.write(), refused)
 }
 
 /// The first check of a delete: whether another Terraform object owns the thing now.
@@ -324,8 +324,8 @@ pub async fn looked(
     let (before, mut private) = (request.state, request.private);
     let (state, diagnostics) = match found {
         Ok(found) => {
-            let (state, kept) = found.unwrap_or_default();
-            private = kept;
+            let (state, private_state) = found.unwrap_or_default();
+            private = private_state;
             (state, Diagnostics::new())
         }
         Err(error) => {

@@ -76,9 +76,9 @@ impl Thing {
 
     /// The private state for the create of its next object, where Terraform brought this.
     pub fn of_create(&self, private: &[u8]) -> PrivateState {
-        let mut kept = PrivateState::of_create(private);
-        kept.thing = Some(self.form.clone());
-        kept
+        let mut private_state = PrivateState::of_create(private);
+        private_state.thing = Some(self.form.clone());
+        private_state
     }
 
     /// Notes that this plan has one object of the thing come, or another one go. Returns whether both are so: its block has another address in the

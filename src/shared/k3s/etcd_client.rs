@@ -92,7 +92,7 @@ pub async fn end_stale_connections(
         let addresses = lost.map(|(_, address)| SocketAddr::new((*address).into(), PEERS).into());
         (from, addresses.collect())
     };
-    let silence = StaleConnections {
+    let stale = StaleConnections {
         connections,
         servers: &cluster.servers,
         unit: "k3s.service",
@@ -103,5 +103,5 @@ pub async fn end_stale_connections(
         let lost = links::by_name(&lost_peers(&metrics_of(connections, cluster, &all).await), names);
         lost.into_iter().map(dialled).collect()
     };
-    silence.end(lost).await;
+    stale.end(lost).await;
 }

@@ -114,7 +114,7 @@ pub fn has_etcd(block: &Value) -> Option<bool> {
 pub fn translation(
     block: &Value,
     topology: &Topology,
-    kept: &Value,
+    assigned: &Value,
     at: &Path,
     diagnostics: &mut Diagnostics,
 ) -> Option<Translation> {
@@ -129,11 +129,11 @@ pub fn translation(
             return None;
         }
     };
-    let kept: BTreeMap<ServerName, Ipv4Addr> = { kept.as_map().into_iter().flatten() }
+    let assigned: BTreeMap<ServerName, Ipv4Addr> = { assigned.as_map().into_iter().flatten() }
         .filter_map(|(name, address)| Some((ServerName::parse(name).ok()?, address.as_str()?.parse().ok()?)))
         .collect();
     let ports = join_ports(block);
-    match Translation::new(topology, pool, &kept, &ports) {
+    match Translation::new(topology, pool, &assigned, &ports) {
         Ok(translation) => Some(translation),
         Err(errors) => {
             for error in errors {

@@ -27,7 +27,7 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
     let peer = |output: Output| Peer {
         version: output.value("version").map(said::one_line),
         given: output.text("given").map(Fingerprint::of),
-        former: output.text("former").map(Fingerprint::of),
+        previous: output.text("former").map(Fingerprint::of),
         stored: output.text("stored").map(Fingerprint::of),
         stored_later: output.value("stored-later").is_some(),
     };

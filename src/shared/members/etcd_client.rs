@@ -184,14 +184,14 @@ impl<'a> EtcdClient<'a> {
         };
         let began = Instant::now();
         let open_apis = self.open_apis(name);
-        let mut kept = timeout(within, open_apis.api.lock()).await.map_err(late)?;
-        if let Some(api) = &*kept {
+        let mut cached = timeout(within, open_apis.api.lock()).await.map_err(late)?;
+        if let Some(api) = &*cached {
             return Ok(api.clone());
         }
         let within = within.saturating_sub(began.elapsed());
         let (host, target) = self.way(name, within, open_apis.elsewhere.clone()).await?;
         let api = Api::connect(&host, &target, within).await?;
-        *kept = Some(api.clone());
+        *cached = Some(api.clone());
         Ok(api)
     }
 

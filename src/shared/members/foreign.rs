@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::etcd::foreign::{Former, StartedWith};
+use crate::etcd::foreign::{ForeignMember, StartedWith};
 use crate::etcd::layout::Layout;
 use crate::etcd::program;
 use crate::etcd::version::Version;
@@ -105,7 +105,7 @@ impl Sight {
     ///
     /// # Errors
     /// A message for each obstacle.
-    pub fn member(&self, service: &str, server: &ServerModel) -> Result<(Former, Version), Vec<String>> {
+    pub fn member(&self, service: &str, server: &ServerModel) -> Result<(ForeignMember, Version), Vec<String>> {
         if !self.loaded && !self.ours {
             return Err(vec![format!("there is no service {service}")]);
         }
@@ -121,9 +121,9 @@ impl Sight {
             .started_with
             .options()
             .map_err(|error| vec![format!("its configuration file is no YAML ({error})")])?;
-        let former = Former::of(&options, &version)
+        let foreign_member = ForeignMember::of(&options, &version)
             .map_err(|obstacles| obstacles.iter().map(ToString::to_string).collect::<Vec<_>>())?;
-        let mut obstacles = misplaced(&former, server);
+        let mut obstacles = misplaced(&foreign_member, server);
         if !self.ours && !self.tied.is_empty() {
             obstacles.push(format!(
                 "{service} can't be stopped alone: systemd would stop {} with it, or start it again. See RequiredBy, BoundBy, ConsistsOf and \
@@ -132,7 +132,7 @@ impl Sight {
             ));
         }
         if obstacles.is_empty() {
-            Ok((former, version))
+            Ok((foreign_member, version))
         } else {
             Err(obstacles)
         }
@@ -170,14 +170,19 @@ impl Sight {
 }
 
 /// Where it listens that the provider would not look for it, or have it listen.
-fn misplaced(former: &Former, server: &ServerModel) -> Vec<String> {
+fn misplaced(foreign_member: &ForeignMember, server: &ServerModel) -> Vec<String> {
     let addresses: Vec<IpAddr> = server.private_address.parse().into_iter().collect();
     let mut obstacles = Vec::new();
     for (what, urls, port, attribute) in [
-        ("peers", &former.listen_peer, server.peer_port, SERVER.peer_port()),
+        (
+            "peers",
+            &foreign_member.listen_peer,
+            server.peer_port,
+            SERVER.peer_port(),
+        ),
         (
             "clients",
-            &former.listen_client,
+            &foreign_member.listen_client,
             server.client_port,
             SERVER.client_port(),
         ),
@@ -242,8 +247,8 @@ mod tests {
 
     #[test]
     fn what_a_server_shows_is_a_member_or_says_why_not() {
-        let (former, version) = sight().member("etcd.service", &server()).unwrap();
-        assert!(!former.tls && version.to_string() == "3.5.30");
+        let (foreign_member, version) = sight().member("etcd.service", &server()).unwrap();
+        assert!(!foreign_member.tls && version.to_string() == "3.5.30");
         let none = Sight::default();
         assert_eq!(said(&none, &server()), "there is no service etcd.service");
         let stopped = Sight { loaded: true, ..none };

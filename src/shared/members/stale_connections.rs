@@ -81,7 +81,7 @@ pub async fn end(
     topology: &Topology,
     etcd_client: Option<&EtcdClient<'_>>,
 ) {
-    let silence = StaleConnections {
+    let stale = StaleConnections {
         connections,
         servers: &cluster.servers,
         unit: &unit_name(topology.cluster()),
@@ -93,7 +93,7 @@ pub async fn end(
             None => Lost::new(),
         }
     };
-    silence.end(lost).await;
+    stale.end(lost).await;
 }
 
 /// The same on one server, and with all that is dialled to one that is `dead`. Returns the far ends of the connections that were closed. A server that

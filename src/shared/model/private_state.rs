@@ -234,16 +234,16 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read_again() {
-        let kept = PrivateState::of(object("0a"))
+        let private_state = PrivateState::of(object("0a"))
             .with(Note::Created)
             .with(Note::ClusterStays);
-        let bytes = kept.write();
+        let bytes = private_state.write();
         assert_eq!(
             String::from_utf8_lossy(&bytes),
             r#"{"version":1,"object":"0a","notes":["created","cluster-stays"]}"#
         );
-        assert_eq!(PrivateState::read(&bytes), kept);
-        let less = kept.without(Note::Created);
+        assert_eq!(PrivateState::read(&bytes), private_state);
+        let less = private_state.without(Note::Created);
         assert!(!less.has(Note::Created) && less.has(Note::ClusterStays));
         assert_eq!(PrivateState::default().write(), b"", "nothing to keep");
         for note in Note::ALL {
@@ -255,16 +255,16 @@ mod tests {
     #[test]
     fn the_plan_of_the_cluster_holds_for_one_run() {
         for plan in [ClusterPlan::Stays, ClusterPlan::Goes, ClusterPlan::Unknown] {
-            let kept = PrivateState::of(object("0a"));
-            let noted = PrivateState::read(&kept.clone().with_cluster(plan).write());
-            assert_eq!(noted.take_cluster(), (plan, kept));
+            let private_state = PrivateState::of(object("0a"));
+            let noted = PrivateState::read(&private_state.clone().with_cluster(plan).write());
+            assert_eq!(noted.take_cluster(), (plan, private_state));
         }
     }
 
     /// The forms that are in states of users, as the versions before JSON wrote them.
     #[test]
     fn words_of_earlier_providers_are_read() {
-        for (private, kept) in [
+        for (private, private_state) in [
             ("", PrivateState::default()),
             ("object=0a", PrivateState::of(object("0a"))),
             ("unreached", PrivateState::default().with(Note::Unreached)),
@@ -288,7 +288,7 @@ mod tests {
             // A refresh of a role that no object had yet.
             (" other-object", PrivateState::default().with(Note::OtherObject)),
         ] {
-            assert_eq!(PrivateState::read(private.as_bytes()), kept, "{private:?}");
+            assert_eq!(PrivateState::read(private.as_bytes()), private_state, "{private:?}");
         }
         let unwritten = |private: &str| ClusterPrivateState::read(private.as_bytes()).unwritten;
         assert_eq!(unwritten("a1 lost"), ["a1", "lost"].map(str::to_owned).into());
@@ -297,10 +297,10 @@ mod tests {
 
     #[test]
     fn the_servers_without_their_view_are_kept() {
-        let kept = ClusterPrivateState::of(BTreeSet::from(["b1".to_owned()]));
-        let bytes = kept.write();
+        let private_state = ClusterPrivateState::of(BTreeSet::from(["b1".to_owned()]));
+        let bytes = private_state.write();
         assert_eq!(String::from_utf8_lossy(&bytes), r#"{"version":1,"unwritten":["b1"]}"#);
-        assert_eq!(ClusterPrivateState::read(&bytes), kept);
+        assert_eq!(ClusterPrivateState::read(&bytes), private_state);
         assert_eq!(ClusterPrivateState::default().write(), b"");
     }
 

@@ -7,17 +7,17 @@ use crate::plugin::field::MapField;
 use crate::plugin::value::Value;
 use crate::shared::schema::cluster::CLUSTER;
 
-/// Puts what was not done back into the state. `unwritten` are servers that were not written to, `kept` those that did not leave.
+/// Puts what was not done back into the state. `unwritten` are servers that were not written to, `remaining` those that did not leave.
 /// `by_server` are the attributes that have one entry for each server.
 pub fn put_back(
     state: &mut Value,
     prior: &Value,
     by_server: &[MapField],
     unwritten: &BTreeSet<String>,
-    kept: &BTreeSet<String>,
+    remaining: &BTreeSet<String>,
 ) {
     let names = |attribute: &MapField| {
-        let names = kept
+        let names = remaining
             .iter()
             .chain(unwritten.iter().filter(|_| *attribute != CLUSTER.servers()));
         names.cloned().collect::<BTreeSet<String>>()
@@ -71,10 +71,10 @@ mod tests {
         #[test]
         fn a_failed_update_keeps_what_was_not_done(before in some(), after in some(), failed in some(), refused in some()) {
             let (prior, planned) = (state(&before, "before"), state(&after, "after"));
-            let kept: BTreeSet<String> = before.difference(&after).filter(|name| refused.contains(*name)).cloned().collect();
+            let remaining: BTreeSet<String> = before.difference(&after).filter(|name| refused.contains(*name)).cloned().collect();
             let unwritten: BTreeSet<String> = after.intersection(&failed).cloned().collect();
             let mut state = planned.clone();
-            put_back(&mut state, &prior, &[CLUSTER.members()], &unwritten, &kept);
+            put_back(&mut state, &prior, &[CLUSTER.members()], &unwritten, &remaining);
             for name in NAMES {
                 let at = |block: &Value, attribute: &str| block.at(&[attribute, name]).clone();
                 let left = before.contains(name) && !after.contains(name);

@@ -49,20 +49,20 @@ impl Claim {
     }
 
     /// The private state that keeps it.
-    pub fn kept(&self) -> PrivateState {
+    pub fn private_state(&self) -> PrivateState {
         let known = self.always || self.written.load(Ordering::Relaxed);
         PrivateState::of(Some(self.object.clone()).filter(|_| known))
     }
 
     /// The same after a change that failed: an update keeps the notes that were there before it.
-    pub fn kept_with(&self, before: &PrivateState) -> PrivateState {
-        let now = self.kept();
+    pub fn private_state_after_failure(&self, before: &PrivateState) -> PrivateState {
+        let now = self.private_state();
         if self.creates {
             return now;
         }
-        let mut kept = before.clone();
-        kept.object = kept.object.or(now.object);
-        kept
+        let mut private_state = before.clone();
+        private_state.object = private_state.object.or(now.object);
+        private_state
     }
 
     /// The file in this folder, for a script that brings everything onto the server.

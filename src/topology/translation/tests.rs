@@ -18,7 +18,7 @@ fn name(text: &str) -> ServerName {
     ServerName::parse(text).unwrap()
 }
 
-fn kept(pairs: &[(&str, &str)]) -> BTreeMap<ServerName, Ipv4Addr> {
+fn assigned(pairs: &[(&str, &str)]) -> BTreeMap<ServerName, Ipv4Addr> {
     let pairs = pairs
         .iter()
         .map(|(server, address)| (name(server), address.parse().unwrap()));
@@ -54,7 +54,7 @@ fn a_private_address_that_is_unique_is_the_members_too() {
 #[test]
 fn what_was_given_stays_when_servers_come_and_go_and_move() {
     // b1 comes later: a1 keeps what etcd has stored, and b1 gets another one.
-    let before = kept(&[("a1", "10.0.0.11"), ("a2", "10.0.0.12")]);
+    let before = assigned(&[("a1", "10.0.0.11"), ("a2", "10.0.0.12")]);
     let t = Translation::new(&topology(overlapping()), pool(), &before, &[6443]).unwrap();
     assert_eq!(
         addresses(&t),
@@ -63,7 +63,7 @@ fn what_was_given_stays_when_servers_come_and_go_and_move() {
     // a1's machine moves: its member stays where etcd has it.
     let mut servers = overlapping();
     servers[0].private_address = "10.0.0.99".parse().unwrap();
-    let before = kept(&[("a1", "10.0.0.11"), ("gone", "100.64.77.1")]);
+    let before = assigned(&[("a1", "10.0.0.11"), ("gone", "100.64.77.1")]);
     let t = Translation::new(&topology(servers), pool(), &before, &[]).unwrap();
     // An address that has just become free is not reused.
     assert_eq!(
@@ -94,7 +94,7 @@ fn all_problems_are_said() {
     let small = Translation::new(
         &topology(overlapping()),
         Pool::parse("100.64.77.0/30").unwrap(),
-        &kept(&[("x", "100.64.77.1")]),
+        &assigned(&[("x", "100.64.77.1")]),
         &[],
     );
     assert!(

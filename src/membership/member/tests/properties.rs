@@ -47,7 +47,10 @@ impl World {
                         self.caught_up = true;
                     }
                     Start::Join => {
-                        prop_assert!(self.listed == Listed::Unstarted, "only who was added anew joins");
+                        prop_assert!(
+                            self.listed == Listed::Unstarted,
+                            "only a member that was added again joins"
+                        );
                         observed.data = Data::Member;
                         self.listed = Listed::Learner;
                     }

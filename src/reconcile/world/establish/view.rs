@@ -96,8 +96,8 @@ impl Backend for View<'_> {
         if !seen.any(|seen| seen.machine.member.is_some()) {
             return None;
         }
-        let former = self.cluster.former?;
-        self.cluster.world.lock().survey(&former.servers, Server::MAX)
+        let previous = self.cluster.previous?;
+        self.cluster.world.lock().survey(&previous.servers, Server::MAX)
     }
 
     fn members(&self, survey: &Survey) -> BTreeMap<String, u64> {
@@ -161,8 +161,8 @@ impl Backend for View<'_> {
         let token = self.cluster.token;
         {
             let mut world = self.cluster.world.lock();
-            let former = self.cluster.former.map(|former| &former.servers);
-            if let Err(violation) = world.may_write(self.change, look, permit.is_some(), former) {
+            let previous = self.cluster.previous.map(|previous| &previous.servers);
+            if let Err(violation) = world.may_write(self.change, look, permit.is_some(), previous) {
                 world.violated(violation);
             }
         }

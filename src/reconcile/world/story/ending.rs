@@ -15,10 +15,10 @@ impl Stage {
     pub(super) async fn bring_to_its_end(&mut self) -> Result<End, Violation> {
         self.end_faults();
         let end = self.converge().await?;
-        if end == End::Whole || !self.can_live() {
+        if end == End::Converged || !self.can_live() {
             return Ok(end);
         }
-        let wish = self.config.clone();
+        let desired = self.config.clone();
         // Include the founders: they count until the founding is observed to be complete.
         let listed = {
             let world = self.world();
@@ -27,34 +27,34 @@ impl Stage {
             world.listed().union(&founders).copied().collect::<Servers>()
         };
         // All members in the place of others at once take two applies, as the refusal says.
-        let once = !wish.members.is_disjoint(&listed);
+        let once = !desired.members.is_disjoint(&listed);
         let mut back = self.bring_back(&listed, &end).await?;
-        if back != End::Whole && !is_for_the_user(&back) {
+        if back != End::Converged && !is_for_the_user(&back) {
             // Another one that is to leave in the same apply needs the quorum which is to come back.
-            let all = &(&listed | &wish.servers) | &self.state.members();
+            let all = &(&listed | &desired.servers) | &self.state.members();
             back = self.bring_back(&all, &back).await?;
         }
-        if back != End::Whole && !is_for_the_user(&back) {
+        if back != End::Converged && !is_for_the_user(&back) {
             // `FoundingRefusal::HalfFounded` advises the servers of the state.
             back = self
                 .bring_back(&self.state.ports().into_keys().collect(), &back)
                 .await?;
         }
-        for (what, wish) in [("brought back", None), ("brought to what is wished", Some(wish))] {
-            if wish.is_some() && !once {
+        for (what, desired) in [("brought back", None), ("brought to the desired state", Some(desired))] {
+            if desired.is_some() && !once {
                 return Ok(end);
             }
-            if let Some(wish) = wish {
-                self.config = wish;
+            if let Some(desired) = desired {
+                self.config = desired;
                 back = self.converge().await?;
             }
             match back {
-                End::Whole => {}
+                End::Converged => {}
                 ref back if is_for_the_user(back) => return Ok(end),
                 back => return Err(format!("the cluster could live, and is not {what}: {back:?}")),
             }
         }
-        Ok(End::WholeAfter(Box::new(end)))
+        Ok(End::ConvergedAfter(Box::new(end)))
     }
 
     pub(super) fn end_faults(&self) {
@@ -88,7 +88,7 @@ impl Stage {
     pub(super) async fn converge(&mut self) -> Result<End, Violation> {
         loop {
             let end = self.apply_until_settled().await?;
-            if end == End::Whole || !(self.mend_copies().await? || self.mend_others_first().await?) {
+            if end == End::Converged || !(self.mend_copies().await? || self.mend_others_first().await?) {
                 return Ok(end);
             }
         }
@@ -170,8 +170,8 @@ impl Stage {
             let can_live = self.can_live();
             let run = match self.plan(&Replace::default(), 10, false) {
                 Ok(run) if run.is_nothing() => {
-                    self.is_whole()?;
-                    return Ok(End::Whole);
+                    self.is_converged()?;
+                    return Ok(End::Converged);
                 }
                 Ok(run) => run,
                 Err(refused) => return Ok(End::PlanRefused(refused)),
@@ -195,8 +195,8 @@ impl Stage {
         }
     }
 
-    /// The members are those that were wished, all of them vote, and all run what was wished.
-    fn is_whole(&self) -> Result<(), Violation> {
+    /// The configured members exist, vote, and run the configured files.
+    fn is_converged(&self) -> Result<(), Violation> {
         let world = self.world();
         let of = world.histories.iter().find(|of| of.led && !of.over);
         let Some(of) = of else {
@@ -265,7 +265,7 @@ impl Stage {
             let mut holding = (0..SERVERS).filter(holds).chain(world.listed());
             let strangers = holding.any(|server| !known.contains(&server) || world.left.contains(&server));
             let mut failed = run.failed.iter();
-            if strangers || failed.any(|(_, why)| needs_another_wish(why) || unfounded(why)) {
+            if strangers || failed.any(|(_, why)| needs_another_configuration(why) || unfounded(why)) {
                 return Ok(());
             }
         }
@@ -273,16 +273,16 @@ impl Stage {
     }
 }
 
-/// Whether only another wish of the user's can end it.
+/// Whether only another configuration can end it.
 fn is_for_the_user(end: &End) -> bool {
     match end {
-        End::Whole | End::WholeAfter(_) => false,
-        End::Refused(all) => all.iter().any(|(_, why)| needs_another_wish(why)),
+        End::Converged | End::ConvergedAfter(_) => false,
+        End::Refused(all) => all.iter().any(|(_, why)| needs_another_configuration(why)),
         End::PlanRefused(_) => true,
     }
 }
 
-fn needs_another_wish(why: &Why) -> bool {
+fn needs_another_configuration(why: &Why) -> bool {
     match why {
         Why::StillInUse | Why::HoldsData | Why::Vacating(_) => true,
         Why::Member(refusal) => matches!(

@@ -30,7 +30,7 @@ impl Stage {
         self.rounds = 0;
         let lives = self.world().histories.iter().position(|of| of.led && !of.over);
         let all_vote = self.world().listed() == self.config.servers && self.config.members == self.config.servers;
-        let Some(history) = lives.filter(|_| end == End::Whole && all_vote) else {
+        let Some(history) = lives.filter(|_| end == End::Converged && all_vote) else {
             return Ok(());
         };
         self.tell(|| format!("{event:?}"));
@@ -98,7 +98,7 @@ impl Stage {
             }
         }
         match self.bring_to_its_end().await? {
-            End::Whole => Ok(()),
+            End::Converged => Ok(()),
             end => Err(format!("after an action the cluster ends as {end:?}")),
         }
     }
@@ -118,7 +118,7 @@ impl Stage {
         self.act(act).await?;
         let end = self.bring_to_its_end().await?;
         match self.world().histories[history].list() {
-            now if *now == before && end == End::Whole => Ok(()),
+            now if *now == before && end == End::Converged => Ok(()),
             now => Err(format!(
                 "an adoption ends as {end:?}, with {now:?} in place of {before:?}"
             )),
@@ -176,7 +176,7 @@ impl Stage {
         for server in (0..SERVERS).filter(|server| !self.config.servers.contains(server)) {
             self.world().machines[server] = Machine::new();
         }
-        (end == End::Whole)
+        (end == End::Converged)
             .then_some(())
             .ok_or_else(|| format!("a recovered cluster ends as {end:?}"))
     }

@@ -38,7 +38,7 @@ impl State {
                 return false;
             }
             state.unreached = false;
-            state.joins_anew = machine.log.is_none();
+            state.joins_again = machine.log.is_none();
             state.drift = machine.log.is_none() || !machine.enabled || machine.files != Some(state.wanted);
             state.drift |= machine.peers != state.ports || machine.foreign || machine.adopting;
             state.drift |= world.k3s && machine.restart_pending;
@@ -68,7 +68,7 @@ impl State {
             if survey.is_some_and(|survey| survey.own.is_none() || !id.is_some_and(|id| survey.list.contains_key(&id)))
             {
                 state.drift = true;
-                state.joins_anew = true;
+                state.joins_again = true;
             }
             true
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Delete, Planned};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::leaving::Fate;
-use crate::reconcile::world::establish::Former;
+use crate::reconcile::world::establish::Previous;
 use crate::reconcile::world::machine::{Addresses, Ports, Server, Servers, Wanted};
 
 /// `founding` of the cluster.
@@ -44,7 +44,7 @@ pub(super) struct MemberState {
     pub verified: bool,
     pub unreached: bool,
     pub drift: bool,
-    pub joins_anew: bool,
+    pub joins_again: bool,
     /// The configuration no longer has its block.
     pub orphan: bool,
     /// The member list has another peer URL of it.
@@ -53,8 +53,8 @@ pub(super) struct MemberState {
 
 impl ClusterState {
     /// The cluster for its change. `founded`: whether the plan has seen that it is founded.
-    pub(super) fn former(&self, founded: Option<bool>) -> Former {
-        Former {
+    pub(super) fn previous(&self, founded: Option<bool>) -> Previous {
+        Previous {
             token: self.token,
             servers: self.servers.clone(),
             founders: self.founders.clone(),

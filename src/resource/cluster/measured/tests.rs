@@ -102,7 +102,7 @@ fn a_new_cluster_is_timed_by_what_is_measured() {
     assert_eq!(told.get("measured"), state.get("measured"));
     let (again, warnings) = planned(&state, &config);
     for name in ["heartbeat_interval", "election_timeout", "measured", "source_addresses"] {
-        assert_eq!(again.get(name), state.get(name), "nothing is measured anew: {name}");
+        assert_eq!(again.get(name), state.get(name), "nothing is measured again: {name}");
     }
     assert!(warnings.is_empty());
 }

@@ -127,7 +127,7 @@ impl Kind {
         // The earlier form has this word for certificates too. Today's form never has it for them.
         known
             .filter(|kind| *kind != Self::Differs || !is_certificate(part))
-            .or_else(|| former(part, text))
+            .or_else(|| of_legacy_text(part, text))
     }
 }
 
@@ -136,7 +136,7 @@ fn is_certificate(part: &str) -> bool {
 }
 
 /// The earlier form had sentences without a code. States that were not refreshed since have them. Never changed, and nothing is added.
-fn former(part: &str, text: &str) -> Option<Kind> {
+fn of_legacy_text(part: &str, text: &str) -> Option<Kind> {
     Some(match (part, text) {
         (_, "runs the member; it was not taken over yet") => Kind::NotAdopted,
         (_, "ran the member; it is being taken over") => Kind::AdoptionBegun,

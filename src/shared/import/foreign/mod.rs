@@ -11,7 +11,7 @@ use super::given::Given;
 use super::{Found, FoundMember, refused};
 use crate::etcd::api::{Api, Member, Status, TlsMaterial};
 use crate::etcd::certificates::PrivateKeyPem;
-use crate::etcd::foreign::Former;
+use crate::etcd::foreign::ForeignMember;
 use crate::etcd::version::Version;
 use crate::host::Secret;
 use crate::plugin::declare::object;
@@ -36,7 +36,7 @@ const READ: Duration = Duration::from_secs(20);
 struct Seen {
     keys: ShownKeys,
     sight: Sight,
-    former: Former,
+    foreign_member: ForeignMember,
     version: Version,
 }
 
@@ -64,8 +64,8 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
         models.insert(key.clone(), model);
     }
     let seen = on_servers(connections, name, &models, service).await?;
-    let tls = seen.values().any(|one| one.former.tls);
-    if seen.values().any(|one| one.former.tls != tls) {
+    let tls = seen.values().any(|one| one.foreign_member.tls);
+    if seen.values().any(|one| one.foreign_member.tls != tls) {
         return Err(whole(
             "Some of its members use TLS, and others don't. Change all of them to the same first.".to_owned(),
         ));
@@ -128,11 +128,11 @@ async fn on_servers(
             Err(error) => diagnostics.append(refuse(&format!("it could not be asked: {error}"))),
             Ok((keys, sight)) => match sight.member(service, &models[&server]) {
                 Err(obstacles) => diagnostics.append(refuse(&obstacles.join("; "))),
-                Ok((former, version)) => {
+                Ok((foreign_member, version)) => {
                     let one = Seen {
                         keys,
                         sight,
-                        former,
+                        foreign_member,
                         version,
                     };
                     seen.insert(server, one);
@@ -155,8 +155,8 @@ fn describe(given: &Given, service: &str, seen: &BTreeMap<String, Seen>) -> Valu
         servers.set_entry(server, with_key);
     }
     let domain = ClusterName::parse(&given.cluster).map(|name| Domain::of_cluster(&name).to_string());
-    let first = seen.values().next().map(|one| &one.former);
-    let tls = if first.is_some_and(|former| former.tls) {
+    let first = seen.values().next().map(|one| &one.foreign_member);
+    let tls = if first.is_some_and(|foreign_member| foreign_member.tls) {
         Value::Null
     } else {
         object!(TLS { enabled: false })
@@ -166,8 +166,8 @@ fn describe(given: &Given, service: &str, seen: &BTreeMap<String, Seen>) -> Valu
         servers,
         tls,
         domain: domain.ok(),
-        heartbeat_interval: first.map(|former| i64::from(former.heartbeat_interval)),
-        election_timeout: first.map(|former| i64::from(former.election_timeout)),
+        heartbeat_interval: first.map(|foreign_member| i64::from(foreign_member.heartbeat_interval)),
+        election_timeout: first.map(|foreign_member| i64::from(foreign_member.election_timeout)),
         founders: Vec::new(),
         certificate_authorities: Value::Null,
         adopted_from: service
@@ -316,7 +316,7 @@ fn found_member(
         executable: one.sight.executable,
         version: Some(one.version.to_string()),
         data_dir: Some(data_dir),
-        config: one.former.config,
+        config: one.foreign_member.config,
         member_id: status.map(|status| format!("{:x}", status.member_id)),
         cluster_id: status.map(|status| format!("{:x}", status.cluster_id)),
         peer_url: listed.map(|member| member.peer_urls.join(",")),

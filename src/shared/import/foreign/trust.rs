@@ -36,7 +36,7 @@ pub(super) async fn look(
     seen: &BTreeMap<String, Seen>,
 ) -> Result<Trust, Diagnostics> {
     let read = on_each(connections, models, READ, false, |server, host| {
-        let files = seen[server].former.certificates.clone();
+        let files = seen[server].foreign_member.certificates.clone();
         async move {
             let script = Script::new("reading the certificates of the authorities")
                 .set("peer", &files.peer_authority)

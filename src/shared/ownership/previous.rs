@@ -15,12 +15,12 @@ pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>
         return None;
     }
     let places = { aside.iter() }.map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
-    let former = match kind {
+    let previous = match kind {
         Kind::Etcd => "a former cluster of this name",
         Kind::K3s => "a former k3s",
     };
     let detail = format!(
-        "Data of {former} was set aside ({}). The new cluster does not have it. If you want it back, see \"Back from data that was set aside\" \
+        "Data of {previous} was set aside ({}). The new cluster does not have it. If you want it back, see \"Back from data that was set aside\" \
          in {}. If not, delete it.",
         places.collect::<Vec<_>>().join("; "),
         kind.recovery_guide()
