@@ -29,8 +29,8 @@ if command -v ss >/dev/null 2>&1; then
     /^[0-9]/ { peer = $4; next }
     number("lastsnd:") > 10000 && number("lastrcv:") < 5000 && !seen[peer]++ { print peer }' | head -n 1000 | tell_lines heard
 fi
-# The packets to each address that dials it, for it is on those connections that etcd sends: how many, and how many of them were lost. What was sent
-# again and had arrived all the same (dsack_dups) was not.
+# The packets to each address that dials it, for it is on those connections that etcd sends: how many, and how many of them were lost. A packet that was sent
+# again and had arrived all the same (dsack_dups) does not count.
 if command -v ss >/dev/null 2>&1; then
   ss -Htin state established "sport = :${own_ports%% *}" 2>/dev/null | awk '
     /^[0-9]/ { peer = $4; sub(/:[0-9]*$/, "", peer); gsub(/[][]/, "", peer); sub(/^::ffff:/, "", peer); next }

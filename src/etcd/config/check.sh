@@ -4,7 +4,7 @@ ask_etcd() {
   said=$(as_user "$user" 20 env "ETCD_UNSUPPORTED_ARCH=$arch" "$program" --config-file="$check" 2>&1 | head -c 60000) || true
   # Its last words if it accepts everything: it can't make its data directory.
   case $said in *'cannot access data directory'*etcd-is-only-asked*) return 0 ;; esac
-  # 3.4 has no levels in JSON. What comes after a panic is no cause.
+  # 3.4 has no levels in JSON. Lines after a panic name no cause.
   cause=$(printf '%s\n' "$said" |
     grep -E '"level":"(warn|error|dpanic|panic|fatal)"|^panic:|^[-0-9]+ [0-9:.]+ [EC] \|' | tail -n 1 | sed 's/,"stacktrace":.*/}/' | head -c 2000)
   # That it can't listen at the loopback is nothing against the configuration.

@@ -1,6 +1,6 @@
 # restore_data SNAPSHOT OPTION...: makes the data of a member of a new cluster in "$data/restoring/member", as durably as the disk can;
 # nothing takes that for data before it is renamed. Given: data, user, tool (etcdutl or etcdctl), name, peer_url, initial_cluster, token, bump (by how
-# much the revision is raised, or empty). What it made says for which cluster: `restored` in it holds the token. Needs host/privilege.sh.
+# much the revision is raised, or empty). The file `restored` in the new data has the token of its cluster. Needs host/privilege.sh.
 # The data directory belongs to the member's user, and all is done as that user.
 restore_data() {
   if [ ! -x "$tool" ]; then

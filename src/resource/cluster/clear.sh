@@ -1,6 +1,6 @@
 # Takes away what this provider made on the server for the cluster, if it is this cluster's. Given: cluster, token,
 # server (whose name leaves), stamp, members (`refuse`: a member that runs or holds data is left as it is; `refuse-running`: one that runs, or that was stopped by other means than its delete).
-# Data is kept aside, unless the member that rests there was to leave none. What belongs to another cluster of the name is left alone.
+# Data is kept aside, unless the member that rests there was to leave none. Files of another cluster of the same name stay.
 etc=/etc/etcd/$cluster
 if [ -f "$etc/token" ] && [ "$(cat "$etc/token")" != "$token" ]; then
   tell other "$(cat "$etc/token")"

@@ -12,7 +12,7 @@ if [ -f "$etc/founding.yaml" ]; then
 fi
 held=
 if has_log "$data"; then tell data "$data"; held=yes; fi
-# A link that another user made may lead to any folder. What was set aside has such a name.
+# A link that another user made may lead to any folder. Data that was set aside has such a name.
 tell_aside() {
   head -n 20 | while IFS= read -r aside; do
     aside=$(readlink -f "$aside")

@@ -1,4 +1,4 @@
-# tell_process_file KEY FILE: what the process $main reads from a file that it was given, read as its user; root's own as root. What can't be read
+# tell_process_file KEY FILE: what the process $main reads from a file that it was given, read as its user; root's own as root. A file that can't be read
 # is told as `unreadable`. Needs host/privilege.sh.
 tell_process_file() {
   if [ ! -f "$2" ]; then return 0; fi
