@@ -67,6 +67,17 @@ fn what_is_not_well_or_not_given_is_named() {
 
 #[test]
 fn the_want_of_a_user_is_told_from_the_want_of_a_quorum() {
-    assert!(wants_user("etcdserver: user name is empty (InvalidArgument)"));
-    assert!(!wants_user("etcdserver: request timed out"));
+    use crate::etcd::api::ApiError;
+    let (member, call) = (|| "a1".to_owned(), || "status".to_owned());
+    let not_root = ApiError::NotRoot {
+        member: member(),
+        call: call(),
+        message: "etcdserver: user name is empty".to_owned(),
+    };
+    let unreachable = ApiError::Unreachable {
+        member: member(),
+        detail: "permission denied".to_owned(),
+    };
+    assert!(not_root.needs_user());
+    assert!(!unreachable.needs_user() && !ApiError::NoLeader { member: member() }.needs_user());
 }
