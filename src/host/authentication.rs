@@ -207,7 +207,7 @@ fn authenticate(
     target: &Target,
     broken: impl FnOnce(Fault) -> ConnectError,
 ) -> Result<(), ConnectError> {
-    let (mut tried, mut known, mut asked) = (Vec::new(), Vec::new(), false);
+    let (mut tried, mut known, mut asked) = (Vec::new(), Vec::new(), 0);
     for attempt in target
         .credentials
         .iter()
@@ -219,10 +219,13 @@ fn authenticate(
             Attempt::Known(key) => known.push(key),
             Attempt::Refused(why) | Attempt::Unusable(why) => tried.push(why),
             // sshd ends a connection after `MaxAuthTries` refusals. fail2ban counts that as a refused login too.
-            Attempt::Broken(Fault::Broken(_)) if asked => break,
+            Attempt::Broken(Fault::Broken(why)) if asked > 1 => {
+                tried.push(format!("then the connection ended ({why})"));
+                break;
+            }
             Attempt::Broken(fault) => return Err(broken(fault)),
         }
-        asked |= was_asked;
+        asked += usize::from(was_asked);
     }
     let methods = session.next_methods(&target.user);
     // With `AuthenticationMethods`, OpenSSH no longer names a method that has succeeded.
@@ -250,7 +253,7 @@ fn authenticate(
         );
         return Err(ConnectError::Misconfigured { server, detail });
     }
-    Err(match asked {
+    Err(match asked > 0 {
         true => ConnectError::Authentication { server, tried, offered },
         false => ConnectError::Unusable { server, tried, offered },
     })

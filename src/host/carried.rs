@@ -37,10 +37,9 @@ pub(super) async fn is_possible(link: &Link) -> bool {
     futures::future::join_all(sessions).await.iter().all(Result::is_ok)
 }
 
-/// Whether the machine has refused to forward, and starts no bash either. Silence proves nothing.
-pub(super) async fn is_ruled_out(link: &Link) -> bool {
-    let shell = start(link, IDLE.to_owned());
-    link.forwards_none() && matches!(timeout(DIAL / 2, shell).await, Ok(Err(_))) && link.fate().reason().is_none()
+/// Whether the machine starts no bash. Silence or a lost connection proves nothing.
+pub(super) async fn has_no_shell(link: &Link) -> bool {
+    matches!(timeout(DIAL / 2, start(link, IDLE.to_owned())).await, Ok(Err(_))) && link.fate().reason().is_none()
 }
 
 /// Opens one. An error says what the shell said.

@@ -30,8 +30,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 const REFUSED_PAUSE: Duration = Duration::from_secs(6);
 /// A cloud's agent may add the key some seconds after the SSH server starts. fail2ban bans at the fifth refusal (`maxretry`).
 const MOST_REFUSALS: u32 = 4;
-/// How long a name without an address is looked up again, as of a machine that is only being created.
-const NAME: Duration = Duration::from_secs(30);
+/// How long a fault of the configuration is retried: a name without an address, or a bastion that forbids forwarding. Both may be new.
+const SETTLING: Duration = Duration::from_secs(30);
 /// From one address of a name to the next when the first doesn't answer (RFC 8305 suggests 250 ms).
 const NEXT_ADDRESS: Duration = Duration::from_millis(300);
 
@@ -46,7 +46,7 @@ fn innermost(error: &ConnectError) -> &ConnectError {
 /// Until when an error is hoped to pass. A name that was only just made may not be known everywhere yet; one that is misspelt never is.
 fn waits_until(error: &ConnectError, started: Instant, deadline: Instant) -> Instant {
     match innermost(error) {
-        ConnectError::Resolve { .. } => deadline.min(started + NAME),
+        ConnectError::Resolve { .. } | ConnectError::BastionProhibits { .. } => deadline.min(started + SETTLING),
         _ => deadline,
     }
 }
@@ -299,8 +299,8 @@ mod tests {
         let started = Instant::now();
         let deadline = started + Duration::from_secs(300);
         let waits = |error: &ConnectError| waits_until(error, started, deadline) - started;
-        assert_eq!(waits(&resolve), NAME);
-        assert_eq!(waits(&bastion), NAME);
+        assert_eq!(waits(&resolve), SETTLING);
+        assert_eq!(waits(&bastion), SETTLING);
         assert_eq!(waits(&refused), Duration::from_secs(300));
         assert_eq!(waits_until(&resolve, started, started), started, "never longer");
         assert!(!unusable.may_pass(), "no waiting makes a key readable");

@@ -168,6 +168,18 @@ pub enum ConnectError {
         /// The error message.
         detail: String,
     },
+    /// The bastion forwards no connection to the machine, and has no shell that could carry one.
+    #[error(
+        "{server}: the bastion {bastion} does not lead there: {detail}. Allow it in the bastion's sshd_config (`AllowTcpForwarding local`, `PermitOpen`)"
+    )]
+    BastionProhibits {
+        /// `user@host:port`.
+        server: String,
+        /// The bastion.
+        bastion: String,
+        /// The error message.
+        detail: String,
+    },
     /// A setting here or there allows no connection, so a retry won't help.
     #[error("{server}: {detail}")]
     Misconfigured {
@@ -215,6 +227,7 @@ impl ConnectError {
             | Self::TimedOut { .. }
             | Self::Broken { .. }
             | Self::BastionRefused { .. }
+            | Self::BastionProhibits { .. }
             | Self::Cancelled { .. } => false,
         }
     }
@@ -228,7 +241,8 @@ impl ConnectError {
             | Self::TimedOut { .. }
             | Self::Broken { .. }
             | Self::Authentication { .. }
-            | Self::BastionRefused { .. } => true,
+            | Self::BastionRefused { .. }
+            | Self::BastionProhibits { .. } => true,
             Self::Bastion { source, .. } => source.may_pass(),
             Self::HostKeyUnknown { .. }
             | Self::NotCertified { .. }
@@ -391,6 +405,8 @@ pub enum TunnelError {
         address: String,
         /// The error message.
         detail: String,
+        /// Whether the SSH server's settings forbid the forwarding.
+        prohibited: bool,
     },
     /// The user asked to stop.
     #[error("{server}: stopped on request while opening a tunnel")]

@@ -243,16 +243,19 @@ impl Hosts {
             let tunnel = tokio::time::timeout_at(until.min(Instant::now() + DIAL), host.tcp(&target.host, target.port))
                 .await
                 .map_err(|_| refused("no answer in time".to_owned()))?;
-            if let Err(TunnelError::Refused { detail, .. }) = &tunnel
+            if let Err(TunnelError::Refused {
+                detail,
+                prohibited: true,
+                ..
+            }) = &tunnel
                 && let Ok(connection) = host.connection().await
-                && carried::is_ruled_out(&connection.link).await
+                && carried::has_no_shell(&connection.link).await
             {
-                return Err(in_bastion(ConnectError::Misconfigured {
-                    server: bastion.to_string(),
-                    detail: format!(
-                        "{detail}. Allow that in its sshd_config (`AllowTcpForwarding local`, `PermitOpen`)"
-                    ),
-                }));
+                return Err(ConnectError::BastionProhibits {
+                    server: server(),
+                    bastion: bastion.to_string(),
+                    detail: detail.clone(),
+                });
             }
             let tunnel = tunnel.map_err(|error| match error {
                 TunnelError::Connect(source) => in_bastion(source),
@@ -349,18 +352,19 @@ impl Host {
                 format!("{address}:{port}")
             }
         };
-        let refused = |detail: String| TunnelError::Refused {
+        let refusal = |detail: String, prohibited| TunnelError::Refused {
             server: server(),
             address: named(),
             detail,
+            prohibited,
         };
+        let refused = |detail| refusal(detail, false);
         let connection = self.connection().await?;
         let carried = || async {
             let opened = carried::open(&connection.link, address, port).await;
             opened.map_err(|why| {
-                refused(format!(
-                    "its SSH server forwards no connections, and a shell there said: {why}"
-                ))
+                let detail = format!("its SSH server forwards no connections, and a shell there said: {why}");
+                refusal(detail, true)
             })
         };
         if connection.link.forwards_none() {
@@ -387,9 +391,9 @@ impl Host {
         match opened {
             Ok(()) => Ok(tunnel),
             Err(refusal) if carried::forwards_none(&refusal) => {
-                tracing::info!(server = %self.target, "its SSH server forwards no connections: a shell there carries them");
-                connection.link.note_forwards_none();
-                carried().await
+                tracing::debug!(server = %self.target, "its SSH server forwards no connections: a shell there carries them");
+                // `PermitOpen` may prohibit only this address. So later connections skip forwarding only if the shell works.
+                carried().await.inspect(|_| connection.link.note_forwards_none())
             }
             Err(refusal) => Err(refused(refusal)),
         }

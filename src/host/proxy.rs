@@ -2,6 +2,7 @@
 
 use std::future::Future as _;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,6 +26,8 @@ const LAST_ERRORS: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct Proxy {
     child: Child,
+    /// The first word of the line.
+    program: PathBuf,
     input: ChildStdin,
     output: ChildStdout,
     errors: Arc<Mutex<Vec<u8>>>,
@@ -52,6 +55,7 @@ impl Proxy {
         tokio::spawn(listen(child.stderr.take().ok_or_else(missing)?, Arc::clone(&errors)));
         Ok(Self {
             child,
+            program: line.split_whitespace().next().unwrap_or_default().into(),
             input,
             output,
             errors,
@@ -61,8 +65,10 @@ impl Proxy {
     }
 
     fn ended(&mut self) -> io::Error {
-        // The shell's statuses for a program that can't be executed, and for one that is missing (POSIX).
-        if matches!(self.child.try_wait(), Ok(Some(status)) if matches!(status.code(), Some(126 | 127))) {
+        // The shell's status for a missing program (POSIX). A program such as ssh may also pass it on from another machine.
+        if matches!(self.child.try_wait(), Ok(Some(status)) if status.code() == Some(127))
+            && !is_installed(&self.program)
+        {
             self.fate.note_final();
         }
         let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
@@ -72,6 +78,11 @@ impl Proxy {
         self.fate.end(&why);
         io::Error::other(why)
     }
+}
+
+fn is_installed(program: &Path) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    program.exists() || std::env::split_paths(&path).any(|folder| folder.join(program).exists())
 }
 
 /// Takes in all errors, so that the program never waits, and keeps the last ones.

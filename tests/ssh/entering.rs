@@ -331,7 +331,7 @@ async fn a_key_and_a_password_together() {
 
 #[tokio::test]
 async fn a_login_that_ends_after_too_many_keys_counts_as_refused() {
-    let server = Sshd::start("MaxAuthTries 2");
+    let server = Sshd::start("MaxAuthTries 3");
     let keys: Vec<_> = (0..6).map(|number| server.path(&format!("wrong{number}"))).collect();
     keys.iter().for_each(|key| make_key(key, "ed25519", ""));
     let _agent = Agent::start(server.folder.path(), &keys);
@@ -348,7 +348,7 @@ async fn a_login_that_ends_after_too_many_keys_counts_as_refused() {
 }
 
 #[tokio::test]
-async fn a_bastion_that_leads_nowhere_is_not_tried_again() {
+async fn a_bastion_that_leads_nowhere_is_named() {
     let inner = Sshd::start("");
     let (closed, with_shell) = (
         Sshd::start("DisableForwarding yes\nForceCommand /bin/false"),
@@ -358,7 +358,7 @@ async fn a_bastion_that_leads_nowhere_is_not_tried_again() {
     target.bastion = Some(Box::new(closed.target()));
     let error = connect(&target).await.expect_err("no way");
     assert!(
-        !error.may_pass() && error.to_string().contains("AllowTcpForwarding"),
+        matches!(error, ConnectError::BastionProhibits { .. }) && !error.is_refusal(),
         "{error}"
     );
 
@@ -366,5 +366,27 @@ async fn a_bastion_that_leads_nowhere_is_not_tried_again() {
     target.bastion = Some(Box::new(with_shell.target()));
     target.port = free_port();
     let error = connect(&target).await.expect_err("nothing listens");
-    assert!(error.may_pass(), "{error}");
+    assert!(matches!(error, ConnectError::BastionRefused { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn one_prohibited_address_closes_no_other() {
+    let (allowed, other) = (Sshd::start(""), Sshd::start(""));
+    let bastion = Sshd::start(&format!(
+        "PermitOpen 127.0.0.1:{}\nForceCommand /bin/false",
+        allowed.port
+    ));
+    let (hosts, options) = (
+        hosts(),
+        ConnectOptions {
+            timeout: Duration::from_secs(15),
+            retry: false,
+        },
+    );
+    for (server, opens) in [(&other, false), (&allowed, true)] {
+        let mut target = server.target();
+        target.bastion = Some(Box::new(bastion.target()));
+        let connected = hosts.connect(&target, options).await;
+        assert_eq!(connected.is_ok(), opens, "{:?}", connected.err());
+    }
 }

@@ -112,7 +112,7 @@ async fn a_program_carries_the_connection() {
         .host(
             "broken",
             &server,
-            "  ProxyCommand echo 'the session has expired, log in again' >&2",
+            "  ProxyCommand sh -c 'echo the session has expired, log in again >&2; exit 127'",
         );
     let host = connect(&configuration.target("cloud").expect("understood"))
         .await
