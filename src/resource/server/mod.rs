@@ -23,7 +23,7 @@ use crate::shared::model::server as model;
 use crate::shared::model::server::ServerModel;
 use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::shared::schema::server::{SERVER, arguments};
-use crate::shared::servers::blind::Unseen;
+use crate::shared::servers::blind::{Unseen, without_tunnels};
 use crate::shared::servers::connections::{ConnectionError, Connections, Denied};
 use crate::shared::servers::ssh_settings::ShownKeys;
 use checks::{check, refuse_lockout};
@@ -377,6 +377,12 @@ impl Resource for ServerResource {
                     // The cluster's plan fails for it. An error here would also stop the plan that removes this server.
                     if !observed.facts.has_tunnels {
                         self.connections.note_refusal(&server, Denied::Tunnels);
+                        if self.connections.allows_unreachable() {
+                            diagnostics.push(Diagnostic {
+                                severity: Severity::Warning,
+                                ..without_tunnels(&server.name)
+                            });
+                        }
                     }
                     observed.into_state(request.state, &server)
                 }

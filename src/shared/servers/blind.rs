@@ -85,7 +85,8 @@ pub fn refuse_refusing(
         return Diagnostics::new();
     }
     let refusing = planned.iter().filter_map(|(name, server)| {
-        let before = prior.get(name)?;
+        // A server may be in the state before its cluster is.
+        let before = prior.get(name).unwrap_or(server);
         let ways = [
             SERVER.ssh().any(),
             SERVER.private_address().any(),
@@ -97,6 +98,10 @@ pub fn refuse_refusing(
         }
         let model = from_value::<ServerModel>(&before.unknown_as_null()).ok()?;
         let denied = connections.refused_by(&model)?;
+        // If a new server refuses the login, its own apply waits for it.
+        if !prior.contains_key(name) && matches!(denied, Denied::Access(_)) {
+            return None;
+        }
         connections.says_refusal_first(&model).then(|| match denied {
             Denied::Access(error) => refusal(name, &error),
             Denied::Tunnels => without_tunnels(name),
