@@ -197,6 +197,8 @@ fn texts(source: &str) -> Vec<String> {
     }
     let code = ["$(", "\"$", "&&", "; do", "; then", "set -", " | ", "[Unit]"];
     all.retain(|text| text.split_whitespace().count() > 3 && !code.iter().any(|mark| text.contains(mark)));
+    // Comments in unit files can't be reworded: a changed unit restarts members.
+    all.retain(|text| !text.starts_with("# "));
     all.iter().map(|text| without_code(&without_braces(text))).collect()
 }
 

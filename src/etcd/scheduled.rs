@@ -130,10 +130,10 @@ pub fn timer(cluster: &ClusterName, schedule: &str) -> String {
         "Snapshots of the etcd cluster {cluster}, from this server's member"
     ))
     .calendar(schedule)
-    .note("A member that sends a snapshot has more to do than the others: they are not to do it all at once.")
+    .note("# A member that sends a snapshot has more to do than the others: they are not to do it all at once.")
     .random_delay("60")
     .accuracy("1")
-    .note("One that was missed while the server was off is made up for.")
+    .note("# One that was missed while the server was off is made up for.")
     .catches_up()
     .starts(&service_name(cluster))
     .to_string()

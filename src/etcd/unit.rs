@@ -58,7 +58,7 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
         .gives_up_on(REFUSED_STATUS)
         .stop_timeout("30")
         .open_files(65536)
-        .note("Peers are dialled directly: a proxy would make every view the proxy's.")
+        .note("# Peers are dialled directly: a proxy would make every view the proxy's.")
         .without_proxies();
     // 3.4 doesn't start elsewhere without being told that this is meant.
     if spec.version.minor() == Minor::V3_4 && spec.arch != Arch::Amd64 {
@@ -70,7 +70,7 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
         writes: Writes::Folders(&[data.as_str()]),
         programs: Some(Programs {
             note: Some(
-                "The shell becomes etcd, which may need libraries: nothing else is run here, and above all nothing that etcd wrote itself.",
+                "# The shell becomes etcd, which may need libraries: nothing else is run here, and above all nothing that etcd wrote itself.",
             ),
             of_system: false,
             own: Some(binary.as_str()),

@@ -68,7 +68,7 @@ pub enum Writes<'a> {
 /// The programs that a service may run.
 #[derive(Clone, Debug)]
 pub struct Programs<'a> {
-    /// Explains the limit to a reader of the file.
+    /// Explains the limit to a reader of the file. The text begins with `#`.
     pub note: Option<&'a str>,
     /// Whether it may run the system's programs. Otherwise it has only the shell.
     pub of_system: bool,
@@ -110,7 +110,7 @@ impl fmt::Display for Sandbox<'_> {
         }
         if let Some(programs) = &self.programs {
             if let Some(note) = programs.note {
-                writeln!(f, "# {note}")?;
+                writeln!(f, "{note}")?;
             }
             writeln!(f, "NoExecPaths=/ {} {WRITABLE}", if_there(programs.never_from))?;
             let system = if programs.of_system {

@@ -89,7 +89,7 @@ impl Unit {
         match started {
             Started::Forked => unit,
             Started::Executed => unit
-                .note("Not notify: a member that waits for its peers isn't ready, and the boot of the whole server would wait with it.")
+                .note("# Not notify: a member that waits for its peers isn't ready, and the boot of the whole server would wait with it.")
                 .set("Type", "exec"),
             Started::Ready => unit.set("Type", "notify").set("NotifyAccess", "main"),
             Started::Finished => unit.set("Type", "oneshot"),
@@ -149,9 +149,9 @@ impl Unit {
         self.relation("StartLimitIntervalSec", 0)
     }
 
-    /// Explains the next setting to a reader of the file.
+    /// Explains the next setting to a reader of the file. The text begins with `#`.
     pub fn note(self, text: &str) -> Self {
-        self.text(format_args!("# {text}\n"))
+        self.text(format_args!("{text}\n"))
     }
 
     /// Leaves an empty line.
