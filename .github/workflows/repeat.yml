@@ -1,0 +1,26 @@
+# Twenty rounds of the acceptance tests of each change. One machine would need seven hours for them.
+name: repeat
+
+on:
+  schedule:
+    - cron: "17 3 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  rounds:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [1, 2, 3, 4, 5]
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+        with:
+          persist-credentials: false
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/repeat 4
+      - if: failure()
+        run: sudo find target/repeat -type f -exec tail -n 400 {} +
