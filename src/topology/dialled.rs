@@ -15,6 +15,8 @@ pub enum Dialled {
     Silent(u64),
     /// A router said that there is no way.
     NoRoute,
+    /// The server has no program to connect with. That says nothing of the network.
+    NoProgram,
     /// Anything else, in the system's words.
     Failed(String),
 }
@@ -28,6 +30,7 @@ impl Dialled {
         Some(match code {
             "0" => Self::Open(rest.split(' ').filter_map(milliseconds).collect()),
             "124" | "143" => Self::Silent(seconds),
+            "127" => Self::NoProgram,
             _ if rest.contains("onnection refused") => Self::Refused,
             _ if rest.contains("timed out") => Self::Silent(seconds),
             _ if rest.contains("o route to host") || rest.contains("unreachable") => Self::NoRoute,
@@ -53,6 +56,7 @@ impl fmt::Display for Dialled {
             Self::Refused => f.write_str("connection refused"),
             Self::Silent(seconds) => write!(f, "no answer within {seconds} s"),
             Self::NoRoute => f.write_str("no route to host"),
+            Self::NoProgram => f.write_str("that needs bash or nc on the server that connects"),
             Self::Failed(why) => f.write_str(why),
         }
     }
@@ -82,6 +86,7 @@ mod tests {
             parse("7"),
             Some(Dialled::Failed("it failed with exit code 7".to_owned()))
         );
+        assert_eq!(parse("127 "), Some(Dialled::NoProgram));
         assert_eq!(parse("x"), None);
         assert_eq!(parse("0 nan -1 inf 25.4"), Some(Dialled::Open(vec![25.4])));
     }

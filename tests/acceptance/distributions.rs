@@ -72,13 +72,7 @@ fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
         System::CloudInit,
         System::OpenRc,
     ];
-    let traits = [
-        Trait::Hardened,
-        Trait::Busybox,
-        Trait::Small,
-        Trait::NoNamespaces,
-        Trait::ReadOnlyUsr,
-    ];
+    let traits = [Trait::Hardened, Trait::Busybox, Trait::NoNamespaces, Trait::ReadOnlyUsr];
     let kinds = systems
         .map(|system| (system, None))
         .into_iter()
@@ -86,6 +80,12 @@ fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
     let failed: Vec<_> = kinds.filter_map(|kind| Some((kind, forms(kind).err()?))).collect();
     ensure!(failed.is_empty(), "{failed:#?}");
     Ok(())
+}
+
+#[test]
+#[ignore = "each night: tests/slow distributions"]
+fn a_cluster_forms_on_small_servers() -> Result<()> {
+    forms((System::Debian12, Some(Trait::Small)))
 }
 
 fn forms((system, change): (System, Option<Trait>)) -> Result<()> {

@@ -166,7 +166,11 @@ async fn dial_peers(
         return BTreeMap::new();
     };
     match host.run_checked(&script).await {
-        Ok(output) => dialling::outcomes(&output, DIALLING),
+        Ok(output) => {
+            let mut dialled = dialling::outcomes(&output, DIALLING);
+            dialled.retain(|_, outcome| *outcome != Dialled::NoProgram);
+            dialled
+        }
         Err(_) => BTreeMap::new(),
     }
 }

@@ -211,7 +211,7 @@ impl BringUp<'_> {
                 }
                 for outcome in dialling::outcomes(&output, DIALLING).values() {
                     if !matches!(outcome, Dialled::Open(_)) {
-                        wrong.push(format!("{server} can't dial it at {wanted} ({outcome:?})"));
+                        wrong.push(format!("{server} can't dial it at {wanted} ({outcome})"));
                     }
                 }
                 Ok((wrong, hosts_age(&output)))

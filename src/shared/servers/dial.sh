@@ -16,7 +16,7 @@ dial_one() {
   elif command -v nc >/dev/null 2>&1; then
     said=$(timeout "$seconds" nc -w "$seconds" "$2" "$3" 2>&1 </dev/null) && { code=0; said=; } || code=$?
   else
-    said='neither bash nor nc is there to dial with'; code=127
+    said='' code=127
   fi
   tell_each dial "$1 $code $(printf %s "$said" | tr '\n' ' ')"
 }

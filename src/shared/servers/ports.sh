@@ -20,8 +20,10 @@ report_ports() {
       elif [ -n "$pid" ]; then process="$(tr -cd '[:alnum:]._-' <"/proc/$pid/comm" 2>/dev/null) (process $pid)"; fi
     else
       listening=$(cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk -v port="$(printf '%04X' "$port")" \
-        '$4 == "0A" { split($2, part, ":"); if (part[2] == port) { print; exit } }')
+        '$4 == "0A" { split($2, part, ":"); if (part[2] == port) { print "socket:[" $10 "]"; exit } }')
       process=
+      # shellcheck disable=SC2010 # Only the targets of the links count.
+      if [ -n "$listening" ] && ls -l "/proc/$2/fd" 2>/dev/null | grep -qF "$listening"; then continue; fi
     fi
     case $listening in '') continue ;; esac
     case $process in *"(process $2)") continue ;; esac

@@ -40,6 +40,7 @@ pub(super) fn only_dialled(dialled: &Dialled, listens: bool) -> Outcome {
         Dialled::Refused if !listens => {
             Outcome::Untried("connection refused, as while its etcd is restarted".to_owned())
         }
+        Dialled::NoProgram => Outcome::Untried(dialled.to_string()),
         closed => Outcome::Closed(closed.to_string()),
     }
 }
