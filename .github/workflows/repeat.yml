@@ -1,4 +1,4 @@
-# Twenty rounds of the acceptance tests of each change. One machine would need seven hours for them.
+# Twenty rounds of the acceptance tests of each change. A round takes up to 50 minutes on two cores.
 name: repeat
 
 on:
@@ -16,11 +16,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        machine: [1, 2, 3, 4, 5]
+        machine: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/repeat 4
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/repeat 2
       - if: failure()
         run: sudo find target/repeat -type f -exec tail -n 400 {} +
