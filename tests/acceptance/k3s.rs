@@ -12,6 +12,7 @@ use crate::configuration::{Configuration, quoted};
 use crate::fingerprint::Fingerprint;
 use crate::outside::eventually;
 use crate::prefix;
+use crate::stripped::stripped;
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
@@ -44,8 +45,8 @@ fn real() -> Option<PathBuf> {
 }
 
 /// The program that the tests run.
-fn program() -> PathBuf {
-    real().unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_k3s-stand-in")))
+fn program() -> Result<PathBuf> {
+    real().map_or_else(|| stripped(env!("CARGO_BIN_EXE_k3s-stand-in")), Ok)
 }
 
 /// A lab with the program on every host, its sites 50 ms apart and their routers without hairpin.
@@ -60,7 +61,7 @@ fn lab(test: &str, hosts: &[&str]) -> Result<Lab> {
 }
 
 fn give_program(lab: &Lab, host: &str) -> Result<()> {
-    let program = program();
+    let program = program()?;
     let bytes = std::fs::read(&program).with_context(|| format!("reading {}", program.display()))?;
     lab.write_file(host, PROGRAM, &bytes)?;
     let script = format!(

@@ -81,6 +81,7 @@ mod stability;
 mod status;
 mod stolen;
 mod store;
+mod stripped;
 mod terraform;
 mod test_runs;
 mod trials;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Read;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,6 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::complaint::Complaint;
+use crate::stripped::stripped;
 
 /// The versions that everything is tried with.
 pub(crate) const VERSIONS: [&str; 2] = ["1.11", "1.15"];
@@ -66,16 +68,15 @@ impl<'a> Terraform<'a> {
             other => other,
         };
         let mirror = folder.path().join("mirror");
+        // Measurements are of a provider of the release profile.
+        let provider = match std::env::var("ACCEPTANCE_PROVIDER") {
+            Ok(given) => given,
+            Err(_) => launcher(folder.path())?,
+        };
         // Where Terraform and OpenTofu look for one whose `source` names no registry.
         for registry in ["registry.terraform.io", "registry.opentofu.org"] {
             let package = mirror.join(format!("{registry}/crossnet/etcd/0.1.0/linux_{architecture}"));
             fs::create_dir_all(&package)?;
-            // A file of its own: a build in the meantime must not change what `terraform init` has locked.
-            // Measurements are of one of the release profile.
-            let provider = match std::env::var("ACCEPTANCE_PROVIDER") {
-                Ok(given) => given,
-                Err(_) => without_symbols()?,
-            };
             place(&provider, &package.join(PLUGIN))?;
         }
         let settings = format!(
@@ -305,24 +306,14 @@ impl<'a> Terraform<'a> {
     }
 }
 
-/// The provider that was just built, at half its size. Each Terraform command hashes the whole file, which took a seventh of all processor time.
-fn without_symbols() -> Result<String> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    // Each test may be a process of its own.
-    let lock = fs::File::create(folder.join("strip.lock"))?;
-    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)?;
-    let stripped = folder.join("terraform-provider-etcd");
-    let age = |path: &Path| fs::metadata(path).and_then(|file| file.modified());
-    let built = age(Path::new(PROVIDER))?;
-    if !age(&stripped).is_ok_and(|made| made > built) {
-        // A test that is killed must not leave half a program.
-        let whole = tempfile::NamedTempFile::new_in(folder)?.into_temp_path();
-        let done = Command::new("strip").arg("-o").arg(&whole).arg(PROVIDER).status()?;
-        ensure!(done.success(), "strip {PROVIDER}: {done}");
-        fs::set_permissions(&whole, fs::metadata(PROVIDER)?.permissions())?;
-        whole.persist(&stripped)?;
-    }
-    Ok(stripped.display().to_string())
+/// A script in `folder` that starts the provider. Each Terraform command hashes the plugin, which would take half of its time.
+fn launcher(folder: &Path) -> Result<String> {
+    // A file of its own: a build in the meantime must not change the provider of a running test.
+    let (program, script) = (folder.join(PLUGIN), folder.join("launcher"));
+    place(&stripped(PROVIDER)?.display().to_string(), &program)?;
+    fs::write(&script, format!("#!/bin/sh\nexec '{}' \"$@\"\n", program.display()))?;
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
+    Ok(script.display().to_string())
 }
 
 fn place(provider: &str, plugin: &Path) -> Result<()> {

@@ -8,8 +8,8 @@ mod client;
 mod report;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -26,7 +26,10 @@ pub(crate) use report::Written;
 use report::{Acknowledged, report};
 
 /// The time between two writes of a stream, which limits the precision of measured pauses. A shorter time keeps the machine busy.
-const PACE: Duration = Duration::from_millis(50);
+static PACE: LazyLock<Duration> = LazyLock::new(|| {
+    let given = std::env::var("ACCEPTANCE_PACE_MS").ok();
+    Duration::from_millis(given.and_then(|number| number.parse().ok()).unwrap_or(200))
+});
 /// How long a write may take before another one is tried.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How long a member may take to give a page of keys.
@@ -183,7 +186,7 @@ impl Stream {
             tokio::select! {
                 _ = end.changed() => return,
                 _ = alive.changed() => return,
-                () = tokio::time::sleep(PACE) => {}
+                () = tokio::time::sleep(*PACE) => {}
             }
         }
     }

@@ -18,7 +18,7 @@ struct WebServer {
 
 impl WebServer {
     fn start(lab: &Lab) -> Result<Self> {
-        let program = program();
+        let program = program()?;
         let sha256 = format!("{:x}", Sha256::digest(std::fs::read(&program)?));
         let folder = program.parent().context("the program is in no folder")?;
         let name = program

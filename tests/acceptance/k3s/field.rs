@@ -166,7 +166,7 @@ fn k3s_trusts_a_new_authority_before_its_datastore_uses_it() -> Result<()> {
         .server("depends_on", "[etcd_member.this]")
         .server(
             "install",
-            format!("{{ upload = {} }}", quoted(&program().display().to_string())),
+            format!("{{ upload = {} }}", quoted(&program()?.display().to_string())),
         );
     k3s.base.only_servers = false;
     terraform.converge(&k3s.render())?;

@@ -23,7 +23,7 @@ fn a_program_that_was_replaced_is_seen_and_mended() -> Result<()> {
     let lab = lab("k3s-sum", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let one = K3s::new(&lab, &["a1"])?;
-    let local = program();
+    let local = program()?;
     let local = local.to_str().context("the path is text")?;
     let uploaded = one
         .clone()

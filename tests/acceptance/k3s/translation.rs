@@ -11,7 +11,7 @@ fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Res
     let lab = lab("k3s", &HOSTS)?;
     let before = Fingerprint::take(&lab)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let local = program();
+    let local = program()?;
     let mut k3s = K3s::new(&lab, &HOSTS)?.server(
         "install",
         format!("{{ upload = {} }}", quoted(&local.display().to_string())),
