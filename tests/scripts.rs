@@ -101,26 +101,42 @@ fn programs_are_asked_for_their_version_by_no_root() {
     });
 }
 
-/// The files outside `host` tell a user what to run.
 #[test]
-fn only_one_module_runs_the_programs_of_an_init_system() {
+fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
     let allowed = [
         "host/init.rs",
-        "host/init/systemd.sh",
-        "host/init/sandbox.sh",
+        "host/init/by_hand.rs",
         "host/init/openrc.sh",
-        "etcd/put_away.rs",
-        "shared/k3s/unit.rs",
+        "host/init/openrc/state.sh",
+        "host/init/sandbox.sh",
+        "host/init/systemd.sh",
+        "host/init/unit.rs",
+        "host/init/units.sh",
+        // Advice in a file on the servers. Each change of it is drift.
         "shared/k3s/guard.sh",
-        "resource/member/diagnostics.rs",
+        // Advice in messages. `membership` is pure, and can't use `host`.
+        "membership/health/messages.rs",
+        "membership/k3s.rs",
         "membership/member/refusal.rs",
     ];
-    only_in("use the functions of host/init.rs", &allowed, |line| {
-        !line.contains('`')
-            && ["systemctl ", "journalctl ", "systemd-run ", "rc-service ", "rc-update "]
-                .iter()
-                .any(|program| line.contains(program))
-    });
+    let marks = [
+        "systemctl",
+        "journalctl",
+        "systemd-run",
+        "systemd-analyze",
+        "systemd-socket-activate",
+        "/systemd/",
+        "rc-service",
+        "rc-update",
+        "/etc/init.d",
+        "/etc/runlevels",
+        "/run/openrc",
+    ];
+    only_in(
+        "use host/init.rs, or host/init/by_hand.rs for advice",
+        &allowed,
+        |line| marks.iter().any(|mark| line.contains(mark)),
+    );
 }
 
 /// The others name the file in a message or in a schema.
@@ -147,11 +163,10 @@ fn only_one_module_knows_the_hosts_file() {
     }
 }
 
-/// The exceptions: a command for the user, and the arguments of a link.
+/// The exception is a command for the user.
 #[test]
 fn settings_are_read_by_one_function() {
-    let allowed = ["resource/cluster/diagnostics.rs", "shared/linking/forget.sh"];
-    only_in("use host/init/units.sh", &allowed, |line| {
+    only_in("use host/init/units.sh", &["host/init/by_hand.rs"], |line| {
         ["^ExecStart=", "^User=", "^OnCalendar=", "^Before="]
             .iter()
             .any(|key| line.contains(key))

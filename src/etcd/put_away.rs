@@ -2,8 +2,8 @@
 
 use super::layout::Layout;
 use super::scheduled;
+use crate::host::by_hand;
 use crate::host::hosts_file::{self, look_up, watcher};
-use crate::host::retire_by_hand;
 
 /// Timers that a server can have in addition to its member.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,10 +31,11 @@ pub fn command(layout: &Layout, further: Further) -> String {
     // Within the data directory, which may be a disk of its own.
     let data = format!("{}/member", layout.data_dir());
     format!(
-        "{}; mv -T {data} {data}.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; systemctl daemon-reload 2>/dev/null; \
+        "{}; mv -T {data} {data}.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; {} 2>/dev/null; \
          userdel {}; {}",
-        retire_by_hand(&units),
+        by_hand::retire(&units),
         files.join(" "),
+        by_hand::RELOAD,
         layout.user(),
         hosts_file::remove_by_hand(cluster),
     )

@@ -5,7 +5,6 @@
 //! none that is not whole, deletes none before the next one is in place, and leaves room on the disk.
 
 pub mod bucket;
-pub mod calendar;
 
 use super::layout::{Layout, PathError, ServerPath};
 use super::program;

@@ -1,7 +1,7 @@
 //! The init system of a server: systemd or OpenRC. PURE.
 //!
 //! A unit file of systemd describes each service, on both. Under OpenRC a supervisor reads that file (`init/openrc/supervisor.sh`). Every script has
-//! these shell functions, and uses no program of an init system by itself (`tests/scripts.rs`).
+//! these shell functions, and uses no program and no path of an init system by itself (`tests/scripts.rs`).
 //!
 //! | Function | Purpose |
 //! |---|---|
@@ -18,9 +18,17 @@
 //! | `service_listen UNIT ADDRESS:PORT SCRIPT ENVIRONMENT_FILE` | answers connections for 45 s, without root |
 //! | `unit_user UNIT`, `unit_command UNIT`, `unit_program UNIT` | from its file: the user, the main command, and the last argument of that |
 //! | `unit_schedule TIMER`, `unit_precedes UNIT` | from its file: the calendar expression; the unit that it starts before |
+//! | `has_unit UNIT`, `has_unit_or_mask UNIT` | whether it has a file. The second one also counts a link that masks it |
+//! | `unit_is_managed UNIT`, `services_mention TEXT` | whether the provider wrote its file; whether a service of the provider has this text |
+//! | `unit_path UNIT`, `units_named PATTERN…` | prints the path of its file; the names of the files that match |
+//! | `tell_unit KEY UNIT`, `unit_remove UNIT…` | answers with its file; deletes its file |
+//! | `timer_forget TIMER` | forgets when it ran last |
+//! | `runs_systemd` | for k3s, which the provider runs only with systemd |
 //! | `schedule_fault EXPRESSION` | prints why a timer can't use it, or nothing |
 //! | `sandbox_omits` | sets `omitted` to the settings of the sandbox that the machine lacks. Fails if it can't tell |
 
+pub mod by_hand;
+pub mod calendar;
 pub mod sandbox;
 pub mod unit;
 
@@ -38,14 +46,6 @@ const HAS_OPENRC: &str = "tpe:openrc";
 /// The shell function `service_state UNIT`, for scripts that a server runs by itself.
 pub const SERVICE_STATE: &str = "service_state() { if [ -d /run/etcd-services ]; then /bin/sh /etc/etcd-services state \"$1\"; \
     else systemctl is-active \"$1\" || true; fi; }\n";
-
-/// The command with which a user stops these units for good. The init system of a server that was not reached is unknown.
-pub fn retire_by_hand(units: &[String]) -> String {
-    format!(
-        "systemctl disable --now {0} || for u in {0}; do u=${{u%.service}}; rc-service $u stop && rc-update del $u && rm /etc/init.d/$u; done",
-        units.join(" ")
-    )
-}
 
 /// The units filter system calls by the group `@system-service`, which came with this version (systemd's NEWS).
 const OLDEST_SYSTEMD: u32 = 239;

@@ -95,6 +95,7 @@ service_log() { rc_log "$1" | sed '/^-- /d' | tail -n "$2"; }
 service_output() { service_log "$1" $(($2 * 2)) | sed '/ ended with status [0-9]*$/d' | tail -n "$2"; }
 service_log_since() { rc_log_after "$1" until $(($(date +%s) - $2)); }
 service_log_of_start() { rc_log_after "$1" started 99999999999 | tail -n "$2"; }
+timer_forget() { :; }
 schedule_fault() {
   case $1 in *' UTC') ;; *' '[A-Za-z]*) [ -f "/usr/share/zoneinfo/${1##* }" ] || { echo "it has no time zone ${1##* }"; return 0; } ;; esac
   calendar_due "$1" "$(date +%s)" $(($(date +%s) + 29 * 366 * 86400)) || echo "$1 never comes"

@@ -24,6 +24,7 @@ service_log() { journal -u "$1" -n "$2"; }
 service_output() { journal _SYSTEMD_UNIT="$1" -n "$2"; }
 service_log_since() { journal -u "$1" --since "-$2s"; }
 service_log_of_start() { journal _SYSTEMD_INVOCATION_ID="$(service_value InvocationID "$1" 2>/dev/null)" -n "$2"; }
+timer_forget() { rm_stale "/var/lib/systemd/timers/stamp-$1"; }
 schedule_fault() {
   if ! command -v systemd-analyze >/dev/null 2>&1; then return 0; fi
   init_said=$(systemd-analyze calendar "$1" 2>&1) || echo "its systemd says: $(printf '%s\n' "$init_said" | tail -n 1)"

@@ -10,6 +10,7 @@ use super::preflight;
 use super::restoring::{Restoring, unusable};
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away::{self, Further};
+use crate::host::by_hand;
 use crate::membership::whereabouts::Misplaced;
 use crate::membership::{founding, vacating};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -182,10 +183,11 @@ fn vacating(
         } else {
             String::new()
         };
+        let program = by_hand::arguments_after("run", &format!("etcd-{cluster}.service"));
         let _ = write!(
             detail,
             "\n2. Remove the member of {name} by hand. Run as root on {other}:\n  \
-             $(dirname $(sed -n 's/^ExecStart=.* run //p' /etc/systemd/system/etcd-{cluster}.service))/etcdctl --endpoints={scheme}://{endpoint}{certificates} \
+             $(dirname $({program}))/etcdctl --endpoints={scheme}://{endpoint}{certificates} \
              member remove {id:x}\nThen apply again: what is left of the member on {name} is stopped, and its data is kept there."
         );
     } else {

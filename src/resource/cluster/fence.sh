@@ -5,7 +5,7 @@ unit=etcd-$cluster.service
 data=$(config_value data-dir "$etc/etcd.yaml")
 data=${data:-/var/lib/etcd/$cluster}
 user=$(unit_user "$unit")
-if [ -f "/etc/systemd/system/$unit" ]; then
+if has_unit "$unit"; then
   service_disable "$unit"
   service_do stop "$unit"
   service_reset "$unit"

@@ -25,7 +25,7 @@ if [ -f "$etc/binary" ]; then remove_k3s "$cluster" "$stamp" "$mode"; fi
 unit=etcd-k3s-$cluster
 service_retire "$unit-check.timer" "$unit.service"
 service_do stop "$unit-check.service" 2>/dev/null || true
-rm -f "/etc/systemd/system/$unit.service" "/etc/systemd/system/$unit-check.service" "/etc/systemd/system/$unit-check.timer"
+unit_remove "$unit.service" "$unit-check.service" "$unit-check.timer"
 services_reload
 service_reset "$unit.service" "$unit-check.service"
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 
 use super::{Decoded, FOUNDED, K3sClusterResource, decoded};
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{MOUNTS, Script};
+use crate::host::{MOUNTS, Script, by_hand};
 use crate::membership::k3s::Data;
 use crate::membership::vacating::VacatingRefusal;
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
@@ -182,9 +182,10 @@ impl K3sClusterResource {
         });
         let running: Vec<String> = running.map(|(name, _)| name).collect();
         let detail = format!(
-            "{service} runs on {}. Without the translation it would lose its peers. Nothing was changed. Run `systemctl disable --now {service}` there, \
+            "{service} runs on {}. Without the translation it would lose its peers. Nothing was changed. Run `{}` there, \
              and repeat the command.",
-            running.join(", ")
+            running.join(", "),
+            by_hand::disable(service)
         );
         (!running.is_empty())
             .then(|| Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service()))

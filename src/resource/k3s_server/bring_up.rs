@@ -9,7 +9,7 @@ use super::errors::BringUpError;
 use super::install::{self, Installed, Program};
 use super::model::K3sServerModel;
 use super::shared_options::place;
-use crate::host::{Host, Secret};
+use crate::host::{Host, Secret, by_hand};
 use crate::membership::k3s::{K3sRefusal, NotNow};
 use crate::membership::member::MemberRefusal;
 use crate::membership::quorum;
@@ -190,7 +190,8 @@ fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
     match *refusal {
         MemberRefusal::NoQuorum => format!(
             "no server of the cluster answers as one whose etcd has a leader. Bring back {names} first. If only this change can bring the cluster \
-             back, run `systemctl stop k3s` on this server. Then apply again"
+             back, run `{}` on this server. Then apply again",
+            by_hand::stop("k3s")
         ),
         MemberRefusal::NoCluster => format!(
             "no server of the cluster answers as one whose etcd has a leader, so there is nothing to join. Bring back {names} first"

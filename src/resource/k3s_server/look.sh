@@ -1,7 +1,7 @@
 # Observes k3s on the server. Needs shared/k3s/program.sh, place.sh, wal/has_log.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
 etc=/etc/etcd-k3s/$cluster
 tell_file configuration /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml
-tell_file unit /etc/systemd/system/k3s.service
+tell_unit unit k3s.service
 tell_file guard "$etc/guard"
 tell_file kubeconfig /etc/rancher/k3s/k3s.yaml
 tell_file join-token /var/lib/rancher/k3s/server/token
@@ -19,7 +19,7 @@ if [ ! -f "$etc/external" ]; then
   if [ -n "$log" ]; then tell log-head "$(head -c "$head" "$log" | od -An -v -tx1 | tr -d ' \n')"; fi
 fi
 if [ -f "$etc/resting" ]; then tell resting yes; fi
-if [ -f /etc/systemd/system/k3s.service ]; then service_values ActiveState,NRestarts k3s.service | tell_pairs ''; fi
+if has_unit k3s.service; then service_values ActiveState,NRestarts k3s.service | tell_pairs ''; fi
 wanted=$(place_of "$wanted")
 if [ -n "$wanted" ] && [ -x "$wanted" ]; then
   loose=$(others_write "$wanted")

@@ -5,6 +5,7 @@ use super::model::MemberModel;
 use super::wanted::WantedError;
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away::{self, Further};
+use crate::host::by_hand;
 use crate::membership::health::Remark;
 use crate::membership::member::MemberRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -115,7 +116,8 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
             })
         }
         MemberRefusal::Unlisted | MemberRefusal::NoQuorum => {
-            format!("\nTo stop the service, run there as root:\n\n  systemctl stop etcd-{cluster}")
+            let command = by_hand::stop(&format!("etcd-{cluster}"));
+            format!("\nTo stop the service, run there as root:\n\n  {command}")
         }
         _ => String::new(),
     }

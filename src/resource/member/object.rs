@@ -4,6 +4,7 @@ use super::bring_up::BringUp;
 use super::model::MemberModel;
 use super::{Decoded, MemberResource, READ};
 use crate::etcd::api::Status;
+use crate::host::by_hand;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -75,7 +76,8 @@ impl MemberResource {
             Err(error) => {
                 let detail = format!(
                     "Its server is gone for good, as `recovery` says, so it was only removed from the state. If the machine comes back, its member \
-                     can't join the new cluster {cluster}. Run `systemctl disable --now etcd-{cluster}` there. {error}"
+                     can't join the new cluster {cluster}. Run `{}` there. {error}",
+                    by_hand::disable(&format!("etcd-{cluster}"))
                 );
                 Diagnostic::warning(format!("Member {name} was forgotten"), detail)
                     .at(MEMBER.server())

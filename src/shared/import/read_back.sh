@@ -7,14 +7,14 @@ tell_file config "$etc/etcd.yaml"
 tell_file founding "$etc/founding.yaml"
 tell_file peer-ca "$etc/pki/peer-ca.crt"
 tell_file client-ca "$etc/pki/client-ca.crt"
-timer=/etc/systemd/system/etcd-snapshot@$cluster.timer
-if [ -f "$timer" ] && [ -f "$etc/scheduled-snapshot" ]; then
-  tell snapshots.schedule "$(unit_schedule "${timer##*/}")"
+timer=etcd-snapshot@$cluster.timer
+if has_unit "$timer" && [ -f "$etc/scheduled-snapshot" ]; then
+  tell snapshots.schedule "$(unit_schedule "$timer")"
   for key in keep directory; do tell snapshots.$key "$(sed -n "s/^$key=//p" "$etc/scheduled-snapshot" | head -n 1)"; done
 fi
-unit=/etc/systemd/system/etcd-$cluster.service
-if [ -f "$unit" ]; then
-  binary=$(unit_command "${unit##*/}" | sed -n 's/.* run //p')
+unit=etcd-$cluster.service
+if has_unit "$unit"; then
+  binary=$(unit_command "$unit" | sed -n 's/.* run //p')
   tell binary "$binary"
   tell version "$(version_of "$binary")"
 fi

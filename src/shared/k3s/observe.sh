@@ -24,14 +24,13 @@ if [ -n "$data" ]; then tell data "$data"; fi
 for aside in /var/lib/rancher/k3s.removed-* /var/lib/rancher/k3s/k3s.removed-*; do
   if [ -d "$aside" ]; then tell_each aside "$aside"; fi
 done
-unit=/etc/systemd/system/k3s.service
-if [ -f "$unit" ] && ! grep -q 'Managed by Terraform' "$unit"; then tell foreign "$unit"; fi
-if ! [ -f "$unit" ] && [ -f /etc/systemd/system/k3s-agent.service ]; then tell foreign /etc/systemd/system/k3s-agent.service; fi
-if [ -f "$unit" ] || service_runs k3s.service; then
+if has_unit k3s.service && ! unit_is_managed k3s.service; then tell foreign "$(unit_path k3s.service)"; fi
+if ! has_unit k3s.service && has_unit k3s-agent.service; then tell foreign "$(unit_path k3s-agent.service)"; fi
+if has_unit k3s.service || service_runs k3s.service; then
   service_values ActiveState,SubState,MainPID k3s.service | tell_pairs unit-
 fi
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
-[ -d /run/systemd/system ] || tell_each lacks systemd
+runs_systemd || tell_each lacks systemd
 command -v nft >/dev/null 2>&1 || tell_each lacks nft
 command -v ip >/dev/null 2>&1 || tell_each lacks ip
 if command -v nft >/dev/null 2>&1 && ! why=$(printf 'table ip etcd_k3s_try {\n chain try { type nat hook output priority -110; policy accept; ip daddr 192.0.2.1 tcp dport { 2379, 2380 } dnat to 192.0.2.2; }\n}\n' | nft -c -f - 2>&1); then

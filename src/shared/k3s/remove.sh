@@ -1,7 +1,7 @@
 # Needs host/mounts.sh.
 # stop_k3s: stops the server, with everything that it runs.
 stop_k3s() {
-  if [ -f /etc/systemd/system/k3s.service ]; then
+  if has_unit k3s.service; then
     service_disable k3s.service
     service_do stop k3s.service 2>/dev/null || true
     # Its containers outlive it (KillMode=process).
@@ -58,8 +58,8 @@ remove_k3s() {
   if [ "$3" = delete_data ]; then doomed="$doomed /var/lib/rancher/k3s /var/lib/kubelet"; fi
   # shellcheck disable=SC2086 # a list
   if ! nothing_mounted_below $doomed; then exit 0; fi
-  if [ -f /etc/systemd/system/k3s.service ] && grep -q 'Managed by Terraform' /etc/systemd/system/k3s.service; then
-    rm -f /etc/systemd/system/k3s.service
+  if has_unit k3s.service && unit_is_managed k3s.service; then
+    unit_remove k3s.service
     services_reload
   fi
   for link in cni0 flannel.1 flannel-wg flannel-v6.1 flannel-wg-v6 kube-ipvs0; do

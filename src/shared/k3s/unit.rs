@@ -5,7 +5,7 @@ use crate::etcd::unit::REFUSED_STATUS;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::sandbox::{Sandbox, Writes};
 use crate::host::unit::{FIREWALLS, FOLDER, NETWORK, Restart, Started, Unit, unit_path};
-use crate::host::{FileSpec, PRIVILEGE};
+use crate::host::{FileSpec, PRIVILEGE, by_hand};
 use crate::topology::translation::table_name;
 use crate::topology::{ClusterName, ServerName, Translation};
 
@@ -80,9 +80,11 @@ pub fn put_away(cluster: &str) -> String {
     let table = ClusterName::parse(cluster)
         .map(|name| table_name(&name))
         .unwrap_or_default();
+    let stop = by_hand::disable(&format!("k3s {unit}-check.timer {unit}"));
     format!(
-        "systemctl disable --now k3s {unit}-check.timer {unit}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
-         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.token; systemctl daemon-reload && nft delete table ip {table}"
+        "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
+         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.token; {} && nft delete table ip {table}",
+        by_hand::RELOAD
     )
 }
 

@@ -3,12 +3,11 @@ drop_links() {
   links_of=$1
   shift
   dropped=
-  for link_file in /etc/systemd/system/etcd-link*@"$links_of.service" /etc/systemd/system/etcd-reach-*@"$links_of.service"; do
-    link_unit=${link_file##*/}
+  for link_unit in $(units_named "etcd-link*@$links_of.service" "etcd-reach-*@$links_of.service"); do
     case " $* " in *" $link_unit "*) continue ;; esac
-    [ -f "$link_file" ] || continue
+    has_unit "$link_unit" || continue
     service_retire "$link_unit"
-    rm -f "$link_file"
+    unit_remove "$link_unit"
     service_reset "$link_unit"
     dropped=yes
   done
@@ -18,13 +17,12 @@ drop_links() {
 forget_links() {
   if [ ! -d "/etc/etcd-links/$1" ]; then return 0; fi
   ending=
-  for link_file in /etc/systemd/system/etcd-link-*@"$1.service"; do
+  for link_unit in $(units_named "etcd-link-*@$1.service"); do
     # It leads to the SSH server here, so this connection may go by it: it is ended a second later.
-    if grep -qs '^ExecStart=.* keep .* .' "$link_file"; then
-      ending="$ending ${link_file##*/}"
-      service_disable "${link_file##*/}"
-      rm -f "$link_file"
-    fi
+    case $(unit_command "$link_unit") in *' keep '*' '?*) ;; *) continue ;; esac
+    ending="$ending $link_unit"
+    service_disable "$link_unit"
+    unit_remove "$link_unit"
   done
   drop_links "$1"
   delete_trees "/etc/etcd-links/$1"

@@ -12,7 +12,7 @@ use super::down::{Standing, lines, who_is_down};
 use super::etcd_client::EtcdClient;
 use super::log;
 use crate::etcd::api::{Api, Member, Status};
-use crate::host::Host;
+use crate::host::{Host, by_hand};
 use crate::membership::damage::{Damage, Remedy};
 use crate::membership::quorum;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -88,12 +88,13 @@ impl Kind {
         }
     }
 
-    fn full_database(self) -> &'static str {
+    fn full_database(self) -> String {
         match self {
-            Self::Etcd => "see the guide on a full database.",
-            Self::K3s => {
-                "k3s makes room and disarms the alarm when it starts. Run `systemctl restart k3s` on one server after the other."
-            }
+            Self::Etcd => "see the guide on a full database.".to_owned(),
+            Self::K3s => format!(
+                "k3s makes room and disarms the alarm when it starts. Run `{}` on one server after the other.",
+                by_hand::restart("k3s")
+            ),
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::etcd::layout::Layout;
 use crate::etcd::program;
 use crate::etcd::version::Version;
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{Host, Output, PRIVILEGE, RunError, Script};
+use crate::host::{Host, Output, PRIVILEGE, RunError, Script, by_hand};
 use crate::shared::model::server::ServerModel;
 use crate::shared::schema::server::SERVER;
 use crate::topology::ClusterName;
@@ -127,8 +127,9 @@ impl Sight {
         if !self.ours && !self.tied.is_empty() {
             obstacles.push(format!(
                 "{service} can't be stopped alone: systemd would stop {} with it, or start it again. See RequiredBy, BoundBy, ConsistsOf and \
-                 TriggeredBy in `systemctl show {service}`. Untie them first, for example with Wants in place of Requires",
-                self.tied.join(", ")
+                 TriggeredBy in `{}`. Untie them first, for example with Wants in place of Requires",
+                self.tied.join(", "),
+                by_hand::show(service)
             ));
         }
         if obstacles.is_empty() {

@@ -1,7 +1,7 @@
 # await_start UNIT ETC DATA: waits while the member's first start is under way. Such a start has consumed its permit and has no
 # write-ahead log yet, since etcd asks its peers before, up to a second each: neither what it was nor what it will be. Needs has_log.
 await_start() {
-  if [ ! -f "/etc/systemd/system/$1" ]; then return 0; fi
+  if ! has_unit "$1"; then return 0; fi
   tries=0
   while [ $tries -lt 200 ]; do
     if has_log "$3"; then return 0; fi

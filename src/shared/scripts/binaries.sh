@@ -4,5 +4,5 @@ binaries_of() {
 }
 # remove_unused FOLDER: removes such a folder when no unit needs it.
 remove_unused() {
-  if [ -n "$1" ] && ! grep -qs " $1/etcd" /etc/systemd/system/etcd-*.service; then rm -rf "$1"; fi
+  if [ -n "$1" ] && ! services_mention " $1/etcd"; then rm -rf "$1"; fi
 }

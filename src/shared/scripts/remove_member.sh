@@ -15,7 +15,7 @@ rest_member() {
   unit=etcd-$1.service
   [ -d "$etc" ] || return 0
   rest_snapshots "$1"
-  if [ -f "/etc/systemd/system/$unit" ]; then
+  if has_unit "$unit"; then
     service_disable "$unit"
     service_begin stop "$unit"
     tries=0
@@ -61,10 +61,10 @@ forget_names() {
 }
 # stop_names CLUSTER: the same, and the copy stays for a member that comes.
 stop_names() {
-  if [ -e "/etc/systemd/system/etcd-hosts@$1.path" ] || [ -e "/etc/systemd/system/etcd-hosts@$1.service" ]; then
+  if has_unit_or_mask "etcd-hosts@$1.path" || has_unit_or_mask "etcd-hosts@$1.service"; then
     service_retire "etcd-hosts@$1.path"
     service_do stop "etcd-hosts@$1.service" 2>/dev/null || true
-    rm -f "/etc/systemd/system/etcd-hosts@$1.path" "/etc/systemd/system/etcd-hosts@$1.service"
+    unit_remove "etcd-hosts@$1.path" "etcd-hosts@$1.service"
     services_reload
     service_reset "etcd-hosts@$1.path" "etcd-hosts@$1.service"
   fi
@@ -95,19 +95,18 @@ delete_data() {
 remove_member() {
   etc=/etc/etcd/$1
   unit=etcd-$1.service
-  unit_file=/etc/systemd/system/$unit
   if ! nothing_mounted_in "$1" "$3"; then exit 0; fi
   account=
   binaries=
   remove_snapshots "$1" "$3"
   stop_names "$1"
   data=$(config_value data-dir "$etc/etcd.yaml")
-  if [ -f "$unit_file" ]; then
+  if has_unit "$unit"; then
     account=$(unit_user "$unit")
     binaries=$(binaries_of "$unit")
     service_disable "$unit"
     service_do stop "$unit"
-    rm -f "$unit_file"
+    unit_remove "$unit"
     services_reload
     service_reset "$unit"
   fi

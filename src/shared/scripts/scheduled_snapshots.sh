@@ -1,7 +1,7 @@
 # The files and units of scheduled snapshots (`etcd/scheduled.rs`). Safe to repeat, also if there are none. Needs etcd/snapshot/name.sh.
 # rest_snapshots CLUSTER: takes none any more until the member is brought up again.
 rest_snapshots() {
-  if [ -f "/etc/systemd/system/etcd-snapshot@$1.timer" ]; then
+  if has_unit "etcd-snapshot@$1.timer"; then
     service_retire "etcd-snapshot@$1.timer"
   fi
 }
@@ -23,7 +23,7 @@ claim_folder() {
 }
 # stop_copying CLUSTER: ends an upload, which has the settings from its start.
 stop_copying() {
-  if [ -f "/etc/systemd/system/etcd-snapshot-copy@$1.service" ]; then
+  if has_unit "etcd-snapshot-copy@$1.service"; then
     service_do stop "etcd-snapshot-copy@$1.service" 2>/dev/null || true
     service_reset "etcd-snapshot-copy@$1.service"
   fi
@@ -33,17 +33,16 @@ remove_snapshots() {
   taker=/etc/etcd/$1/scheduled-snapshot
   places=/var/lib/etcd-snapshots/$1
   if [ -f "$taker" ]; then places="$places $(sed -n 's/^directory=//p' "$taker" | head -n 1)"; fi
-  units="/etc/systemd/system/etcd-snapshot@$1.timer /etc/systemd/system/etcd-snapshot@$1.service"
-  # shellcheck disable=SC2086 # a list
-  if [ -n "$(ls $units 2>/dev/null)" ]; then
+  if [ -n "$(units_named "etcd-snapshot@$1.timer" "etcd-snapshot@$1.service")" ]; then
     service_retire "etcd-snapshot@$1.timer"
     service_do stop "etcd-snapshot@$1.service" 2>/dev/null || true
     stop_copying "$1"
-    rm -f $units "/etc/systemd/system/etcd-snapshot-copy@$1.service"
+    unit_remove "etcd-snapshot@$1.timer" "etcd-snapshot@$1.service" "etcd-snapshot-copy@$1.service"
     services_reload
     service_reset "etcd-snapshot@$1.timer" "etcd-snapshot@$1.service"
   fi
-  rm -f "$taker" "/etc/etcd/$1/s3-copy" "/etc/etcd/$1/s3-secret-key" "/etc/etcd/$1/s3-ca.crt" "/var/lib/systemd/timers/stamp-etcd-snapshot@$1.timer"
+  rm -f "$taker" "/etc/etcd/$1/s3-copy" "/etc/etcd/$1/s3-secret-key" "/etc/etcd/$1/s3-ca.crt"
+  timer_forget "etcd-snapshot@$1.timer"
   for place in $places; do
     if ! has_folder "$1" "$place"; then continue; fi
     rm -f "$place/.$1.scheduled.partial"* "$place/.$1.server" "$place/.$1.newest" "$place/.$1.copying"* "$place/.$1.copied" "$place/.$1.uncopied" \

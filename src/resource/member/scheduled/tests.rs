@@ -72,8 +72,9 @@ fn a_folder_belongs_to_one_server() {
         let functions = include_str!("../../../shared/scripts/scheduled_snapshots.sh")
             .replace("/etc/etcd", &etc.display().to_string());
         let text = format!(
-            "set -eu; service_do() {{ :; }}\n{}\n{}{functions}{call}",
+            "set -eu; service_do() {{ :; }}; timer_forget() {{ :; }}\n{}\n{}{}{functions}{call}",
             include_str!("../../../host/files.sh"),
+            include_str!("../../../host/init/units.sh"),
             crate::etcd::snapshot::name::SCRIPT
         );
         let output = std::process::Command::new("sh")

@@ -1,0 +1,40 @@
+//! Commands that messages tell a user to run on a server. PURE.
+
+use super::unit::unit_path;
+
+/// Has systemd read its unit files again.
+pub const RELOAD: &str = "systemctl daemon-reload";
+
+/// The service starts again at the next boot.
+pub fn stop(unit: &str) -> String {
+    format!("systemctl stop {unit}")
+}
+
+/// Also starts a service that does not run.
+pub fn restart(unit: &str) -> String {
+    format!("systemctl restart {unit}")
+}
+
+/// Prints the properties of a unit.
+pub fn show(unit: &str) -> String {
+    format!("systemctl show {unit}")
+}
+
+/// Stops units for good, with systemd. Spaces separate their names.
+pub fn disable(units: &str) -> String {
+    format!("systemctl disable --now {units}")
+}
+
+/// Stops units for good, with systemd or OpenRC. The init system of a server that was not reached is unknown.
+pub fn retire(units: &[String]) -> String {
+    let units = units.join(" ");
+    format!(
+        "{} || for u in {units}; do u=${{u%.service}}; rc-service $u stop && rc-update del $u && rm /etc/init.d/$u; done",
+        disable(&units)
+    )
+}
+
+/// Prints the part of a service's main command that follows this argument.
+pub fn arguments_after(argument: &str, unit: &str) -> String {
+    format!("sed -n 's/^ExecStart=.* {argument} //p' {}", unit_path(unit))
+}
