@@ -171,8 +171,24 @@ fn settings_are_read_by_one_function() {
             .iter()
             .any(|key| line.contains(key))
     });
-    only_in("use etcd/config/value.sh", &["etcd/config/value.sh"], |line| {
-        line.contains(": *//p")
+    only_in("use etcd/config/value.sh", &[], |line| line.contains(": *//p"));
+    // The supervisor of OpenRC is a file on the servers.
+    let allowed = ["host/files.sh", "host/init/openrc/state.sh"];
+    only_in("use file_setting", &allowed, |line| {
+        line.contains("=//p") && line.contains("| head -n 1")
+    });
+}
+
+/// `old_entries.sh` reads the entries of the log. `foreign.rs` names its folder in a message.
+#[test]
+fn one_function_says_whether_a_member_has_data() {
+    let allowed = [
+        "etcd/wal/has_log.sh",
+        "resource/member/old_entries.sh",
+        "etcd/foreign.rs",
+    ];
+    only_in("use has_log", &allowed, |line| {
+        line.contains("member/wal") || line.contains("*.wal")
     });
 }
 

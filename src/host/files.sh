@@ -56,3 +56,5 @@ put_failed() {
 write_text() {
   { put_text "$1.$$.new" "$2" && mv -fT "$1.$$.new" "$1"; } || put_failed "$1.$$.new"
 }
+# file_setting KEY FILE: the value of the first line `KEY=value` in such a file.
+file_setting() { sed -n "s/^$1=//p" "$2" | head -n 1; }

@@ -30,6 +30,7 @@
 pub mod by_hand;
 pub mod calendar;
 pub mod sandbox;
+pub(super) mod state;
 pub mod unit;
 
 use std::sync::LazyLock;

@@ -55,6 +55,7 @@ pub use facts::{CloudInit, Facts};
 pub use files::{Contents, FileSpec};
 pub use hosts::{ConnectOptions, Host, Hosts, Tunnel};
 pub use identity::Identity;
+pub use init::state::ServiceState;
 pub use init::{InitSystem, SERVICE_STATE};
 pub use init::{by_hand, calendar, sandbox, unit};
 pub use known_hosts::HostKey;

@@ -52,7 +52,7 @@ service_log_since "$unit" "$seconds" | grep 'rejected connection' | grep -v -e '
 # Snapshots that it takes by itself: all, and why the last run came to nothing.
 script=/etc/etcd/$cluster/scheduled-snapshot
 if [ -f "$script" ]; then
-  directory=$(sed -n 's/^directory=//p' "$script" | head -n 1)
+  directory=$(file_setting directory "$script")
   tell snapshots.directory "$directory"
   # The provider reads the names, and skips other files.
   stat -c '%s %n' "$directory/$cluster"-*.db 2>/dev/null | tell_lines snapshot

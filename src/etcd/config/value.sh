@@ -1,2 +1,17 @@
-# config_value KEY FILE: a value in a configuration that the provider wrote. Prints nothing if the key or the file is missing.
-config_value() { if [ -f "$2" ]; then sed -n "s/^$1: *//p" "$2" | head -n 1 | tr -d "\"'"; fi; }
+# config_read KEY FILE: sets `configured` to a value in a configuration that the provider wrote, without quotes. It is empty if the key or the file is
+# missing. Starts no process: that is slow on a small server.
+config_read() {
+  configured=
+  if [ ! -f "$2" ]; then return 0; fi
+  while IFS= read -r config_line || [ -n "$config_line" ]; do
+    case $config_line in "$1":*) configured=${config_line#"$1":}; break ;; esac
+  done <"$2" || true
+  configured=${configured#"${configured%%[! ]*}"}
+  while :; do
+    case $configured in *[\"\']*) configured=${configured%%[\"\']*}${configured#*[\"\']} ;; *) break ;; esac
+  done
+}
+# config_value KEY FILE: prints that value.
+config_value() { config_read "$1" "$2"; printf '%s\n' "$configured"; }
+# locate_data CLUSTER: sets `data` to the data directory of its member. Without a configuration, that is the usual one.
+locate_data() { config_read data-dir "/etc/etcd/$1/etcd.yaml"; data=${configured:-/var/lib/etcd/$1}; }

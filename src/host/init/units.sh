@@ -1,5 +1,5 @@
 # The functions of host/init.rs for unit files. They are the same for all init systems. Those that read a file print nothing if it is missing.
-unit_setting() { sed -n "s/^$1=//p" "/etc/systemd/system/$2" 2>/dev/null | head -n 1; }
+unit_setting() { file_setting "$1" "/etc/systemd/system/$2" 2>/dev/null; }
 unit_user() { unit_setting User "$1"; }
 unit_command() { unit_setting ExecStart "$1"; }
 unit_program() { init_command=$(unit_command "$1"); case $init_command in *' '*) printf '%s\n' "${init_command##* }" ;; esac; }

@@ -2,8 +2,7 @@
 # cluster, stamp. Needs host/privilege.sh.
 etc=/etc/etcd/$cluster
 unit=etcd-$cluster.service
-data=$(config_value data-dir "$etc/etcd.yaml")
-data=${data:-/var/lib/etcd/$cluster}
+locate_data "$cluster"
 user=$(unit_user "$unit")
 if has_unit "$unit"; then
   service_disable "$unit"

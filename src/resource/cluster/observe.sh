@@ -1,8 +1,7 @@
 # What this server holds of the cluster. Changes nothing. Given: cluster, ports.
 tell date_first "$(date +%s.%N)"
 etc=/etc/etcd/$cluster
-data=$(config_value data-dir "$etc/etcd.yaml")
-data=${data:-/var/lib/etcd/$cluster}
+locate_data "$cluster"
 await_start "etcd-$cluster.service" "$etc" "$data"
 if [ -f "$etc/token" ]; then tell token "$(cat "$etc/token")"; fi
 if [ -f "$etc/founding-permit" ]; then tell permit "$(sed -n 2p "$etc/founding-permit")"; fi

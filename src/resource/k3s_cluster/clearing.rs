@@ -8,7 +8,7 @@ use async_trait::async_trait;
 
 use super::{Decoded, FOUNDED, K3sClusterResource, decoded};
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{MOUNTS, Script, by_hand};
+use crate::host::{MOUNTS, Script, ServiceState, by_hand};
 use crate::membership::k3s::Data;
 use crate::membership::vacating::VacatingRefusal;
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
@@ -167,7 +167,7 @@ impl K3sClusterResource {
         }
         let script = &Script::new("looking for the service on the translation")
             .set("unit", service)
-            .line("tell state \"$(service_value ActiveState \"$unit\")\"");
+            .line("tell ActiveState \"$(service_value ActiveState \"$unit\")\"");
         let asked = on_each(
             &self.connections,
             &cluster.servers,
@@ -176,10 +176,9 @@ impl K3sClusterResource {
             |_, host| async move { host.run_checked(script).await },
         )
         .await;
-        let running = asked.into_iter().filter(|(_, seen)| {
-            seen.as_ref()
-                .is_ok_and(|seen| !matches!(seen.value("state"), Some("inactive" | "failed")))
-        });
+        let running = asked
+            .into_iter()
+            .filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| !ServiceState::of(seen, "").is_stopped()));
         let running: Vec<String> = running.map(|(name, _)| name).collect();
         let detail = format!(
             "{service} runs on {}. Without the translation it would lose its peers. Nothing was changed. Run `{}` there, \

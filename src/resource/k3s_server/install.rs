@@ -10,9 +10,11 @@ use super::model::{CONFIGURATION, Install, K3sServerModel, TOKEN, installed_at};
 use crate::etcd::certificates::ended;
 use crate::etcd::{program, wal};
 use crate::host::shell::quote;
-use crate::host::{DOWNLOAD, FileSpec, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, Upload};
+use crate::host::{
+    DOWNLOAD, FileSpec, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState, Upload,
+};
 use crate::membership::incarnation::Incarnation;
-use crate::shared::k3s::{DATA, TRUST, directory, unit};
+use crate::shared::k3s::{DATA, PROBES, TRUST, directory, unit};
 
 const PLACE_OF: &str = include_str!("place.sh");
 
@@ -117,6 +119,7 @@ pub(super) async fn look(host: &Host, server: &K3sServerModel, wanted: &str) -> 
         .line(include_str!("../../shared/k3s/program.sh"))
         .line(wal::HAS_LOG)
         .line(TRUST)
+        .line(PROBES)
         .line(include_str!("look.sh"));
     Ok(installed(&host.run_checked(&script).await?))
 }
@@ -128,11 +131,12 @@ fn installed(output: &Output) -> Installed {
         ("clients", output.text("certificate-server")),
         ("k3s itself", output.text("certificate-client")),
     ];
+    let service = ServiceState::of(output, "");
     Installed {
         ended: ended(certificates, OffsetDateTime::now_utc()),
         has_data: output.value("log-head").is_some(),
         data_id: output.value("log-head").and_then(wal::member_id_of_hex),
-        configuration: text("configuration"),
+        configuration: text("options"),
         files: (text("unit"), text("guard")),
         binary: output.value("binary").map(str::to_owned),
         version: output.value("version").map(str::to_owned),
@@ -141,8 +145,8 @@ fn installed(output: &Output) -> Installed {
             .value("loose")
             .filter(|loose| !loose.is_empty())
             .map(str::to_owned),
-        active: output.value("ActiveState").map(str::to_owned),
-        ends_again: output.value("ActiveState") == Some("activating") && several_restarts(output),
+        active: service.name().map(str::to_owned),
+        ends_again: service.is_starting() && service.was_restarted_often(),
         object: output.value("object").and_then(Incarnation::parse),
         pending: output.value("pending").is_some(),
         node_password: output.value("node-password").is_some(),
@@ -160,11 +164,6 @@ pub(super) fn has_failed(output: &Output) -> bool {
         Some("active") => false,
         _ => restarts.is_some_and(|count| count >= 4),
     }
-}
-
-fn several_restarts(output: &Output) -> bool {
-    let times = output.value("NRestarts").and_then(|times| times.parse::<u32>().ok());
-    times.is_some_and(|times| times >= 3)
 }
 
 /// The checksum of a local program.

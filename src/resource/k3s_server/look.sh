@@ -1,24 +1,23 @@
-# Observes k3s on the server. Needs shared/k3s/program.sh, place.sh, wal/has_log.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
+# Observes k3s on the server. Needs shared/k3s/program.sh, shared/k3s/probes.sh, place.sh, wal/has_log.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
 etc=/etc/etcd-k3s/$cluster
-tell_file configuration /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml
+tell_options
 tell_unit unit k3s.service
 tell_file guard "$etc/guard"
 tell_file kubeconfig /etc/rancher/k3s/k3s.yaml
-tell_file join-token /var/lib/rancher/k3s/server/token
-if [ -f "$etc/binary" ]; then tell binary "$(sed 's|^/opt/terraform-etcd-k3s/|/usr/local/lib/etcd-k3s/|' "$etc/binary")"; fi
-if [ -f "$etc/object" ]; then tell object "$(head -c 200 "$etc/object")"; fi
+tell_join_token
+if [ -f "$etc/binary" ]; then tell binary "$(as_planned "$etc/binary")"; fi
+tell_start object "$etc/object"
 if [ -s /etc/rancher/node/password ]; then tell node-password yes; fi
 if [ -f "$etc/restart-pending" ] || trusts_former "$etc"; then tell pending yes; fi
 if [ ! -f "$etc/external" ]; then
   server=/var/lib/rancher/k3s/server
-  if [ -e "$server/db/etcd/tombstone" ]; then tell removed yes; fi
+  if was_removed; then tell removed yes; fi
   tell_file certificate-peer "$server/tls/etcd/peer-server-client.crt"
   tell_file certificate-server "$server/tls/etcd/server-client.crt"
   tell_file certificate-client "$server/tls/etcd/client.crt"
   log=$(log_of "$server/db/etcd")
   if [ -n "$log" ]; then tell log-head "$(head -c "$head" "$log" | od -An -v -tx1 | tr -d ' \n')"; fi
 fi
-if [ -f "$etc/resting" ]; then tell resting yes; fi
 if has_unit k3s.service; then service_values ActiveState,NRestarts k3s.service | tell_pairs ''; fi
 wanted=$(place_of "$wanted")
 if [ -n "$wanted" ] && [ -x "$wanted" ]; then

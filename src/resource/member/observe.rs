@@ -10,7 +10,7 @@ use crate::etcd::restoring::Order;
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_LOG};
 use crate::etcd::{restoring, scheduled};
-use crate::host::{Host, Output, PLACES, PRIVILEGE, RunError, Script};
+use crate::host::{Host, Output, PLACES, PRIVILEGE, RunError, Script, ServiceState};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::member::{Data, Service};
 use crate::plugin::path::Path;
@@ -19,8 +19,7 @@ use crate::shared::members::leaving::was_left_running;
 use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::ports;
 
-/// A process that systemd has started so often again, and that is so many seconds old, may end once more.
-const SEVERAL: f64 = 3.0;
+/// After several restarts, a process may end once more until it is so many seconds old.
 const YOUNG: f64 = 60.0;
 
 /// The observed state of the server.
@@ -110,16 +109,15 @@ pub struct Seen {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
     pid: String,
-    restarts: String,
+    restarts: u32,
 }
 
 impl Process {
     /// Reads systemd's properties of the process; `None` if there is no process.
     pub fn of(output: &Output) -> Option<Self> {
-        let text = |key: &str| output.value(key).map(str::to_owned);
         Some(Self {
-            pid: text("unit.MainPID").filter(|pid| pid != "0")?,
-            restarts: text("unit.NRestarts")?,
+            pid: unit(output).process()?.to_owned(),
+            restarts: unit(output).restarts()?,
         })
     }
 }
@@ -266,9 +264,10 @@ impl SeenScheduled {
         let wrong = obstacle("snapshots.schedule", MEMBER.snapshots().schedule().into())
             .or_else(|| obstacle("snapshots.directory", MEMBER.snapshots().directory().into()))
             .or_else(|| obstacle("snapshots.tools", MEMBER.snapshots().into()));
+        let timer = ServiceState::of(output, "timer.");
         Self {
-            active: output.value("timer.ActiveState") == Some("active"),
-            enabled: output.value("timer.UnitFileState") == Some("enabled"),
+            active: timer.is_active(),
+            enabled: timer.is_enabled(),
             directory: output.value("snapshots") == Some("there"),
             wrong,
         }
@@ -288,31 +287,33 @@ fn for_snapshots(script: Script, member: &MemberModel, layout: &Layout, look: Lo
         .set("reader", version.as_ref().map_or("etcdctl", restoring::tool))
 }
 
-fn number(output: &Output, key: &str) -> Option<f64> {
-    output.value(key).and_then(|text| text.parse().ok())
+fn unit(output: &Output) -> ServiceState<'_> {
+    ServiceState::of(output, "unit.")
 }
 
 /// Whether the member's process was started a moment ago.
 fn young(output: &Output) -> bool {
-    let started = number(output, "unit.ExecMainStartTimestampMonotonic").map(|micros| micros / 1e6);
-    let now = number(output, "uptime");
+    let started = unit(output).started_at();
+    let now = output.value("uptime").and_then(|text| text.parse::<f64>().ok());
     started.zip(now).is_some_and(|(started, now)| now - started < YOUNG)
 }
 
 /// Whether systemd starts the member's process again and again: it waits to do so, or it has done so several times and the process is young.
 fn ends_again(output: &Output) -> bool {
-    let several = number(output, "unit.NRestarts").is_some_and(|times| times >= SEVERAL);
-    several && (output.value("unit.SubState") == Some("auto-restart") || young(output))
+    unit(output).was_restarted_often() && (unit(output).waits_to_restart() || young(output))
 }
 
 /// Parses the output of the observing script.
 pub(super) fn seen(output: &Output) -> Seen {
     let text = |key: &str| output.value(key).map(str::to_owned);
     let decoded = |key: &str| output.text(key).map(str::to_owned);
-    let service = match (output.value("unit.ActiveState"), output.value("unit.MainPID")) {
-        (Some("active" | "activating" | "reloading"), Some(pid)) if pid != "0" => Service::Running,
-        (Some("failed"), _) => Service::Failed,
-        _ => Service::Stopped,
+    let (own, former) = (unit(output), ServiceState::of(output, "former."));
+    let service = if own.runs() {
+        Service::Running
+    } else if own.has_failed() {
+        Service::Failed
+    } else {
+        Service::Stopped
     };
     let names = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
     let sum = |key: &str| Some(Sha256Sum::parse(output.value(key)?).ok()?.as_str().to_owned());
@@ -332,19 +333,17 @@ pub(super) fn seen(output: &Output) -> Seen {
         ends_again: ends_again(output),
         young: young(output),
         process: Process::of(output),
-        // Under OpenRC a killed supervisor leaves the process running, and nothing would start it again.
-        restart_pending: output.value("restart-pending").is_some()
-            || output.value("unit.SubState") == Some("unsupervised"),
+        restart_pending: output.value("restart-pending").is_some() || own.is_unsupervised(),
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
         scheduled: SeenScheduled::of(output),
         adopting: output.value("adopting").is_some(),
-        foreign_service: (output.value("former.LoadState") == Some("loaded")).then(|| ForeignService {
-            runs: output.value("former.MainPID").is_some_and(|pid| pid != "0"),
+        foreign_service: former.is_loaded().then(|| ForeignService {
+            runs: former.process().is_some(),
         }),
         resting: output.value("resting").is_some(),
         left_running: output.value("object").is_some_and(was_left_running),
         elsewhere: text("elsewhere"),
-        enabled: output.value("unit.UnitFileState") == Some("enabled"),
+        enabled: own.is_enabled(),
         executable: text("executable"),
         replaced: output.value("replaced").is_some(),
         running: None,

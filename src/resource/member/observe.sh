@@ -4,8 +4,8 @@
 # Forks are dear on a small server, so loops do without them where they can.
 etc=/etc/etcd/$cluster
 await_start "$unit" "$etc" "$data"
-if [ -f "$etc/token" ]; then read -r line <"$etc/token" || true; tell token "$line"; fi
-if [ -f "$etc/object" ]; then read -r line <"$etc/object" || true; tell object "$line"; fi
+tell_first_line token "$etc/token"
+tell_first_line object "$etc/object"
 if [ -f "$etc/founding-permit" ]; then
   peers=
   { read -r line && read -r peers; } <"$etc/founding-permit" || true

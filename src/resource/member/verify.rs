@@ -10,6 +10,7 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::observe::{self, Look};
 use crate::etcd::api::{ApiError, Status};
+use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::metrics::active_peers;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{ClockOffset, Host, Output, PRIVILEGE, Script};
@@ -76,6 +77,7 @@ impl BringUp<'_> {
                 .set("unit", self.layout.unit_name())
                 .line(HAS_LOG)
                 .line(include_str!("../../shared/scripts/await_start.sh"))
+                .line(CONFIG_VALUE)
                 .line(include_str!("started.sh"));
             match timeout(STARTS, host.run_checked(&script)).await {
                 Ok(output) => Ok(output?.value("started").is_some()),

@@ -1,8 +1,8 @@
 # What this server knows of a cluster and of its member. Changes nothing. Given: cluster.
 etc=/etc/etcd/$cluster
-if [ -f "$etc/token" ]; then read -r line <"$etc/token" || true; tell token "$line"; fi
-if [ -f "$etc/object" ]; then read -r line <"$etc/object" || true; tell object "$line"; fi
-if [ -f "$etc/adopted-from" ]; then tell adopted-from "$(sed -n 's/^service=//p' "$etc/adopted-from" | head -n 1)"; fi
+tell_first_line token "$etc/token"
+tell_first_line object "$etc/object"
+if [ -f "$etc/adopted-from" ]; then tell adopted-from "$(file_setting service "$etc/adopted-from")"; fi
 tell_file config "$etc/etcd.yaml"
 tell_file founding "$etc/founding.yaml"
 tell_file peer-ca "$etc/pki/peer-ca.crt"
@@ -10,7 +10,7 @@ tell_file client-ca "$etc/pki/client-ca.crt"
 timer=etcd-snapshot@$cluster.timer
 if has_unit "$timer" && [ -f "$etc/scheduled-snapshot" ]; then
   tell snapshots.schedule "$(unit_schedule "$timer")"
-  for key in keep directory; do tell snapshots.$key "$(sed -n "s/^$key=//p" "$etc/scheduled-snapshot" | head -n 1)"; done
+  for key in keep directory; do tell snapshots.$key "$(file_setting "$key" "$etc/scheduled-snapshot")"; done
 fi
 unit=etcd-$cluster.service
 if has_unit "$unit"; then

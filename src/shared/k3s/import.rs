@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::model::POOL;
-use super::unit;
+use super::{PROBES, unit};
 use crate::etcd::yaml;
 use crate::host::{Script, Secret};
 use crate::membership::incarnation::Incarnation;
@@ -72,6 +72,7 @@ pub async fn find(connections: &Connections, given: &Given) -> Result<Found, Dia
     let servers = ask_all(connections, name, &given.servers, |host| async move {
         let script = Script::new("reading back what the server knows of the k3s cluster")
             .set("cluster", name)
+            .line(PROBES)
             .line(include_str!("import.sh"));
         let output = host.run_checked(&script).await?;
         let value = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);

@@ -19,3 +19,5 @@ pub fn directory(cluster: &str) -> String {
 
 /// The shell functions `datastore_authority` and `trusts_former FOLDER`.
 pub const TRUST: &str = include_str!("trust.sh");
+/// The shell functions `tell_options`, `tell_join_token`, `was_removed` and `as_planned [FILE]`.
+pub const PROBES: &str = include_str!("probes.sh");

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::PROBES;
 use super::model::K3sClusterModel;
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{Host, Output, RunError, Script, said};
+use crate::host::{Host, Output, RunError, Script, ServiceState, said};
 use crate::membership::k3s::{Data, Holding, Seen};
 use crate::membership::whereabouts::Machine;
 use crate::shared::members::leaving::was_left_running;
@@ -44,6 +45,7 @@ pub fn script(cluster: &K3sClusterModel) -> Script {
         .set("cluster", &cluster.name)
         .set("table", table.unwrap_or_default())
         .line(HAS_LOG)
+        .line(PROBES)
         .line(include_str!("observe.sh"))
         .line(whereabouts::SCRIPT)
 }
@@ -64,7 +66,6 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         (false, Some("removed")) => Data::Removed,
         (false, Some(other)) => Data::Other(other.to_owned()),
     };
-    let state = output.value("unit-ActiveState").unwrap_or("inactive");
     let rules = output.text("rules").filter(|_| output.value("in-force").is_some());
     Observation {
         holding: Holding {
@@ -73,7 +74,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
             permit: output.value("permit").is_some(),
             founded: output.value("founded").is_some_and(|id| id == cluster.id()),
             data,
-            runs: state != "inactive" && state != "failed",
+            runs: !ServiceState::of(output, "unit-").is_stopped(),
             foreign: output.value("foreign").map(str::to_owned),
             lacks: output
                 .values("lacks")

@@ -1,4 +1,4 @@
-# Observes a server for k3s. Needs wal/has_log.sh. Given: cluster, table.
+# Observes a server for k3s. Needs wal/has_log.sh and probes.sh. Given: cluster, table.
 etc=/etc/etcd-k3s/$cluster
 id=
 for file in /etc/etcd-k3s/*/id; do
@@ -9,17 +9,16 @@ if [ -n "$id" ]; then
   tell id "$id"
   tell name "${of##*/}"
 fi
-tell_file options /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml
+tell_options
 tell_file peer-authority /var/lib/rancher/k3s/server/tls/etcd/peer-ca.crt
 if [ -f "$etc/founding-permit" ]; then tell permit yes; fi
 if [ -f "$etc/resting" ]; then tell resting yes; fi
-if [ -f "$etc/object" ]; then tell object "$(head -c 200 "$etc/object")"; fi
+tell_start object "$etc/object"
 if [ -f "$etc/founded" ]; then tell founded "$(cat "$etc/founded")"; fi
 data=
 if [ -f /var/lib/rancher/k3s/server/db/state.db ]; then data=/var/lib/rancher/k3s/server/db/state.db; fi
 if has_log /var/lib/rancher/k3s/server/db/etcd; then data=etcd; fi
-# k3s' word that its member was removed: it puts the data away when it starts again.
-if [ -e /var/lib/rancher/k3s/server/db/etcd/tombstone ]; then data=removed; fi
+if was_removed; then data=removed; fi
 if [ -n "$data" ]; then tell data "$data"; fi
 for aside in /var/lib/rancher/k3s.removed-* /var/lib/rancher/k3s/k3s.removed-*; do
   if [ -d "$aside" ]; then tell_each aside "$aside"; fi

@@ -1,7 +1,7 @@
 # What runs a member, its own service or the one before this provider. Changes nothing. Given: cluster, former. Needs host/privilege.sh,
 # etcd/program.sh and process_file.sh.
 etc=/etc/etcd/$cluster
-if [ -f "$etc/token" ]; then read -r line <"$etc/token" || true; tell token "$line"; fi
+tell_first_line token "$etc/token"
 tell load "$(service_value LoadState "$former")"
 # What is stopped with it, or would start it again.
 for unit in $(service_value RequiredBy,BoundBy,ConsistsOf,TriggeredBy "$former"); do

@@ -32,7 +32,7 @@ stop_copying() {
 remove_snapshots() {
   taker=/etc/etcd/$1/scheduled-snapshot
   places=/var/lib/etcd-snapshots/$1
-  if [ -f "$taker" ]; then places="$places $(sed -n 's/^directory=//p' "$taker" | head -n 1)"; fi
+  if [ -f "$taker" ]; then places="$places $(file_setting directory "$taker")"; fi
   if [ -n "$(units_named "etcd-snapshot@$1.timer" "etcd-snapshot@$1.service")" ]; then
     service_retire "etcd-snapshot@$1.timer"
     service_do stop "etcd-snapshot@$1.service" 2>/dev/null || true

@@ -1,0 +1,95 @@
+//! Decodes the properties of a unit, as `service_values` gives them. PURE.
+
+use crate::host::output::Output;
+
+/// A service that was started again so often may end once more.
+const OFTEN: u32 = 3;
+
+/// The properties of one unit among a script's answers. A script asks only for those that it needs.
+#[derive(Clone, Copy)]
+pub struct ServiceState<'a> {
+    output: &'a Output,
+    prefix: &'static str,
+}
+
+impl<'a> ServiceState<'a> {
+    /// `prefix` is the argument of `tell_pairs`.
+    pub fn of(output: &'a Output, prefix: &'static str) -> Self {
+        Self { output, prefix }
+    }
+
+    fn value(self, property: &str) -> Option<&'a str> {
+        self.output.value(&format!("{}{property}", self.prefix))
+    }
+
+    /// The state for messages, such as `active` or `failed`.
+    pub fn name(self) -> Option<&'a str> {
+        self.value("ActiveState")
+    }
+
+    /// The ID of its main process, if it has one.
+    pub fn process(self) -> Option<&'a str> {
+        self.value("MainPID").filter(|pid| *pid != "0")
+    }
+
+    /// How often the init system has started it again.
+    pub fn restarts(self) -> Option<u32> {
+        self.value("NRestarts")?.parse().ok()
+    }
+
+    /// The start of its main process, in seconds since boot.
+    pub fn started_at(self) -> Option<f64> {
+        let micros: f64 = self.value("ExecMainStartTimestampMonotonic")?.parse().ok()?;
+        Some(micros / 1e6)
+    }
+
+    /// Whether the init system knows a unit of this name.
+    pub fn is_loaded(self) -> bool {
+        self.value("LoadState") == Some("loaded")
+    }
+
+    /// Whether it starts at boot.
+    pub fn is_enabled(self) -> bool {
+        self.value("UnitFileState") == Some("enabled")
+    }
+
+    /// A timer is active while it waits for its time.
+    pub fn is_active(self) -> bool {
+        self.name() == Some("active")
+    }
+
+    /// The pause before a restart counts too.
+    pub fn is_starting(self) -> bool {
+        self.name() == Some("activating")
+    }
+
+    /// Whether it has a process, and is not being stopped.
+    pub fn runs(self) -> bool {
+        matches!(self.name(), Some("active" | "activating" | "reloading")) && self.process().is_some()
+    }
+
+    /// The init system does not start it again.
+    pub fn has_failed(self) -> bool {
+        self.name() == Some("failed")
+    }
+
+    /// A unit without an answer counts as stopped. One that is being stopped does not.
+    pub fn is_stopped(self) -> bool {
+        matches!(self.name(), None | Some("inactive" | "failed"))
+    }
+
+    /// Whether its process has ended several times.
+    pub fn was_restarted_often(self) -> bool {
+        self.restarts().is_some_and(|times| times >= OFTEN)
+    }
+
+    /// Whether it is in the pause between two processes.
+    pub fn waits_to_restart(self) -> bool {
+        self.value("SubState") == Some("auto-restart")
+    }
+
+    /// Under OpenRC a killed supervisor leaves the process running, and nothing would start it again.
+    pub fn is_unsupervised(self) -> bool {
+        self.value("SubState") == Some("unsupervised")
+    }
+}
