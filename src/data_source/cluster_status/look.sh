@@ -1,4 +1,4 @@
-# What this server shows of its member. Changes nothing. Given: cluster, unit, ports (of all peers), hex_ports (the same in four
+# Looks at the member of this server. Changes nothing. Given: cluster, unit, ports (of all peers), hex_ports (the same in four
 # hexadecimal digits, as /proc has them), own_ports, seconds, timer, taker and copier (the units for snapshots).
 set +e
 tell date_first "$(date +%s.%N)"

@@ -9,7 +9,7 @@ ask_etcd() {
     grep -E '"level":"(warn|error|dpanic|panic|fatal)"|^panic:|^[-0-9]+ [0-9:.]+ [EC] \|' | tail -n 1 | sed 's/,"stacktrace":.*/}/' | head -c 2000)
   # That it can't listen at the loopback is nothing against the configuration.
   case $cause in *'listen tcp'* | *127.0.0.1*) return 0 ;; esac
-  # What runs it can't run it.
+  # If etcd can't be executed, the message comes from env.
   case $said in
     'env: '*"$program"*) tell not-run "$(printf '%s\n' "$said" | sed -n '1s/.*: //p')"; return 1 ;;
   esac

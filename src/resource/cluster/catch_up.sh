@@ -1,6 +1,6 @@
 # Has the survivor's member read its log, unless its data was made already. Given: what survivor.sh gives.
 #
-# What the member knows to be committed may be in its log alone, as after a crash, and only etcd brings it into the database. So it is started
+# After a crash, committed entries may be in the member's log alone. Only etcd brings them into the database. So it is started
 # once more, with options for this start alone: every entry is written into the database at once, since without a quorum it does not end in order;
 # and it serves metrics on this server, since without a quorum it serves no clients. It says how far it has committed, and up to
 # where its last raft snapshot goes: `process`, `port`, `committed`, `from`.

@@ -1,4 +1,4 @@
-# What this server holds of the cluster. Changes nothing. Given: cluster, ports.
+# Observes the cluster's files and data on this server. Changes nothing. Given: cluster, ports.
 tell date_first "$(date +%s.%N)"
 etc=/etc/etcd/$cluster
 locate_data "$cluster"

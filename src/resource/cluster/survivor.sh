@@ -1,4 +1,4 @@
-# What is to be known of the survivor. Given: cluster, token. Needs restore_data.sh, host/privilege.sh and etcd/program.sh.
+# Variables and functions for the scripts that work on the survivor. Given: cluster, token. Needs restore_data.sh, host/privilege.sh and etcd/program.sh.
 etc=/etc/etcd/$cluster
 unit=etcd-$cluster.service
 data=$(config_value data-dir "$etc/etcd.yaml")

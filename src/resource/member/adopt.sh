@@ -26,7 +26,7 @@ its_own() {
 }
 moves=
 if [ "$from" != "$data" ] && [ ! -e "$data/member" ]; then moves=yes; fi
-# What could fail comes before anything is stopped.
+# Steps that could fail come before anything is stopped.
 if [ -n "$moves" ]; then
   place=${data%/*}
   case $place/ in

@@ -60,12 +60,12 @@ if [ -n "$started" ]; then tell executable "$started"; fi
 case $started in
   *' (deleted)') tell replaced yes ;;
 esac
-# What a member that does not run ran last; files that it was not started with yet say nothing of that.
+# The version that a stopped member ran last. Files that it was not started with yet don't show that.
 if [ "$main" = 0 ] && [ $content = member ] && [ ! -f "$etc/restart-pending" ]; then
   last=$(unit_program "$unit")
   if [ -x "$last" ]; then tell last "$(version_of "$last")"; fi
 fi
-# Whose data a member goes on from when it is started.
+# The start of the log names the member that this data belongs to.
 if [ "$main" = 0 ] && [ $content = member ]; then
   tell log-head "$(as_user "$user" 20 head -c "$head" "$(log_of "$data")" 2>/dev/null | od -An -v -tx1 | tr -d ' \n')"
 fi

@@ -11,10 +11,10 @@ if [ ! -d "$data" ]; then
   relabel "$data"
 fi
 (
-  # What is done to `.` is done to no other folder, whatever becomes of the path.
+  # A change of `.` reaches no other folder, even if the path is replaced.
   cd -P -- "$data"
   if [ "$(stat -c %u .)" != "$(id -u "$user")" ]; then
-    # What a link leads to is root's to decide too.
+    # Only root may decide the target of a link.
     if [ -L "$data" ]; then only_roots "$data"; else only_roots "${data%/*}"; fi
   fi
   chown "$user:$user" .

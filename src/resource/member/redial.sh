@@ -16,7 +16,7 @@ own() {
 dialled() {
   for each in $ports; do own "$1" "dport = :$each"; done | grep -v -e ' 127\.' -e ' \[::1\]'
 }
-# What it is about to dial at an address that is nobody's any more would keep it waiting for half a minute.
+# An attempt to connect to an abandoned address would keep it waiting for half a minute.
 dialling_nobody() {
   dialled syn-sent | while read -r near far; do
     case " $addresses " in *" $far "*) ;; *) printf 'syn-sent %s %s\n' "$near" "$far" ;; esac

@@ -1,4 +1,4 @@
-# What this server knows of a cluster and of its member. Changes nothing. Given: cluster.
+# Reads a cluster and its member back from this server. Changes nothing. Given: cluster.
 etc=/etc/etcd/$cluster
 tell_first_line token "$etc/token"
 tell_first_line object "$etc/object"

@@ -1,4 +1,4 @@
-# What this server knows of a k3s cluster and of its k3s. Changes nothing. Given: cluster. Needs probes.sh.
+# Reads a k3s cluster and its k3s back from this server. Changes nothing. Given: cluster. Needs probes.sh.
 etc=/etc/etcd-k3s/$cluster
 for key in id address binary object; do
   if [ -f "$etc/$key" ]; then tell "$key" "$(head -c 4096 "$etc/$key" | head -n 1 | as_planned)"; fi

@@ -1,9 +1,9 @@
-# What runs a member, its own service or the one before this provider. Changes nothing. Given: cluster, former. Needs host/privilege.sh,
+# Finds the service that runs a member: its own, or the one before this provider. Changes nothing. Given: cluster, former. Needs host/privilege.sh,
 # etcd/program.sh and process_file.sh.
 etc=/etc/etcd/$cluster
 tell_first_line token "$etc/token"
 tell load "$(service_value LoadState "$former")"
-# What is stopped with it, or would start it again.
+# These units are stopped with it, or would start it again.
 for unit in $(service_value RequiredBy,BoundBy,ConsistsOf,TriggeredBy "$former"); do
   if service_runs "$unit"; then tell_each tied "$unit"; fi
 done

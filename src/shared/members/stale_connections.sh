@@ -24,7 +24,7 @@ if [ "$pids" != ' ' ] && command -v ss >/dev/null 2>&1; then
     function of_peers(end) { sub(/.*:/, "", end); return index(ports, " " end " ") > 0 }
     function close_it() { if (far != "") print near, far; far = "" }
     BEGIN { count = split(lost, all, " "); for (i = 1; i <= count; i++) anew[all[i]] = 1 }
-    # What the kernel knows of a socket stands on the line after it.
+    # The details of a socket are on the line after it.
     /^\t/ {
       if (far == "" || !dialled || number("lastsnd:") <= 10000) next
       heard = number("lastrcv:")

@@ -1,4 +1,4 @@
-# report_ports PORTS PID: answers `port` (N PROCESS) for each port that a process other than PID listens on. What listens for a preflight is named by its unit.
+# report_ports PORTS PID: answers `port` (N PROCESS) for each port that a process other than PID listens on. The listener of a preflight is named by its unit.
 report_ports() {
   any=
   for port in $1; do any="${any:+$any or }sport = :$port"; done
