@@ -16,6 +16,4 @@ tell_pairs() { while IFS= read -r told; do case $told in *=*) tell "$1${told%%=*
 # tell_file KEY FILE: what a file of root's holds, if it is there.
 tell_file() { if [ -f "$2" ]; then printf '%s%s:=%s\n' "${tell_mark-}" "$1" "$(base64 <"$2" | tr -d '\n')"; fi; }
 # tell_first_line KEY FILE: the same for its first line, without blanks around it. Sets `line`, and starts no process.
-tell_first_line() { if [ -f "$2" ]; then read -r line <"$2" || true; tell "$1" "$line"; fi; }
-# tell_start KEY FILE: the same for its first 200 bytes.
-tell_start() { if [ -f "$2" ]; then tell "$1" "$(head -c 200 "$2")"; fi; }
+tell_first_line() { if [ -f "$2" ] && { read -r line || true; } 2>/dev/null <"$2"; then tell "$1" "$line"; fi; }

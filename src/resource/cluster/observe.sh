@@ -3,7 +3,7 @@ tell date_first "$(date +%s.%N)"
 etc=/etc/etcd/$cluster
 locate_data "$cluster"
 await_start "etcd-$cluster.service" "$etc" "$data"
-if [ -f "$etc/token" ]; then tell token "$(cat "$etc/token")"; fi
+tell_first_line token "$etc/token"
 if [ -f "$etc/founding-permit" ]; then tell permit "$(sed -n 2p "$etc/founding-permit")"; fi
 if [ -f "$etc/founded" ] && [ -f "$etc/token" ] && [ "$(cat "$etc/founded")" = "$(cat "$etc/token")" ]; then tell founded yes; fi
 if [ -f "$etc/founding.yaml" ]; then

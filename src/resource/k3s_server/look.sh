@@ -6,7 +6,7 @@ tell_file guard "$etc/guard"
 tell_file kubeconfig /etc/rancher/k3s/k3s.yaml
 tell_join_token
 if [ -f "$etc/binary" ]; then tell binary "$(as_planned "$etc/binary")"; fi
-tell_start object "$etc/object"
+tell_first_line object "$etc/object"
 if [ -s /etc/rancher/node/password ]; then tell node-password yes; fi
 if [ -f "$etc/restart-pending" ] || trusts_former "$etc"; then tell pending yes; fi
 if [ ! -f "$etc/external" ]; then

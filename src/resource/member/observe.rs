@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::model::MemberModel;
+use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::{Layout, other_binaries_dir};
 use crate::etcd::program;
 use crate::etcd::release::Sha256Sum;
@@ -241,6 +242,7 @@ pub(super) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .line(PLACES)
         .line(program::SCRIPT)
         .line(include_str!("../../shared/scripts/lend.sh"))
+        .line(CONFIG_VALUE)
         .line(include_str!("observe.sh"))
 }
 

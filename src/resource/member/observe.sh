@@ -6,9 +6,9 @@ etc=/etc/etcd/$cluster
 await_start "$unit" "$etc" "$data"
 tell_first_line token "$etc/token"
 tell_first_line object "$etc/object"
-if [ -f "$etc/founding-permit" ]; then
-  peers=
-  { read -r line && read -r peers; } <"$etc/founding-permit" || true
+peers=
+# The guard may remove the permit at any moment.
+if [ -f "$etc/founding-permit" ] && { read -r line && read -r peers || true; } 2>/dev/null <"$etc/founding-permit"; then
   tell permit "$line"
   if [ -n "$peers" ]; then tell permit-peers "$peers"; fi
 fi
@@ -31,17 +31,8 @@ if [ -n "$other" ]; then content=other; fi
 if has_log "$data"; then content=member; fi
 tell data "$content"
 # Its files may be for another data directory, which has its data: with this one it would go on without that.
-if [ -f "$etc/etcd.yaml" ]; then
-  while IFS= read -r line; do
-    case $line in 'data-dir: "'*) ;; *) continue ;; esac
-    other=${line#*\"}
-    other=${other%\"}
-    if [ "$other" != "$data" ]; then
-      if has_log "$other"; then tell elsewhere "$other"; fi
-    fi
-    break
-  done <"$etc/etcd.yaml"
-fi
+config_read data-dir "$etc/etcd.yaml"
+if [ -n "$configured" ] && [ "$configured" != "$data" ] && has_log "$configured"; then tell elsewhere "$configured"; fi
 main=0
 shown=unit
 while IFS= read -r line; do

@@ -13,7 +13,7 @@ tell_options
 tell_file peer-authority /var/lib/rancher/k3s/server/tls/etcd/peer-ca.crt
 if [ -f "$etc/founding-permit" ]; then tell permit yes; fi
 if [ -f "$etc/resting" ]; then tell resting yes; fi
-tell_start object "$etc/object"
+tell_first_line object "$etc/object"
 if [ -f "$etc/founded" ]; then tell founded "$(cat "$etc/founded")"; fi
 data=
 if [ -f /var/lib/rancher/k3s/server/db/state.db ]; then data=/var/lib/rancher/k3s/server/db/state.db; fi

@@ -234,8 +234,8 @@ impl OnServer<'_> {
         let script = Script::new("asking which object it belongs to")
             .set("folder", self.folder)
             .set("mark", mark)
-            .line("tell_start of \"$folder/$mark\"")
-            .line("tell_start object \"$folder/object\"");
+            .line("tell_first_line of \"$folder/$mark\"")
+            .line("tell_first_line object \"$folder/object\"");
         let output = host.run_checked(&script).await.ok()?;
         let ours = output.value("of").map(str::trim) == Some(of);
         ours.then(|| output.value("object").and_then(Incarnation::parse))?
