@@ -80,11 +80,10 @@ impl Backend for Members<'_> {
 
     async fn is_back(&self, name: &str, before: &Survey) -> Result<(), String> {
         let etcd_client = &self.etcd_client;
-        let api = etcd_client
-            .to(name, QUESTION)
+        let (api, status) = etcd_client
+            .ask(name, QUESTION)
             .await
             .map_err(|error| error.to_string())?;
-        let status = api.status(QUESTION).await.map_err(|error| error.to_string())?;
         let committed = before.healthy.values().map(|status| status.raft_index).max();
         if !status.has_leader() || status.raft_applied_index < committed.unwrap_or_default() {
             return Err("it has not caught up".to_owned());

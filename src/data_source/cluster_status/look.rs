@@ -179,8 +179,7 @@ async fn dial_peers(
 async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: &mut Look) {
     let left = || deadline.saturating_duration_since(Instant::now());
     let api = async {
-        let api = etcd_client.to(name, left()).await?;
-        let status = api.status(left()).await?;
+        let (api, status) = etcd_client.ask_until(name, deadline).await?;
         // Without a quorum the last two are never answered.
         let within = left().min(QUESTION);
         let asked = tokio::join!(api.members(within), api.alarms(within), api.confirm_quorum(within));

@@ -76,11 +76,10 @@ impl Forward {
     async fn look(&self, etcd_client: &EtcdClient<'_>) -> Result<(), String> {
         let asked = self.topology.servers().keys().map(|name| async move {
             let asking = async {
-                let api = etcd_client
-                    .to(name.as_str(), QUESTION)
+                let (api, status) = etcd_client
+                    .ask(name.as_str(), QUESTION)
                     .await
                     .map_err(|error| error.to_string())?;
-                let status = api.status(QUESTION).await.map_err(|error| error.to_string())?;
                 if status.is_learner {
                     return Err(format!("the member on {name} is a learner"));
                 }

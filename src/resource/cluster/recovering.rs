@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use async_trait::async_trait;
-use futures::future::join_all;
 use sha2::{Digest as _, Sha256};
 
 use super::servers::observe;
@@ -219,13 +218,10 @@ impl Recovering<'_> {
         let Ok(etcd_client) = borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
             return BTreeSet::new();
         };
-        let etcd_client = &etcd_client;
-        let asked = self.before.servers.keys().map(|name| async move {
-            let api = etcd_client.to(name, QUESTION).await.ok()?;
-            let status = api.status(QUESTION).await.ok()?;
-            status.has_leader().then(|| name.clone())
-        });
-        join_all(asked).await.into_iter().flatten().collect()
+        let servers: Vec<String> = self.before.servers.keys().cloned().collect();
+        let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
+        answers.retain(|(_, _, status)| status.has_leader());
+        answers.into_iter().map(|(name, ..)| name).collect()
     }
 }
 

@@ -88,10 +88,8 @@ impl Complaints<'_> {
         let server = &self.decoded.member.server;
         let until = Instant::now() + STARTING;
         loop {
-            if let Ok(api) = self.etcd_client.to(server, QUESTION).await
-                && let Ok(status) = api.status(QUESTION).await
-            {
-                return Settled::Answers(Box::new((api, status)));
+            if let Ok(answer) = self.etcd_client.ask(server, QUESTION).await {
+                return Settled::Answers(Box::new(answer));
             }
             let script = Script::new("looking whether the member's process is the same still")
                 .timeout(QUESTION)
@@ -145,9 +143,7 @@ impl Complaints<'_> {
     }
 
     async fn answers(&self, server: &str) -> bool {
-        match self.etcd_client.to(server, QUESTION).await {
-            Ok(api) => api.status(QUESTION).await.is_ok_and(|status| status.has_leader()),
-            Err(_) => false,
-        }
+        let answer = self.etcd_client.ask(server, QUESTION).await;
+        answer.is_ok_and(|(_, status)| status.has_leader())
     }
 }

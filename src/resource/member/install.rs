@@ -70,8 +70,8 @@ impl BringUp<'_> {
 
     /// The version that the running member reports.
     async fn running_version(&self) -> Option<String> {
-        let api = self.etcd_client().ok()?.to(&self.member.server, QUESTION).await.ok()?;
-        Some(api.status(QUESTION).await.ok()?.version)
+        let (_, status) = self.etcd_client().ok()?.ask(&self.member.server, QUESTION).await.ok()?;
+        Some(status.version)
     }
 
     /// Compares the server's desired state with the observed one.

@@ -179,9 +179,8 @@ impl MemberResource {
             return (state, diagnostics);
         }
         let answered = async {
-            let api = etcd_client.to(&decoded.member.server, ANSWER).await.ok()?;
-            let status = api.status(ANSWER).await.ok()?;
-            Some(Settled::Answers(Box::new((api, status))))
+            let answer = etcd_client.ask(&decoded.member.server, ANSWER).await.ok()?;
+            Some(Settled::Answers(Box::new(answer)))
         };
         let settled = match answered.await {
             Some(answers) => answers,

@@ -163,8 +163,8 @@ impl ClusterComplaints<'_> {
         let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
         let unlisted = self.cluster.servers.keys().filter(|name| !listed.contains(*name));
         let asked = unlisted.map(|name| async move {
-            let other = self.etcd_client.to(name, QUESTION).await.ok()?;
-            let status = other.status(QUESTION).await.ok().filter(Status::has_leader)?;
+            let answer = self.etcd_client.ask(name, QUESTION).await.ok();
+            let (other, status) = answer.filter(|(_, status)| status.has_leader())?;
             other.confirm_quorum(QUESTION).await.ok()?;
             // Asked again: the other one may have joined a moment ago.
             api.confirm_quorum(QUESTION).await.ok()?;

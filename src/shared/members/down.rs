@@ -167,13 +167,7 @@ pub(crate) async fn who_is_down(
             })
         };
         let answered = match etcd_client {
-            Some(etcd_client) => match etcd_client.to(name, QUESTION).await {
-                Ok(api) => {
-                    let status = api.status(QUESTION).await.map_err(EtcdClientError::Api);
-                    Some(status.map(|status| (api, status)))
-                }
-                Err(error) => Some(Err(error)),
-            },
+            Some(etcd_client) => Some(etcd_client.ask(name, QUESTION).await),
             None => None,
         };
         let silent = match answered {

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use time::OffsetDateTime;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::etcd::api::{Api, ApiError, ApiTarget, Elsewhere, Member, Pages, TlsMaterial};
+use crate::etcd::api::{Api, ApiError, ApiTarget, Elsewhere, Member, Pages, Status, TlsMaterial};
 use crate::etcd::certificates::{Ca, parse};
 use crate::etcd::metrics::Metrics;
 use crate::host::{Host, Output, Secret};
@@ -77,6 +77,22 @@ enum MemberIdentity {
     Adopted,
     /// By an address, for good.
     Address,
+}
+
+/// The time for a question that takes several steps.
+#[derive(Clone, Copy)]
+enum Patience {
+    EachStep(Duration),
+    Until(Instant),
+}
+
+impl Patience {
+    fn left(self) -> Duration {
+        match self {
+            Self::EachStep(time) => time,
+            Self::Until(deadline) => deadline.saturating_duration_since(Instant::now()),
+        }
+    }
 }
 
 /// The client for the members of one cluster.
@@ -174,6 +190,37 @@ impl<'a> EtcdClient<'a> {
     pub async fn to(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {
         self.open_apis(name).elsewhere.ask_from_now();
         self.connect(name, within).boxed().await
+    }
+
+    /// The status of the member on this server, and the connection for further questions. Connecting and asking may each take `within`.
+    ///
+    /// # Errors
+    /// If it does not answer within the time.
+    pub async fn ask(&self, name: &str, within: Duration) -> Result<(Api, Status), EtcdClientError> {
+        self.ask_with(name, Patience::EachStep(within)).await
+    }
+
+    /// As [`Self::ask`], with one deadline for both steps.
+    ///
+    /// # Errors
+    /// If it does not answer by then.
+    pub async fn ask_until(&self, name: &str, deadline: Instant) -> Result<(Api, Status), EtcdClientError> {
+        self.ask_with(name, Patience::Until(deadline)).await
+    }
+
+    /// Asks the members on these servers at once, and leaves out those that don't answer.
+    pub async fn ask_all(&self, servers: &[String], within: Duration) -> Vec<(String, Api, Status)> {
+        let asked = servers.iter().map(|name| async move {
+            let (api, status) = self.ask(name, within).await.ok()?;
+            Some((name.clone(), api, status))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn ask_with(&self, name: &str, patience: Patience) -> Result<(Api, Status), EtcdClientError> {
+        let api = self.to(name, patience.left()).await?;
+        let status = api.status(patience.left()).await?;
+        Ok((api, status))
     }
 
     async fn connect(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {

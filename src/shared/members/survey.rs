@@ -116,17 +116,8 @@ pub async fn survey_as(
     topology: &Topology,
 ) -> Option<Survey> {
     let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-    let asked = servers.iter().map(|name| async move {
-        let api = etcd_client.to(name, QUESTION).await.ok()?;
-        let status = api.status(QUESTION).await.ok()?;
-        Some((name.clone(), api, status))
-    });
-    let answers = join_all(asked)
-        .await
-        .into_iter()
-        .flatten()
-        .filter(|(_, _, status)| status.has_leader());
-    let answers: Vec<_> = answers.collect();
+    let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
+    answers.retain(|(_, _, status)| status.has_leader());
     etcd_client.know(answers.iter().map(|(name, _, status)| (status.member_id, name)));
     // A member's own list may be old; one that a quorum confirms is not. Learners can't confirm.
     let mut voters: Vec<_> = { answers.iter() }

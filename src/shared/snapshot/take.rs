@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use time::OffsetDateTime;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio_util::sync::CancellationToken;
@@ -18,7 +17,6 @@ use crate::membership::incarnation::Incarnation;
 use crate::membership::snapshot::{Candidate, SnapshotRefusal, choose};
 use crate::platform::free_space;
 use crate::shared::members::borrowing::borrow;
-use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
@@ -155,7 +153,8 @@ impl Taking<'_> {
     async fn of_the_best(&self) -> Result<Taken, TakeError> {
         let etcd_client = borrow(self.connections, self.cluster, self.topology, QUESTION).await;
         let etcd_client = etcd_client.map_err(TakeError::Unreached)?;
-        let answers = self.ask(&etcd_client).await;
+        let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
+        let answers = etcd_client.ask_all(&servers, QUESTION).await;
         let candidates: Vec<Candidate> = answers
             .iter()
             .map(|(name, _, status)| candidate(name, status))
@@ -214,17 +213,6 @@ impl Taking<'_> {
             taken_at,
             without_leader: !status.has_leader(),
         })
-    }
-
-    /// Asks all members at once, and leaves out those that don't answer.
-    async fn ask(&self, etcd_client: &EtcdClient<'_>) -> Vec<(String, Api, Status)> {
-        let names = self.topology.servers().keys().map(ToString::to_string);
-        let asked = names.map(|name| async move {
-            let api = etcd_client.to(&name, QUESTION).await.ok()?;
-            let status = api.status(QUESTION).await.ok()?;
-            Some((name, api, status))
-        });
-        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Size and checksum of what was written.

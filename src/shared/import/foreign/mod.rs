@@ -211,8 +211,7 @@ async fn ask(
     let asked = model.servers.keys().map(|server| {
         let etcd_client = &etcd_client;
         async move {
-            let api = etcd_client.to(server, READ).await?;
-            let status = api.status(READ).await?;
+            let (api, status) = etcd_client.ask(server, READ).await?;
             Ok::<_, EtcdClientError>((server.clone(), Answer { api, status }))
         }
     });
