@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::site::{self, Site};
+use super::site::{self, Members, Site};
 use crate::membership::upkeep::{History, compaction};
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -12,7 +12,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::shared::members::survey::QUESTION;
+use crate::reconcile::upkeep::take_turn;
+use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::connections::Connections;
 
 attributes! {
@@ -41,31 +42,38 @@ impl Compact {
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
         let site = Site::of(&self.connections, config)?;
         let history = history_of(config)?;
-        let etcd_client = site.etcd_client().await?;
-        let seen = site.survey(&etcd_client).await?;
-        let current = seen.api.revision(QUESTION).await;
-        let current = current.map_err(|error| site.trouble("can't be asked", format!("{error}.")))?;
-        let refused =
-            |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(attribute(history));
-        let Some(revision) = compaction(current, history).map_err(refused)? else {
-            progress.say(format!(
-                "the cluster is at revision {current}: there is nothing to compact"
-            ));
-            return Ok(());
-        };
         let physical = config.known(COMPACT.physical()) == Some(true);
-        match seen.api.compact(revision, physical, site.remaining()).await {
-            Ok(()) => progress.say(format!(
-                "values that were replaced before revision {revision} are removed. The cluster is at {current}"
-            )),
-            // An earlier compaction did it, perhaps by this action.
-            Err(error) if error.is_compacted() => {
-                progress.say(format!("revision {revision} was compacted already"));
-            }
-            Err(error) => return Err(site.trouble("was not compacted", format!("{error}.")).into()),
-        }
-        Ok(())
+        let backend = site.members(progress).await?;
+        let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
+        let (turn, seen) = turn.map_err(|obstacle| site.explain(obstacle))?;
+        let outcome = compact(&backend, &seen, history, physical).await;
+        turn.end().await;
+        Ok(outcome?)
     }
+}
+
+async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physical: bool) -> Result<(), Diagnostic> {
+    let (site, progress) = (backend.site, backend.progress);
+    let current = seen.api.revision(QUESTION).await;
+    let current = current.map_err(|error| site.trouble("can't be asked", format!("{error}.")))?;
+    let refused = |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(attribute(history));
+    let Some(revision) = compaction(current, history).map_err(refused)? else {
+        progress.say(format!(
+            "the cluster is at revision {current}: there is nothing to compact"
+        ));
+        return Ok(());
+    };
+    match seen.api.compact(revision, physical, site.remaining()).await {
+        Ok(()) => progress.say(format!(
+            "values that were replaced before revision {revision} are removed. The cluster is at {current}"
+        )),
+        // An earlier compaction did it, perhaps by this action.
+        Err(error) if error.is_compacted() => {
+            progress.say(format!("revision {revision} was compacted already"));
+        }
+        Err(error) => return Err(site.trouble("was not compacted", format!("{error}."))),
+    }
+    Ok(())
 }
 
 fn attribute(history: History) -> Field<i64> {

@@ -1,10 +1,11 @@
 //! `etcd_disarm_alarms`: an alarm is taken back when its reason is gone.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::site::{self, SITE, Site, name_of};
+use super::site::{self, Members, SITE, Site, name_of};
 use crate::etcd::api::Alarm;
 use crate::membership::upkeep::{NOBODY_KNOWS_WHOSE, has_room};
 use crate::plugin::block::{Action, Context, Progress};
@@ -12,8 +13,9 @@ use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
+use crate::reconcile::upkeep::take_turn;
 use crate::shared::members::etcd_client::EtcdClient;
-use crate::shared::members::survey::QUESTION;
+use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::connections::Connections;
 
 attributes! {
@@ -37,22 +39,49 @@ impl DisarmAlarms {
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
         let site = Site::of(&self.connections, config)?;
-        let etcd_client = site.etcd_client().await?;
-        let seen = site.survey(&etcd_client).await?;
-        let asked = |error: &dyn std::fmt::Display| site.trouble("can't be asked", format!("{error}."));
-        let alarms = seen.api.alarms(QUESTION).await.map_err(|error| asked(&error))?;
-        if alarms.is_empty() {
-            progress.say("no alarm is raised");
-        }
         let corrupt = config.known(DISARM.corrupt()) == Some(true);
-        let mut refused = Diagnostics::new();
-        for (id, alarm) in &alarms {
-            let listed = seen.members.iter().any(|one| one.id == *id);
-            let name = if listed { name_of(&seen, *id) } else { whose(*id) };
-            let fit = match alarm {
+        let backend = site.members(progress).await?;
+        let seen = site.survey(&backend.etcd_client).await?;
+        let alarms = raised(&site, &seen).await?;
+        // Under CORRUPT the lock is refused, and etcd ends no lease: the lock of a dead run would keep the alarm for ever.
+        if alarms.is_empty() || alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
+            return disarm(&backend, &seen, &alarms, corrupt).await;
+        }
+        let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
+        let (turn, seen) = turn.map_err(|obstacle| site.explain(obstacle))?;
+        // Another run may have disarmed them while this one waited.
+        let outcome = match raised(&site, &seen).await {
+            Ok(alarms) => disarm(&backend, &seen, &alarms, corrupt).await,
+            Err(error) => Err(error.into()),
+        };
+        turn.end().await;
+        outcome
+    }
+}
+
+async fn raised(site: &Site<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
+    let alarms = seen.api.alarms(QUESTION).await;
+    alarms.map_err(|error| site.trouble("can't be asked", format!("{error}.")))
+}
+
+async fn disarm(
+    backend: &Members<'_>,
+    seen: &Survey,
+    alarms: &BTreeSet<(u64, Alarm)>,
+    corrupt: bool,
+) -> Result<(), Diagnostics> {
+    let (site, progress) = (backend.site, backend.progress);
+    if alarms.is_empty() {
+        progress.say("no alarm is raised");
+    }
+    let mut refused = Diagnostics::new();
+    for (id, alarm) in alarms {
+        let listed = seen.members.iter().any(|one| one.id == *id);
+        let name = if listed { name_of(seen, *id) } else { whose(*id) };
+        let fit = match alarm {
                 // Its database left with it.
                 Alarm::NoSpace if !listed => Ok(()),
-                Alarm::NoSpace => room(&etcd_client, &name).await,
+                Alarm::NoSpace => room(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
                 Alarm::Corrupt if *id == NOBODY_KNOWS_WHOSE => Err(
                     "the members' data differ, and no majority agrees. Find out whose are right (etcdctl endpoint hashkv). Disarm the alarm with \
@@ -64,25 +93,24 @@ impl DisarmAlarms {
                      from the others. After that, set `corrupt = true`"
                 )),
             };
-            match fit {
-                Err(why) => {
-                    let at = if *alarm == Alarm::Corrupt {
-                        DISARM.corrupt().any()
-                    } else {
-                        SITE.cluster().any()
-                    };
-                    let summary = format!("The alarm of {name} stays");
-                    refused.push(Diagnostic::error(summary, format!("{why}.")).at(at));
-                }
-                Ok(()) => {
-                    let disarmed = seen.api.disarm(*id, *alarm, QUESTION).await;
-                    disarmed.map_err(|error| site.trouble("has its alarm still", format!("{error}.")))?;
-                    progress.say(format!("{name}: {alarm} is disarmed"));
-                }
+        match fit {
+            Err(why) => {
+                let at = if *alarm == Alarm::Corrupt {
+                    DISARM.corrupt().any()
+                } else {
+                    SITE.cluster().any()
+                };
+                let summary = format!("The alarm of {name} stays");
+                refused.push(Diagnostic::error(summary, format!("{why}.")).at(at));
+            }
+            Ok(()) => {
+                let disarmed = seen.api.disarm(*id, *alarm, QUESTION).await;
+                disarmed.map_err(|error| site.trouble("has its alarm still", format!("{error}.")))?;
+                progress.say(format!("{name}: {alarm} is disarmed"));
             }
         }
-        if refused.has_errors() { Err(refused) } else { Ok(()) }
     }
+    if refused.has_errors() { Err(refused) } else { Ok(()) }
 }
 
 /// The name for the alarm of a member that isn't listed.
