@@ -312,6 +312,45 @@ fn no_decision_reads_a_sentence() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// The lines of a file without its tests and comments.
+fn code_of(file: &Path) -> String {
+    if product(file).is_empty() {
+        return String::new();
+    }
+    let text = std::fs::read_to_string(file).unwrap();
+    let mut lines: Vec<&str> = text.split("mod tests {").next().unwrap().lines().collect();
+    lines.retain(|line| !line.trim_start().starts_with("//"));
+    lines.join("\n")
+}
+
+/// The files below `src` whose code has a property.
+fn files_with(has: impl Fn(&str) -> bool) -> Vec<String> {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&src, &mut files);
+    files.retain(|file| has(&code_of(file)));
+    files.sort();
+    let name = |file: &PathBuf| file.strip_prefix(&src).unwrap().to_string_lossy().replace('\\', "/");
+    files.iter().map(name).collect()
+}
+
+/// A search for several words reads a message.
+#[test]
+fn each_foreign_program_has_one_reader_of_its_messages() {
+    let is_phrase = |rest: &str| rest.split('"').next().unwrap().split_whitespace().count() > 1;
+    let ways = [".contains(\"", ".starts_with(\"", ".ends_with(\"", " has(\""];
+    let reads = |code: &str| ways.iter().any(|way| code.split(*way).skip(1).any(is_phrase));
+    let readers = [
+        "etcd/api/reason.rs",
+        "host/carried.rs",
+        "host/framing.rs",
+        // Old states have sentences without a code.
+        "resource/member/drift/difference.rs",
+        "topology/dialled.rs",
+    ];
+    assert_eq!(files_with(reads), readers);
+}
+
 /// All paths with `::` in code, with groups such as `a::{b, c}` spelt out.
 fn paths(code: &str) -> Vec<String> {
     let (mut found, mut groups, mut word) = (Vec::new(), Vec::<String>::new(), String::new());

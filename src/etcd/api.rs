@@ -9,6 +9,7 @@ mod elsewhere;
 mod errors;
 mod leases;
 mod pages;
+mod reason;
 mod snapshots;
 mod transport;
 mod upkeep;
@@ -93,6 +94,12 @@ impl Status {
     /// Whether it is the leader.
     pub fn is_leader(&self) -> bool {
         self.leader == self.member_id
+    }
+
+    /// Whether the alarm CORRUPT names this member.
+    pub fn is_corrupt(&self) -> bool {
+        let names_it = |error: &String| reason::names_as_corrupt(error, self.member_id);
+        self.errors.iter().any(names_it)
     }
 }
 

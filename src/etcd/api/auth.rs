@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use etcd_client::{Permission, PermissionType, RoleRevokePermissionOptions, UserAddOptions};
 
+use super::reason::Reason;
 use super::{Api, ApiError};
 use crate::access::{Access, Call, KeyRange, Permissions};
 use crate::host::Secret;
@@ -33,8 +34,8 @@ impl Api {
             .await
         {
             Ok(_) => Ok(true),
-            Err(error) if error.says("authentication is not enabled") => Ok(false),
-            Err(error) if error.says("authentication failed") => Ok(true),
+            Err(error) if error.is_rejected_for(Reason::AuthenticationOff) => Ok(false),
+            Err(error) if error.is_rejected_for(Reason::AuthenticationFailed) => Ok(true),
             Err(error) => Err(error),
         }
     }
@@ -62,7 +63,7 @@ impl Api {
                 let one = |one: &Permission| (KeyRange::of(one.key(), one.range_end()), access_of(one.get_type()));
                 Ok(Some(permissions.iter().map(one).collect()))
             }
-            Err(error) if error.says("role name not found") => Ok(None),
+            Err(error) if error.is_rejected_for(Reason::NoSuchRole) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -75,7 +76,7 @@ impl Api {
         let mut client = self.client();
         match self.call("user get", timeout, client.user_get(name)).await {
             Ok(answer) => Ok(Some(answer.roles().iter().cloned().collect())),
-            Err(error) if error.says("user name not found") => Ok(None),
+            Err(error) if error.is_rejected_for(Reason::NoSuchUser) => Ok(None),
             Err(error) => Err(error),
         }
     }

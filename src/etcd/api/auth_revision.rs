@@ -9,6 +9,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::BoxError;
 
+use super::reason::Reason;
+
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Makes a call again for as long as etcd refuses it for that reason. The caller has a time-out around it.
@@ -39,7 +41,7 @@ where
 }
 
 fn is_refused(headers: &HeaderMap) -> bool {
-    Status::from_header_map(headers).is_some_and(|status| status.message().contains("revision of auth store is old"))
+    Status::from_header_map(headers).is_some_and(|status| Reason::of(status.message()) == Some(Reason::OldAuthRevision))
 }
 
 /// Leases are kept alive, and snapshots fetched, over streams.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use etcd_client::Error;
 
 use super::bounds;
+use super::reason::Reason;
 use super::transport::{Objection, tls_reason};
 use crate::host::said;
 
@@ -84,24 +85,25 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    /// Whether etcd refused with these words.
-    pub(super) fn says(&self, words: &str) -> bool {
-        matches!(self, Self::Rejected { message, .. } if message.contains(words))
+    pub(super) fn is_rejected_for(&self, reason: Reason) -> bool {
+        matches!(self, Self::Rejected { message, .. } if Reason::of(message) == Some(reason))
     }
 
     /// Whether an alarm keeps all writes off: the database is full (or was, and that was not disarmed), or members' data differ.
     pub fn is_of_an_alarm(&self) -> bool {
-        self.says("database space exceeded") || self.says("corrupt cluster")
+        self.is_rejected_for(Reason::Alarm)
     }
 
     /// Whether etcd refuses because access control is on, and we are no user of it. From 3.6 on it does not even give its status then.
     pub fn needs_user(&self) -> bool {
-        matches!(self, Self::NotRoot { .. }) || self.says("authentication failed") || self.says("invalid auth token")
+        matches!(self, Self::NotRoot { .. })
+            || self.is_rejected_for(Reason::AuthenticationFailed)
+            || self.is_rejected_for(Reason::InvalidToken)
     }
 
     /// Whether the revision that was asked for is compacted already.
     pub fn is_compacted(&self) -> bool {
-        self.says("has been compacted")
+        self.is_rejected_for(Reason::Compacted)
     }
 }
 
@@ -142,11 +144,11 @@ pub(super) fn of_call(member: String, call: &str, waited: Duration, error: &Erro
         };
     }
     let message = said::one_line(status.message());
-    // etcd's words: `api/v3rpc/rpctypes/error.go`.
-    if message.contains("etcdserver: no leader") {
+    let reason = Reason::of(&message);
+    if reason == Some(Reason::NoLeader) {
         return ApiError::NoLeader { member };
     }
-    if status.code() == tonic::Code::DeadlineExceeded || message.starts_with("etcdserver: request timed out") {
+    if status.code() == tonic::Code::DeadlineExceeded || reason == Some(Reason::TimedOut) {
         return ApiError::Timeout {
             member,
             call: call.to_owned(),
@@ -163,10 +165,7 @@ pub(super) fn of_call(member: String, call: &str, waited: Duration, error: &Erro
             },
         };
     }
-    if ["permission denied", "user name is empty"]
-        .iter()
-        .any(|words| message.contains(words))
-    {
+    if reason == Some(Reason::NotRoot) {
         return ApiError::NotRoot {
             member,
             call: call.to_owned(),

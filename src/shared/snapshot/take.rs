@@ -290,14 +290,12 @@ fn fits(written: u64, announced: u64, free: u64) -> Fits {
 }
 
 fn candidate(name: &str, status: &Status) -> Candidate {
-    let own = format!("memberID:{} ", status.member_id);
-    let corrupt = { status.errors.iter() }.any(|error| error.contains(&own) && error.contains("alarm:CORRUPT"));
     Candidate {
         name: name.to_owned(),
         has_leader: status.has_leader(),
         leads: status.is_leader(),
         votes: !status.is_learner,
-        corrupt,
+        corrupt: status.is_corrupt(),
         applied: status.raft_applied_index,
     }
 }

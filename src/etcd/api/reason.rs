@@ -1,0 +1,79 @@
+//! The one place that reads etcd's messages. Its gRPC codes are too coarse: `FailedPrecondition` alone has many meanings.
+
+/// The refusals that the provider tells apart. The texts are from etcd's `api/v3rpc/rpctypes/error.go`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    NoLeader,
+    TimedOut,
+    NotRoot,
+    Alarm,
+    AuthenticationFailed,
+    InvalidToken,
+    AuthenticationOff,
+    OldAuthRevision,
+    NoSuchRole,
+    NoSuchUser,
+    Compacted,
+}
+
+impl Reason {
+    pub(super) fn of(message: &str) -> Option<Self> {
+        let has = |text: &str| message.contains(text);
+        Some(match message {
+            _ if has("etcdserver: no leader") => Self::NoLeader,
+            _ if message.starts_with("etcdserver: request timed out") => Self::TimedOut,
+            _ if has("permission denied") || has("user name is empty") => Self::NotRoot,
+            _ if has("database space exceeded") || has("corrupt cluster") => Self::Alarm,
+            _ if has("authentication failed") => Self::AuthenticationFailed,
+            _ if has("invalid auth token") => Self::InvalidToken,
+            _ if has("authentication is not enabled") => Self::AuthenticationOff,
+            _ if has("revision of auth store is old") => Self::OldAuthRevision,
+            _ if has("role name not found") => Self::NoSuchRole,
+            _ if has("user name not found") => Self::NoSuchUser,
+            _ if has("has been compacted") => Self::Compacted,
+            _ => return None,
+        })
+    }
+}
+
+/// A status has its alarms only as text, among its errors.
+pub(super) fn names_as_corrupt(error: &str, member_id: u64) -> bool {
+    error.contains(&format!("memberID:{member_id} ")) && error.contains("alarm:CORRUPT")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_message_of_etcd_has_its_reason() {
+        for (message, reason) in [
+            ("no leader", Reason::NoLeader),
+            ("request timed out, possibly due to connection lost", Reason::TimedOut),
+            ("permission denied", Reason::NotRoot),
+            ("user name is empty", Reason::NotRoot),
+            ("mvcc: database space exceeded", Reason::Alarm),
+            ("corrupt cluster", Reason::Alarm),
+            (
+                "authentication failed, invalid user ID or password",
+                Reason::AuthenticationFailed,
+            ),
+            ("invalid auth token", Reason::InvalidToken),
+            ("authentication is not enabled", Reason::AuthenticationOff),
+            ("revision of auth store is old", Reason::OldAuthRevision),
+            ("role name not found", Reason::NoSuchRole),
+            ("user name not found", Reason::NoSuchUser),
+            ("mvcc: required revision has been compacted", Reason::Compacted),
+        ] {
+            assert_eq!(Reason::of(&format!("etcdserver: {message}")), Some(reason));
+        }
+        assert_eq!(Reason::of("etcdserver: member not found"), None);
+    }
+
+    #[test]
+    fn an_alarm_is_of_one_member() {
+        assert!(names_as_corrupt("memberID:12 alarm:CORRUPT", 12));
+        assert!(!names_as_corrupt("memberID:12 alarm:CORRUPT", 1));
+        assert!(!names_as_corrupt("memberID:12 alarm:NOSPACE", 12));
+    }
+}
