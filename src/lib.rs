@@ -5,6 +5,7 @@
 //! * [`topology`]: PURE. Servers, networks, and the addresses that each server uses for the others.
 //! * [`membership`]: PURE. Decides the next step from the observed and the desired state.
 //! * [`access`]: PURE. Users, roles and their keys: the calls from what there is to what is wanted.
+//! * [`ambient`]: the wall clock and randomness.
 //! * [`platform`]: the differences between Linux, macOS and Windows.
 //! * [`plugin`]: Terraform's protocol. Knows nothing of etcd.
 //! * [`host`]: the only way to a machine (SSH).
@@ -17,6 +18,7 @@
 
 pub mod access;
 pub mod action;
+pub mod ambient;
 pub mod data_source;
 pub mod ephemeral;
 pub mod etcd;

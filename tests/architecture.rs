@@ -10,16 +10,17 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("reconcile", &["membership"]),
     ("access", &[]),
     ("platform", &[]),
-    ("plugin", &[]),
-    ("host", &["topology", "platform"]),
-    ("etcd", &["topology", "access", "host"]),
+    ("ambient", &[]),
+    ("plugin", &["ambient"]),
+    ("host", &["topology", "ambient", "platform"]),
+    ("etcd", &["topology", "access", "ambient", "host"]),
     ("s3", &["host"]),
     ("shared", BELOW_BLOCKS),
     ("resource", BELOW_BLOCKS),
     ("function", &["topology", "plugin", "shared"]),
     (
         "data_source",
-        &["topology", "membership", "host", "etcd", "plugin", "shared"],
+        &["topology", "membership", "ambient", "host", "etcd", "plugin", "shared"],
     ),
     (
         "action",
@@ -58,6 +59,7 @@ const BELOW_BLOCKS: &[&str] = &[
     "membership",
     "reconcile",
     "access",
+    "ambient",
     "platform",
     "host",
     "etcd",
@@ -349,6 +351,34 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
         "topology/dialled.rs",
     ];
     assert_eq!(files_with(reads), readers);
+}
+
+#[test]
+fn the_wall_clock_and_randomness_have_one_place_each() {
+    let with_any = |marks: &[&str]| files_with(|code| marks.iter().any(|mark| code.contains(mark)));
+    let clock = ["SystemTime::now", "DateTime::now", "EPOCH.elapsed"];
+    assert_eq!(with_any(&clock), ["ambient/clock.rs"]);
+    assert_eq!(with_any(&["getrandom", "rand::", "RandomState"]), ["ambient/random.rs"]);
+}
+
+/// A story of the simulation has to repeat exactly. The rooms already keep this code from `ambient`.
+#[test]
+fn decisions_and_loops_do_not_differ_between_runs() {
+    let differs = |code: &str| {
+        let unpaused = ["std::time::Instant", "std::time::SystemTime", "std::thread"];
+        let dense: String = code.split_whitespace().collect();
+        paths(code).iter().any(|path| unpaused.iter().any(|one| path.starts_with(one)))
+            || code.contains("HashMap")
+            || code.contains("HashSet")
+            // Without `biased`, tokio picks a branch at random.
+            || dense.matches("select!").count() != dense.matches("select!{biased;").count()
+    };
+    let rooms = ["reconcile/", "membership/", "topology/", "access/"];
+    let mut wrong = files_with(differs);
+    wrong.retain(|file| rooms.iter().any(|room| file.starts_with(room)));
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    let samples = ["use std::time::{Duration, Instant};", "select! { () = one => {} }"];
+    assert!(samples.into_iter().all(differs), "the test sees nothing");
 }
 
 /// All paths with `::` in code, with groups such as `a::{b, c}` spelt out.

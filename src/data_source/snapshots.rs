@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use time::OffsetDateTime;
 
+use crate::ambient::clock;
 use crate::plugin::block::{Context, DataResponse, DataSource};
 use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -86,7 +86,7 @@ impl DataSource for Snapshots {
             [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
         let store = self.connections.stores().of(folder);
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
-        match store.list(folder, cluster, OffsetDateTime::now_utc()).await {
+        match store.list(folder, cluster, clock::now()).await {
             Ok(listed) => {
                 state.set(SNAPSHOTS.newest(), listed.last().map(value));
                 state.set(

@@ -1,6 +1,6 @@
 //! From a fresh socket to an authenticated session: handshake, host key, credentials. Blocks; it runs on a thread of its own.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::errors::ConnectError;
 use super::host_certificate::HostCertificate;
@@ -9,6 +9,7 @@ use super::link::{Attempt, Fault, Methods, Session, Transport};
 use super::methods;
 use super::said::one_line;
 use super::target::{Credential, Target};
+use crate::ambient::clock;
 use crate::platform::Socket;
 
 const PINNED: &str = "the pinned host key";
@@ -178,7 +179,7 @@ fn judge_with_authorities(
         return Ok(());
     }
     let (host, _) = target.known_place();
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let now = clock::since_1970().as_secs();
     let why = match certificate {
         None => "it showed no certificate".to_owned(),
         Some(shown) if known.authorities().iter().all(|(key, _)| *key != shown.authority) => {

@@ -11,6 +11,7 @@ use super::init::{self, InitSystem};
 use super::output::Output;
 use super::said;
 use super::script::Script;
+use crate::ambient::clock;
 
 /// The facts that a machine reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +64,7 @@ impl Host {
     /// [`RunError`].
     pub async fn facts(&self) -> Result<Facts, RunError> {
         let output = self.run_checked(&script()).await?;
-        let mut facts = parse(&output, SystemTime::now());
+        let mut facts = parse(&output, clock::system_time());
         // Most machines have bash and ten sessions. They are spared the round trips.
         if output.value("few_means").is_some() {
             facts.has_tunnels = carried::is_possible(&self.link_and_sudo().await?.0).await;

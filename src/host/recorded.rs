@@ -2,10 +2,10 @@
 //! secrets.
 
 use std::path::Path;
-use std::time::SystemTime;
 
 use super::script::Script;
 use super::target::Target;
+use crate::ambient::clock;
 
 /// Writes it into the folder that `ACCEPTANCE_SCRIPTS` names, if it names one.
 pub(super) fn keep(target: &Target, script: &Script) {
@@ -14,7 +14,7 @@ pub(super) fn keep(target: &Target, script: &Script) {
     };
     let text = script.own_text();
     // Several processes of the provider write into it, one after the other.
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+    let now = clock::since_1970().as_nanos();
     let name = format!("{now:024} {target} {}", script.title());
     if let Err(error) = std::fs::write(Path::new(&folder).join(name.replace('/', "_")), text) {
         tracing::warn!("the script is not recorded: {error}");

@@ -18,6 +18,7 @@ use super::output::Output;
 use super::said::{last_lines, text};
 use super::script::Script;
 use super::target::Sudo;
+use crate::ambient::random;
 
 /// The size of one read.
 const PIECE: usize = 16 * 1024;
@@ -135,10 +136,8 @@ async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut qu
 
 /// 128 bits that a script can't know beforehand.
 pub(super) fn rand_nonce() -> u128 {
-    let mut bytes = [0; 16];
-    // It can't fail on the systems that we run on; if it did, the nonce would be guessable and nothing else.
-    let _ = aws_lc_rs::rand::fill(&mut bytes);
-    u128::from_be_bytes(bytes)
+    // The SSH connection has already needed random bytes. No script may run with a nonce that can be guessed.
+    u128::from_be_bytes(random::bytes().expect("the system gives random bytes"))
 }
 
 /// A shell that runs.

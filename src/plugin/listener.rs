@@ -9,8 +9,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-#[cfg(unix)]
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -172,9 +170,7 @@ async fn introduce(plain: Duplex, acceptor: Option<TlsAcceptor>, sender: mpsc::S
 fn bind_unix(directory: &Path, group: Option<&str>) -> Result<Listener, ListenError> {
     use std::os::unix::fs::PermissionsExt as _;
 
-    let nanoseconds = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |now| now.subsec_nanos());
+    let nanoseconds = crate::ambient::clock::since_1970().subsec_nanos();
     let path = directory.join(format!("plugin{}-{nanoseconds}", std::process::id()));
     let unix = |source| ListenError::Unix {
         path: path.clone(),

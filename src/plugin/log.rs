@@ -7,7 +7,6 @@ use std::io::Write;
 use std::sync::Mutex;
 
 use serde_json::{Map, Value};
-use time::OffsetDateTime;
 use time::macros::format_description;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -19,6 +18,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::text;
+use crate::ambient::clock;
 
 /// Terraform reads lines of up to 64 KiB; one field may take this many bytes, and all of them twice as many.
 const LONGEST_FIELD: usize = 24 * 1024;
@@ -131,7 +131,7 @@ fn render(mut fields: Map<String, Value>, level: Level, target: &str) -> String 
         room = room.saturating_sub(length);
         fits
     });
-    let now = OffsetDateTime::now_utc()
+    let now = clock::now()
         .format(format_description!(
             "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z"
         ))

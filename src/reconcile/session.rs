@@ -1,7 +1,7 @@
 //! This process's memory of one cluster between calls of Terraform. Terraform creates, changes and deletes members by separate calls, in any order,
 //! and at the same time.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const PLANS: Duration = Duration::from_secs(2);
 
 /// The sessions of all clusters, by the token of each.
 #[derive(Default)]
-pub struct Sessions(Mutex<HashMap<String, Arc<Session>>>);
+pub struct Sessions(Mutex<BTreeMap<String, Arc<Session>>>);
 
 impl Sessions {
     /// The session of the cluster with this token.
@@ -71,9 +71,9 @@ struct Facts {
     founded: Option<bool>,
     /// The first member that was not changed because others were missing.
     refused: Option<String>,
-    said: HashSet<String>,
+    said: BTreeSet<String>,
     /// The servers on which this run has left the mark that the cluster was founded, or does.
-    marked: HashSet<String>,
+    marked: BTreeSet<String>,
 }
 
 impl Session {

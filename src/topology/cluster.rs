@@ -1,6 +1,6 @@
 //! A set of servers that was checked as a whole, and what each of them sees of it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
@@ -350,12 +350,12 @@ fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
 /// with networks × servers.
 fn check_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
     let mut seen_networks: BTreeSet<&NetworkName> = BTreeSet::new();
-    let mut reported: HashSet<(&ServerName, &ServerName, Endpoint)> = HashSet::new();
+    let mut reported: BTreeSet<(&ServerName, &ServerName, Endpoint)> = BTreeSet::new();
     for viewer in sorted {
         if !seen_networks.insert(&viewer.network) {
             continue;
         }
-        let mut taken: HashMap<Endpoint, (&Server, ServerField)> = HashMap::new();
+        let mut taken: BTreeMap<Endpoint, (&Server, ServerField)> = BTreeMap::new();
         // The near ends of links have ports of their own.
         for server in sorted.iter().filter(|server| !server.is_linked_from(&viewer.network)) {
             let Some(address) = server.address_from(&viewer.network) else {

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 use super::snapshots::ScheduledLook;
+use crate::ambient::clock;
 use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
@@ -226,7 +227,7 @@ async fn at_server(
         .await
         .map_err(|error| error.to_string())?;
     let own_port = own.map_or(0, |own| own.peer_port);
-    Ok(read(&output, topology, own_port, SystemTime::now()))
+    Ok(read(&output, topology, own_port, clock::system_time()))
 }
 
 /// The part of the script that is the same for all servers.

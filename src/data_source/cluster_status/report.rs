@@ -10,6 +10,7 @@ use super::look::{Look, Rejected};
 use super::schema::{LINK_STATUS, MEMBER_STATUS, REJECTED, STATUS};
 use super::snapshots::ScheduledLook;
 use super::steady;
+use crate::ambient::clock;
 use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::certificates::parse;
 use crate::membership::damage::copied;
@@ -54,7 +55,7 @@ pub(super) fn report(
     looks: &BTreeMap<ServerName, Look>,
     measured: &BTreeMap<(String, String), f64>,
 ) -> Value {
-    let mut seen = Seen::new(topology, looks, measured, OffsetDateTime::now_utc());
+    let mut seen = Seen::new(topology, looks, measured, clock::now());
     seen.counters = state.known(STATUS.counters()) == Some(true);
     let pairs = seen.pairs();
     let judged: BTreeMap<String, health::Look> = looks

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{OUTLIVES, QUESTION};
+use crate::ambient::random;
 use crate::host::{Host, PRIVILEGE, Script};
 
 /// The servers of a cluster's voters.
@@ -30,11 +31,9 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    pub(super) fn new(who: &str) -> Result<Self, getrandom::Error> {
-        let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes)?;
+    pub(super) fn new(who: &str) -> Result<Self, random::Error> {
         Ok(Self {
-            word: data_encoding::HEXLOWER.encode(&bytes),
+            word: data_encoding::HEXLOWER.encode(&random::bytes()?),
             who: who.replace(['\n', '\r'], " "),
         })
     }

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::ambient::clock;
 use crate::etcd::certificates::parse;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
@@ -119,7 +120,7 @@ impl Resource for ClientCertificateResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let mut planned = request.planned;
-        let due = is_due(&request.prior, &planned, OffsetDateTime::now_utc());
+        let due = is_due(&request.prior, &planned, clock::now());
         for name in ISSUED {
             let value = if due {
                 Value::Unknown

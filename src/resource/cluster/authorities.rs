@@ -4,6 +4,7 @@
 
 use time::OffsetDateTime;
 
+use crate::ambient::clock;
 use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -31,7 +32,7 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         planned.set(CLUSTER.rotation(), Value::Null);
         return;
     }
-    let now = OffsetDateTime::now_utc();
+    let now = clock::now();
     diagnostics.append(authority_checks::check(prior, planned, now));
     let before = prior.get(CLUSTER.certificate_authorities());
     if before.is_null() {
@@ -228,7 +229,7 @@ fn completed(
     let value = planned.get(CLUSTER.certificate_authorities()).get(kind);
     let made = || match planned.get(CLUSTER.tls()).known(attribute) {
         Some(given) => Ok((given.to_owned(), None)),
-        None => Ca::generate(name, purpose, OffsetDateTime::now_utc())
+        None => Ca::generate(name, purpose, clock::now())
             .map(|ca| (ca.cert_pem().to_owned(), Some(ca.key_pem().expose().to_owned())))
             .map_err(|error| error.to_string()),
     };

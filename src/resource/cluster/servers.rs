@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use super::observation::Observation;
 use super::preflight::Preflight;
+use crate::ambient::clock;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::restoring::Order;
 use crate::etcd::wal::HAS_LOG;
@@ -83,7 +84,7 @@ pub async fn observe_and_borrow(
     let output = host
         .run_checked(&script.line("tell date_last \"$(date +%s.%N)\""))
         .await?;
-    Ok(observation(&output, topology, SystemTime::now()))
+    Ok(observation(&output, topology, clock::system_time()))
 }
 
 /// The services by which a server's member finds others, beside its hosts file.

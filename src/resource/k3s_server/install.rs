@@ -7,6 +7,7 @@ use time::OffsetDateTime;
 
 use super::errors::BringUpError;
 use super::model::{CONFIGURATION, Install, K3sServerModel, TOKEN, installed_at};
+use crate::ambient::clock;
 use crate::etcd::certificates::ended;
 use crate::etcd::{program, wal};
 use crate::host::shell::quote;
@@ -133,7 +134,7 @@ fn installed(output: &Output) -> Installed {
     ];
     let service = ServiceState::of(output, "");
     Installed {
-        ended: ended(certificates, OffsetDateTime::now_utc()),
+        ended: ended(certificates, clock::now()),
         has_data: output.value("log-head").is_some(),
         data_id: output.value("log-head").and_then(wal::member_id_of_hex),
         configuration: text("options"),

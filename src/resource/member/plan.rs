@@ -8,6 +8,7 @@ use time::format_description::well_known::Rfc3339;
 use super::model::{self, MemberModel};
 use super::wanted::{configurations, issued};
 use super::{drift, etcd_3_4, metrics};
+use crate::ambient::clock;
 use crate::etcd::certificates::parse;
 use crate::etcd::config::restarting;
 use crate::etcd::layout::Layout;
@@ -373,7 +374,7 @@ fn expires_soon(state: &Value, planned: &Value) -> bool {
     let Some(window) = model::renew_before(planned) else {
         return true;
     };
-    let soon = OffsetDateTime::now_utc() + window;
+    let soon = clock::now() + window;
     [
         (CERTIFICATES.peer(), AUTHORITIES.peer()),
         (CERTIFICATES.peer_client(), AUTHORITIES.peer()),

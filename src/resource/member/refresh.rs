@@ -8,6 +8,7 @@ use super::complaints::{Complaints, Settled};
 use super::observe::{self, Look, Seen};
 use super::state::rfc3339;
 use super::{ANSWER, Decoded, MemberResource, READ, binary, copied, decoded, drift, revoked, wanted};
+use crate::ambient::clock;
 use crate::etcd::api::{Api, Status};
 use crate::etcd::certificates::{self, parse};
 use crate::host::Host;
@@ -31,7 +32,7 @@ fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
         ("server", "clients"),
     ];
     let there = purposes.map(|(file, purpose)| (purpose, seen.certificates.get(file).map(String::as_str)));
-    certificates::ended(there, OffsetDateTime::now_utc())
+    certificates::ended(there, clock::now())
 }
 
 impl MemberResource {

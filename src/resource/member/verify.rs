@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::observe::{self, Look};
+use crate::ambient::clock;
 use crate::etcd::api::{ApiError, Status};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::metrics::active_peers;
@@ -244,7 +245,7 @@ impl BringUp<'_> {
             .set("ports", ports.join(" "))
             .line("report_round_trips \"$ports\"\ntell date_last \"$(date +%s.%N)\"");
         let output = timeout(HEALTH, host.run_checked(&script)).await.ok()?.ok()?;
-        Some((output, SystemTime::now()))
+        Some((output, clock::system_time()))
     }
 
     fn remarks(&self, looked: Option<&(Output, SystemTime)>, fsyncs: Option<Fsyncs>) -> Vec<Remark> {

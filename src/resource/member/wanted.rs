@@ -11,6 +11,7 @@ use super::file::WantedFile;
 use super::model::MemberModel;
 use super::observe::Seen;
 use super::{metrics, revoked};
+use crate::ambient::clock;
 use crate::etcd::certificates::{
     CertificateError, LeafRequest, OPERATOR_LIFETIME, ROOT, have_ended, needs_renewal, parse,
 };
@@ -192,7 +193,7 @@ pub fn certificates(
     let Some(authorities) = &member.cluster.certificate_authorities else {
         return Ok(Certificates::default());
     };
-    let now = OffsetDateTime::now_utc();
+    let now = clock::now();
     let mut certificates = Certificates::default();
     for (file, certificate) in authority_files(authorities) {
         let before = seen.certificates.get(file);
@@ -249,7 +250,7 @@ pub fn certificate_drift(
     ) else {
         return Drift::default();
     };
-    let now = OffsetDateTime::now_utc();
+    let now = clock::now();
     let mut found = Drift::default();
     for (file, certificate) in authority_files(authorities) {
         let kind = match seen.certificates.get(file) {

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use time::OffsetDateTime;
 
 use super::DATA;
 use super::model::K3sClusterModel;
+use crate::ambient::clock;
 use crate::etcd::api::{ApiTarget, Pages, TlsMaterial};
 use crate::etcd::certificates::have_ended;
 use crate::etcd::metrics::{Metrics, lost_peers};
@@ -45,7 +45,7 @@ pub async fn borrowed(connections: &Connections, cluster: &K3sClusterModel, pref
     servers.sort_by_key(|(name, _)| *name != prefer);
     let asked = servers.into_iter().map(|(_, server)| async move {
         let host = connections.connect(server, QUESTION * 3, false).await.ok()?;
-        let now = OffsetDateTime::now_utc();
+        let now = clock::now();
         { certificate(&host).await }.filter(|tls| !have_ended(&tls.cert_pem, now))
     });
     join_all(asked).await.into_iter().flatten().next()

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
-use time::OffsetDateTime;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::ambient::clock;
 use crate::etcd::api::{Api, ApiError, ApiTarget, Elsewhere, Member, Pages, Status, TlsMaterial};
 use crate::etcd::certificates::{Ca, parse};
 use crate::etcd::metrics::Metrics;
@@ -59,7 +59,7 @@ impl Lent {
             })
         };
         let (root, member) = (lent("operator"), lent("server"));
-        let now = OffsetDateTime::now_utc();
+        let now = clock::now();
         let ended = |lent: &Self| parse(&lent.certificate).is_ok_and(|certificate| certificate.not_after <= now);
         match (root, member) {
             (Some(root), Some(member)) if ended(&root) => Some(member),
@@ -413,7 +413,7 @@ mod tests {
     fn the_members_own_is_lent_when_roots_has_ended() {
         let cluster = ClusterName::parse("main").unwrap();
         let lent_after = |days: i64| {
-            let began = OffsetDateTime::now_utc() - Duration::days(days);
+            let began = clock::now() - Duration::days(days);
             let ca = Ca::generate(&cluster, CaPurpose::Clients, began).unwrap();
             let root = LeafRequest::operator(ROOT).with_lifetime(OPERATOR_LIFETIME);
             let answers = [("operator", root), ("server", LeafRequest::operator("a1"))].map(|(whose, request)| {

@@ -1,11 +1,12 @@
 //! The private keys of a cluster's certificate authorities.
 
 use super::cluster::Authorities;
+use crate::ambient::clock;
 use crate::etcd::api::TlsMaterial;
 use crate::etcd::certificates::{Ca, CertificateError, Leaf, LeafRequest, PrivateKeyPem, ROOT};
 use crate::host::Secret;
 use crate::shared::schema::member::MEMBER;
-use time::{Duration, OffsetDateTime};
+use time::Duration;
 
 /// Why an authority issues no certificate.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +59,7 @@ impl Keys {
     /// # Errors
     /// If the key is missing or not the certificate's.
     pub fn issue(&self, certificate: &str, request: &LeafRequest) -> Result<Leaf, KeyError> {
-        Ok(self.client_ca(certificate)?.issue(request, OffsetDateTime::now_utc())?)
+        Ok(self.client_ca(certificate)?.issue(request, clock::now())?)
     }
 
     pub(crate) fn peer_ca(&self, certificate: &str) -> Result<Ca, KeyError> {

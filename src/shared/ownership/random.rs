@@ -2,6 +2,7 @@
 
 use data_encoding::HEXLOWER;
 
+use crate::ambient::random;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// 128 random bits in hexadecimal.
@@ -9,8 +10,7 @@ use crate::plugin::diagnostics::Diagnostic;
 /// # Errors
 /// If the machine gives none.
 pub fn random_text() -> Result<String, Diagnostic> {
-    let mut bytes = [0u8; 16];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Diagnostic::error("No random text could be made", error.to_string()))?;
+    let bytes =
+        random::bytes().map_err(|error| Diagnostic::error("No random text could be made", error.to_string()))?;
     Ok(HEXLOWER.encode(&bytes))
 }

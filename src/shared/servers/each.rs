@@ -1,6 +1,7 @@
 //! One step on all servers at once.
 
 use super::connections::{ConnectionError, Connections};
+use crate::ambient::clock;
 use crate::host::{FileSpec, Host, RunError};
 use crate::reconcile::clear::{Cause, Failure};
 use crate::shared::model::server::ServerModel;
@@ -68,5 +69,5 @@ pub fn root_file(path: String, contents: &str) -> FileSpec {
 /// The time as part of a file name.
 pub fn stamp() -> String {
     let format = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
-    time::OffsetDateTime::now_utc().format(&format).unwrap_or_default()
+    clock::now().format(&format).unwrap_or_default()
 }

@@ -8,6 +8,7 @@ use time::OffsetDateTime;
 
 use super::file::Draft;
 use super::place::Place;
+use crate::ambient::clock;
 use crate::etcd::snapshot::name::Name;
 use crate::membership::incarnation::Incarnation;
 use crate::membership::snapshot::Retention;
@@ -108,7 +109,7 @@ impl dyn Store {
         let (Place::Folder(folder), true) = (place, retention != Retention::default()) else {
             return Ok(Vec::new());
         };
-        let now = OffsetDateTime::now_utc();
+        let now = clock::now();
         let listed = self
             .list(folder, cluster, now)
             .await?

@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::file::Draft;
 use super::place::Place;
 use super::store::join;
+use crate::ambient::clock;
 use crate::etcd::api::{Api, ApiError, Status};
 use crate::etcd::snapshot::encryption::encrypt;
 use crate::etcd::snapshot::name::Name;
@@ -163,7 +164,7 @@ impl Taking<'_> {
         let found = answers.iter().find(|(name, _, _)| *name == chosen.name);
         let (member, api, status) = found.ok_or(TakeError::Refused(SnapshotRefusal::Nobody))?;
         (self.progress)(Progress::From(member));
-        let taken_at = OffsetDateTime::now_utc();
+        let taken_at = clock::now();
         let unwritable = |path: &str, source| TakeError::File {
             path: path.to_owned(),
             source,

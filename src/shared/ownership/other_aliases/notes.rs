@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ambient::clock;
 use crate::membership::refounding::Planned;
 use crate::platform;
 
@@ -121,10 +122,11 @@ fn read(text: &str) -> impl Iterator<Item = Note> {
 }
 
 fn delete_old(folder: &Path) {
+    let now = clock::system_time();
     let files = fs::read_dir(folder).into_iter().flatten().flatten();
     for file in files {
         let changed = file.metadata().and_then(|about| about.modified()).ok();
-        if changed.is_some_and(|changed| changed.elapsed().is_ok_and(|age| age > LONGEST_PLAN)) {
+        if changed.is_some_and(|changed| now.duration_since(changed).is_ok_and(|age| age > LONGEST_PLAN)) {
             let _ = fs::remove_file(file.path());
         }
     }

@@ -3,9 +3,9 @@
 use std::io::{self, Error, Write as _};
 
 use async_trait::async_trait;
-use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
+use crate::ambient::clock;
 use crate::membership::incarnation::Incarnation;
 use crate::platform::free_space;
 use crate::s3::{Location, Object, Settings};
@@ -54,7 +54,7 @@ impl Store for Bucket {
     }
 
     async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>> {
-        let mark = OffsetDateTime::now_utc().unix_timestamp_nanos().to_string();
+        let mark = clock::now().unix_timestamp_nanos().to_string();
         let contents = tokio::fs::File::open(draft.path()).await?;
         self.open(file)?.put(contents, &mark).await.map_err(Error::other)?;
         Ok(Incarnation::parse(&mark))

@@ -1,0 +1,20 @@
+//! The wall clock. It may jump, so deadlines and pauses use `tokio::time`.
+
+use std::time::{Duration, SystemTime};
+
+use time::OffsetDateTime;
+
+/// For comparisons with the times of files and of servers.
+pub fn system_time() -> SystemTime {
+    SystemTime::now()
+}
+
+/// In UTC.
+pub fn now() -> OffsetDateTime {
+    system_time().into()
+}
+
+/// Zero, if the clock is set to a time before 1970.
+pub fn since_1970() -> Duration {
+    system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
