@@ -268,11 +268,16 @@ impl World {
     /// Raft's election: a voter wins if it has at least as much of the log as a quorum of the voters that it knows of.
     fn elect(&mut self, history: usize) -> Result<(), Violation> {
         let of = &self.histories[history];
+        let commits = self.commits_at(history).is_some();
         let running: Vec<(Server, Log)> = { self.connected(history) }
             .map(|(server, _, log)| (server, *log))
             .collect();
         let mut best: Option<&(Server, Log)> = None;
         for candidate @ (server, log) in &running {
+            // While a leader commits, no election is held. Only a candidate that lacks entries can break the rule below.
+            if commits && log.length >= of.length {
+                continue;
+            }
             let list = of.list_at(log.length);
             if !list.get(&log.id).is_some_and(|own| own.voter) {
                 continue;
@@ -297,13 +302,12 @@ impl World {
                 best = Some(candidate);
             }
         }
-        if self.commits_at(history).is_some() {
+        if commits {
             return Ok(());
         }
         let elected = best.map(|(_, log)| log.id);
         if let Some((server, log)) = best {
-            let text = format!("s{server} leads cluster {history} with {} entries", log.length);
-            self.tell(|| text);
+            self.tell(|| format!("s{server} leads cluster {history} with {} entries", log.length));
         }
         self.histories[history].leader = elected;
         if elected.is_some() && !self.histories[history].led {
@@ -323,8 +327,9 @@ impl World {
 
     /// The leader sends its log to the members that it reaches. Removed members exit, and new ones publish their names.
     fn replicate(&mut self, history: usize) {
+        let leads = self.commits_at(history);
         let reached: Vec<bool> = { 0..self.machines.len() }
-            .map(|server| self.reaches_leader(history, server))
+            .map(|server| leads.is_some_and(|leads| self.are_connected(leads, server)))
             .collect();
         let mut nameless = Vec::new();
         let mut removed = Vec::new();

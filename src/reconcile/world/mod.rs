@@ -26,12 +26,14 @@ mod terraform;
 mod turn;
 mod upkeep;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner};
 
+use etcd::Violation;
 use story::{Act, End, Event, Fault, Stage, Story, any_action, any_story};
 
 fn stories() -> u32 {
@@ -51,9 +53,96 @@ fn story(seed: u64, founders: usize, acts: Vec<Act>) -> Story {
     }
 }
 
+/// Each of these has to come about in some story. Otherwise the stories would pass without trying it.
+const WANTED: &[&str] = &[
+    "found",
+    "permits",
+    "join",
+    "write",
+    "restart",
+    "snapshot",
+    "leader moved",
+    "voter removed",
+    "learner removed",
+    "set aside",
+    "waited for the lock",
+    "waited for a successor",
+    "stopped together",
+    "left to rest",
+    "left running",
+    "started out of turn",
+    "started at its former port",
+    "another port",
+    "another address",
+    "connected again",
+    "kept in the map",
+    "misplaced",
+    "port taken",
+    "view not written",
+    "founded from a snapshot",
+    "cut off while it was cleared",
+    "created before the delete",
+    "left to its new object",
+    "data copied",
+    "copy replaced",
+    "copy moved back",
+    "adopted",
+    "recovered",
+    "k3s founded",
+    "k3s joined",
+    "k3s promoted",
+    "k3s started without a quorum",
+];
+
+/// The sum of the stories so far.
+#[derive(Debug, Default)]
+struct Tally {
+    told: usize,
+    converged: usize,
+    seen: BTreeMap<&'static str, usize>,
+}
+
+impl Tally {
+    fn play(&mut self, story: &Story) -> Result<(), Violation> {
+        let mut stage = Stage::new(story);
+        let end = stage.play(story)?;
+        self.told += 1;
+        self.converged += usize::from(matches!(end, End::Converged | End::ConvergedAfter(_)));
+        for (what, times) in std::mem::take(&mut stage.world.lock().seen) {
+            *self.seen.entry(what).or_default() += times;
+        }
+        Ok(())
+    }
+
+    fn missing(&self) -> Vec<&'static str> {
+        WANTED
+            .iter()
+            .copied()
+            .filter(|what| !self.seen.contains_key(what))
+            .collect()
+    }
+}
+
+/// The same pass checks that the stories try everything, and that most of them converge.
 #[test]
 fn no_story_ends_badly() {
-    play(&any_story(), stories());
+    let any = any_story();
+    let mut tally = play(&any, stories());
+    // For `tests/mutants`: a fault has to break a rule. A case that no longer comes about does not count.
+    if std::env::var_os("WORLD_ONLY_RULES").is_some() {
+        return;
+    }
+    // Rare cases may need more stories.
+    let mut runner = TestRunner::deterministic();
+    let most = tally.told + 10_000;
+    while tally.told < 400 || (tally.told < most && !tally.missing().is_empty()) {
+        let story = any.new_tree(&mut runner).unwrap().current();
+        if let Err(violation) = tally.play(&story) {
+            panic!("{violation}\n{story:#?}\n{}", Stage::told(&story));
+        }
+    }
+    assert!(tally.missing().is_empty(), "{:?}: {tally:?}", tally.missing());
+    assert!(tally.converged * 8 > tally.told * 5, "too few converged: {tally:?}");
 }
 
 #[test]
@@ -61,7 +150,7 @@ fn no_action_ends_badly() {
     play(&any_action(), stories() / 5);
 }
 
-fn play(any: &impl Strategy<Value = Story>, cases: u32) {
+fn play(any: &impl Strategy<Value = Story>, cases: u32) -> Tally {
     let config = Config {
         cases,
         max_shrink_iters: 20_000,
@@ -76,12 +165,12 @@ fn play(any: &impl Strategy<Value = Story>, cases: u32) {
         Some(_) => TestRunner::new(config),
         None => TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha)),
     };
-    let outcome = runner.run(any, |story| match Stage::new(&story).play(&story) {
-        Ok(_) => Ok(()),
-        Err(violation) => Err(TestCaseError::fail(violation)),
+    let tally = RefCell::new(Tally::default());
+    let outcome = runner.run(any, |story| {
+        tally.borrow_mut().play(&story).map_err(TestCaseError::fail)
     });
     match outcome {
-        Ok(()) => {}
+        Ok(()) => tally.into_inner(),
         Err(TestError::Fail(violation, story)) => panic!("{violation}\n{story:#?}\n{}", Stage::told(&story)),
         Err(failed) => panic!("{failed}"),
     }
@@ -194,65 +283,4 @@ fn members_go_on_in_a_block_with_another_name() {
         left_running += seen.get("left running").copied().unwrap_or_default();
     }
     assert!(left_running > 0, "no story came to that");
-}
-
-/// The stories are about something: each of these comes about, and most stories converge.
-#[test]
-fn the_stories_tell_of_everything() {
-    let mut runner = TestRunner::deterministic();
-    let (mut seen, mut converged, mut told) = (BTreeMap::new(), 0, 0);
-    let wanted = [
-        "found",
-        "permits",
-        "join",
-        "write",
-        "restart",
-        "snapshot",
-        "leader moved",
-        "voter removed",
-        "learner removed",
-        "set aside",
-        "waited for the lock",
-        "waited for a successor",
-        "stopped together",
-        "left to rest",
-        "left running",
-        "started out of turn",
-        "started at its former port",
-        "another port",
-        "another address",
-        "connected again",
-        "kept in the map",
-        "misplaced",
-        "port taken",
-        "view not written",
-        "founded from a snapshot",
-        "cut off while it was cleared",
-        "created before the delete",
-        "left to its new object",
-        "data copied",
-        "copy replaced",
-        "copy moved back",
-        "adopted",
-        "recovered",
-        "k3s founded",
-        "k3s joined",
-        "k3s promoted",
-        "k3s started without a quorum",
-    ];
-    // Rare cases need more stories.
-    while told < 400 || (told < 10000 && wanted.iter().any(|what| !seen.contains_key(what))) {
-        let story = any_story().new_tree(&mut runner).unwrap().current();
-        let mut stage = Stage::new(&story);
-        let end = stage.play(&story);
-        told += 1;
-        converged += usize::from(matches!(end, Ok(End::Converged | End::ConvergedAfter(_))));
-        for (what, times) in std::mem::take(&mut stage.world.lock().seen) {
-            *seen.entry(what).or_insert(0) += times;
-        }
-    }
-    for what in wanted {
-        assert!(seen.contains_key(what), "{what}: {seen:?}");
-    }
-    assert!(converged * 8 > told * 5, "{converged} of {told} converged: {seen:?}");
 }
