@@ -26,16 +26,19 @@ fn both_init_systems_have_every_documented_function() {
 /// Each time that systemd names is due, and no minute between two of them.
 #[test]
 fn the_calendar_of_openrc_agrees_with_systemd() {
-    let compare = r#"before=1800000000 count=0
-        for time in $(systemd-analyze calendar --iterations=9 --base-time=@$before "$1" | sed -n 's/^ *\(Next elapse\|Iter.*[0-9]\): //p' | date -f - +%s); do
-          calendar_due "$1" $((time - 60)) "$time" || echo "misses $time"
-          if calendar_due "$1" "$before" $((time - 60)); then echo "early for $time"; fi
-          before=$time count=$((count + 1))
-        done
-        [ $count = 9 ] || echo "$count times""#;
+    let ask = r#"systemd-analyze calendar --iterations=9 --base-time=@1800000000 "$@" | sed -n 's/^ *\(Next elapse\|Iter.*[0-9]\): //p' | date -f - +%s"#;
+    let compare = r#"while [ $# -gt 0 ]; do
+          before=1800000000
+          for time in $2; do
+            calendar_due "$1" $((time - 60)) "$time" || echo "$1 misses $time"
+            if calendar_due "$1" "$before" $((time - 60)); then echo "$1 is early for $time"; fi
+            before=$time
+          done
+          shift 2
+        done"#;
     let script = [include_str!("openrc/calendar.sh"), compare].concat();
     let shorthands = "minutely hourly daily weekly monthly quarterly semi-annually Yearly".split(' ');
-    for expression in shorthands.chain([
+    let expressions = shorthands.chain([
         "*:0/15",
         "08,09:08",
         "0/6:30:10",
@@ -49,18 +52,26 @@ fn the_calendar_of_openrc_agrees_with_systemd() {
         "Mon *-05~07/1",
         "*-*~2..7/2",
         "daily UTC",
-    ]) {
-        for shell in crate::host::shells() {
-            let ran = Command::new(shell[0])
-                .args(&shell[1..])
-                .args(["-c", &script, "sh", expression])
-                .env("TZ", "UTC")
-                .output()
-                .unwrap();
-            assert!(
-                ran.stdout.is_empty() && ran.stderr.is_empty(),
-                "{expression}, {shell:?}: {ran:?}"
-            );
-        }
+    ]);
+    let expressions: Vec<&str> = expressions.collect();
+    let run = |shell: &[&str], script: &str, arguments: &[&str]| {
+        let ran = Command::new(shell[0])
+            .args(&shell[1..])
+            .args(["-c", script, "sh"])
+            .args(arguments)
+            .env("TZ", "UTC")
+            .output()
+            .unwrap();
+        assert!(ran.status.success() && ran.stderr.is_empty(), "{shell:?}: {ran:?}");
+        String::from_utf8(ran.stdout).unwrap()
+    };
+    let named = run(&["sh"], ask, &expressions);
+    let times: Vec<&str> = named.lines().collect();
+    assert_eq!(times.len(), 9 * expressions.len(), "{named}");
+    let times: Vec<String> = times.chunks(9).map(|nine| nine.join(" ")).collect();
+    let pairs = expressions.iter().zip(&times);
+    let arguments: Vec<&str> = pairs.flat_map(|(one, times)| [*one, times.as_str()]).collect();
+    for shell in crate::host::shells() {
+        assert_eq!(run(shell, &script, &arguments), "", "{shell:?}");
     }
 }

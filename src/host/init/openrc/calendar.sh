@@ -44,7 +44,7 @@ calendar_due() {
       gsub(/-/, "..", weekdays)
       ahead = (substr(offset, 2, 2) * 60 + substr(offset, 4, 2)) * (substr(offset, 1, 1) == "-" ? -1 : 1)
       for (minute = int(from / 60) + 1 + ahead; minute <= int(to / 60) + ahead; minute++) {
-        if (!is_day(int(minute / 1440))) minute += 1439 - minute % 1440
+        if (int(minute / 1440) != today && !is_day(today = int(minute / 1440))) minute += 1439 - minute % 1440
         else if (has(clock[1], int(minute % 1440 / 60)) && has(clock[2], minute % 60)) exit 0
       }
       exit 1
