@@ -34,3 +34,6 @@ pub mod resource;
 pub mod s3;
 pub mod shared;
 pub mod topology;
+
+#[cfg(test)]
+mod tests;

@@ -146,6 +146,7 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
     let mut files = Vec::new();
     sources(&src, &mut files);
     files.retain(|file| !file.ends_with("src/provider.rs") && !file.ends_with("resource/tests.rs"));
+    files.retain(|file| *file != src.join("tests.rs"));
     let mut wrong = Vec::new();
     for room in ["resource", "data_source", "action", "ephemeral", "list"] {
         for entry in std::fs::read_dir(src.join(room)).unwrap() {
@@ -379,6 +380,30 @@ fn decisions_and_loops_do_not_differ_between_runs() {
     assert!(wrong.is_empty(), "{wrong:#?}");
     let samples = ["use std::time::{Duration, Instant};", "select! { () = one => {} }"];
     assert!(samples.into_iter().all(differs), "the test sees nothing");
+}
+
+/// Other code makes a value of an enum `Warning`, so each warning has a code. The protocol has two of its own.
+#[test]
+fn warnings_are_rendered_in_their_own_files() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&src, &mut files);
+    files.retain(|file| {
+        let code = product(file);
+        let ways = [
+            "Diagnostic::warning(",
+            ".into_warning(",
+            "severity:Severity::Warning",
+            ".severity=Severity::",
+        ];
+        ways.iter().any(|way| code.contains(way))
+    });
+    assert!(
+        files.contains(&src.join("shared/warnings.rs")),
+        "the test sees no warning"
+    );
+    files.retain(|file| !file.ends_with("warnings.rs") && !file.starts_with(src.join("plugin")));
+    assert!(files.is_empty(), "add a variant in `warnings.rs`: {files:#?}");
 }
 
 /// All paths with `::` in code, with groups such as `a::{b, c}` spelt out.

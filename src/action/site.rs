@@ -144,7 +144,8 @@ impl<'a> Site<'a> {
 
     /// The error for an action that ended early.
     pub(super) fn explain(&self, obstacle: Obstacle<Diagnostic>) -> Diagnostic {
-        match obstacle {
+        let code = obstacle.code();
+        let error = match obstacle {
             Obstacle::NoQuorum => self.trouble(
                 "has no quorum",
                 "No member of a quorum answers, so nothing was changed. `data \"etcd_cluster_status\"` shows the state of each member.",
@@ -160,7 +161,8 @@ impl<'a> Site<'a> {
             }
             Obstacle::Unsafe(why) => self.trouble("was not defragmented further", format!("{why}.")),
             Obstacle::Step(error) => error,
-        }
+        };
+        error.coded(Some(code))
     }
 
     fn busy(&self, error: &dyn std::fmt::Display) -> Diagnostic {

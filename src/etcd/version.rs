@@ -54,7 +54,8 @@ pub enum VersionError {
 }
 
 /// A version that works, and why another would be better.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "version_")]
 pub enum VersionWarning {
     /// Newer than what is known here.
     NewerThanKnown {
@@ -107,7 +108,8 @@ pub enum VersionChange {
 }
 
 /// Why a member's version must not change so.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "version_")]
 pub enum VersionRefusal {
     /// To an older minor version.
     #[error(

@@ -1,5 +1,7 @@
 //! `list "etcd_cluster"`: the clusters whose members are on these servers.
 
+pub(crate) mod warnings;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use crate::shared::model::server::ServerModel;
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::servers::connections::Connections;
 use crate::topology::ClusterName;
+use warnings::Warning;
 
 /// How long a server may take to answer.
 const QUESTION: Duration = Duration::from_secs(15);
@@ -110,10 +113,7 @@ impl List for Clusters {
                     }
                 }
                 Err(why) => {
-                    let summary = format!("Server {name} was not looked at");
-                    let detail = format!("Clusters on it are not listed. {why}");
-                    let at = QUERY.servers().entry(name);
-                    diagnostics.push(Diagnostic::warning(summary, detail).at(at));
+                    diagnostics.push(Warning::ServerSkipped { name, why }.into());
                 }
             }
         }
@@ -135,17 +135,13 @@ impl List for Clusters {
                 let imported = self.resource.import(context, import).await;
                 // List it even if reading it back failed: a later run may succeed.
                 found.resource = Some(imported.state).filter(|state| !state.is_null());
-                found.diagnostics = imported.diagnostics.into_iter().map(as_warning).collect();
+                let warnings = imported.diagnostics.into_iter().map(Warning::ClusterNotRead);
+                found.diagnostics = warnings.map(Diagnostic::from).collect();
             }
             findings.add(found);
         }
         diagnostics
     }
-}
-
-fn as_warning(one: Diagnostic) -> Diagnostic {
-    // A path of the managed resource means nothing in the list's own configuration.
-    Diagnostic::warning(one.summary, one.detail)
 }
 
 #[cfg(test)]

@@ -172,7 +172,8 @@ impl Health {
 }
 
 /// Something that is wrong.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum Problem {
     /// Too few voters are healthy.
     NoQuorum {
@@ -388,7 +389,8 @@ fn is_too_far(round_trip: f64, election: u32) -> bool {
 }
 
 /// A warning about a member that passed verification.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "remark_")]
 pub enum Remark {
     /// Its disk is slow: ms for a synchronous write.
     SlowDisk(f64),

@@ -56,7 +56,8 @@ pub enum Seen {
 }
 
 /// Why a server is in the way.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "k3s_")]
 pub enum K3sRefusal {
     /// It was not reached.
     Unreached(String),

@@ -73,7 +73,8 @@ pub enum Leaving {
 }
 
 /// Why a member can't leave.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "leaving_")]
 pub enum LeavingRefusal {
     /// The members that would stay healthy are no quorum of those that would remain.
     Quorum {

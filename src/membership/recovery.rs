@@ -51,7 +51,8 @@ pub enum Recovery {
 }
 
 /// Why a server prevents the recovery.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "recovery_")]
 pub enum RecoveryRefusal {
     /// It is said to be lost, and answers.
     Answers,

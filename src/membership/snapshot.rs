@@ -24,7 +24,8 @@ pub struct Candidate {
 }
 
 /// Why there is no snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "snapshot_")]
 pub enum SnapshotRefusal {
     /// No member answers.
     Nobody,

@@ -51,7 +51,8 @@ pub enum Vacating {
 }
 
 /// Why a server may not leave the map.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "vacating_")]
 pub enum VacatingRefusal {
     /// The cluster lists its member.
     Listed(u64),

@@ -11,11 +11,21 @@ pub enum Severity {
     Warning,
 }
 
+/// The codes of the protocol's own messages. Blocks have theirs in `warnings.rs`.
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum ProtocolCode {
+    NotRemembered,
+    MessagesLeftOut,
+}
+
 /// One message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// Error or warning.
     pub severity: Severity,
+    /// A name that stays while texts change. Every warning has one, and so has the error for a refusal.
+    pub code: Option<&'static str>,
     /// One line.
     pub summary: String,
     /// The observation and the advice, in sentences.
@@ -29,6 +39,7 @@ impl Diagnostic {
     pub fn error(summary: impl Into<String>, detail: impl Into<String>) -> Self {
         Self {
             severity: Severity::Error,
+            code: None,
             summary: summary.into(),
             detail: detail.into(),
             path: None,
@@ -36,11 +47,25 @@ impl Diagnostic {
     }
 
     /// A warning about the whole block.
-    pub fn warning(summary: impl Into<String>, detail: impl Into<String>) -> Self {
+    pub fn warning(code: &'static str, summary: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self::error(summary, detail).into_warning(code)
+    }
+
+    /// For an error that must not stop this operation.
+    #[must_use]
+    pub fn into_warning(self, code: &'static str) -> Self {
         Self {
             severity: Severity::Warning,
-            ..Self::error(summary, detail)
+            code: Some(code),
+            ..self
         }
+    }
+
+    /// A code that it has already is the more exact one, and stays.
+    #[must_use]
+    pub fn coded(mut self, code: Option<&'static str>) -> Self {
+        self.code = self.code.or(code);
+        self
     }
 
     /// The same, about one attribute.
@@ -69,6 +94,12 @@ impl Diagnostics {
     /// Adds all of another.
     pub fn append(&mut self, other: Diagnostics) {
         self.0.extend(other.0);
+    }
+
+    /// See [`Diagnostic::coded`].
+    #[must_use]
+    pub fn coded(self, code: &'static str) -> Self {
+        self.into_iter().map(|one| one.coded(Some(code))).collect()
     }
 
     /// Whether any is an error.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::block::{Function, Parameter};
 use super::codec::type_to_json;
-use super::diagnostics::{Diagnostic, Diagnostics, Severity};
+use super::diagnostics::{Diagnostic, Diagnostics, ProtocolCode, Severity};
 use super::path::{Path, Step};
 use super::proto::tfplugin6 as pb;
 use super::proto::tfplugin6::attribute_path::step::Selector;
@@ -136,7 +136,8 @@ pub fn diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
         let summary = format!("{} more messages are left out, {errors} errors among them", left.len());
         let more = Diagnostic::error(summary, "Correct the first errors, and run it again.");
         let severity = if errors > 0 { Severity::Error } else { Severity::Warning };
-        all.push(Diagnostic { severity, ..more });
+        let code = Some(ProtocolCode::MessagesLeftOut.into());
+        all.push(Diagnostic { severity, code, ..more });
     }
     all.into_iter().map(diagnostic).collect()
 }
@@ -155,6 +156,9 @@ fn diagnostic(one: Diagnostic) -> pb::Diagnostic {
         Severity::Error => pb::diagnostic::Severity::Error,
         Severity::Warning => pb::diagnostic::Severity::Warning,
     };
+    // Texts may quote a configuration or a server, so they stay out of the log.
+    let (code, is_error) = (one.code.unwrap_or("none"), one.severity == Severity::Error);
+    tracing::info!(code, is_error, "diagnostic");
     let (mut detail, mut attribute) = (one.detail, None);
     if let Some(whole) = &one.path {
         let shown = whole.shown();
@@ -186,7 +190,7 @@ mod tests {
         fn every_diagnostic_is_text(all in prop::collection::vec((any::<bool>(), texts(), texts(), texts()), 0..130)) {
             let given: Diagnostics = { all.into_iter() }
                 .map(|(error, summary, detail, key)| {
-                    let one = if error { Diagnostic::error(summary, detail) } else { Diagnostic::warning(summary, detail) };
+                    let one = if error { Diagnostic::error(summary, detail) } else { Diagnostic::warning("any", summary, detail) };
                     one.at(Path::of("servers").key(&key).attribute("port"))
                 })
                 .collect();

@@ -161,7 +161,8 @@ pub struct Before {
 }
 
 /// Why nothing was changed on any server.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "change_")]
 pub enum Obstacle {
     /// The snapshot can't be used.
     Snapshot(String),

@@ -85,7 +85,8 @@ pub struct DesiredState {
 }
 
 /// Why a member did not leave.
-#[derive(Debug)]
+#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "leaving_")]
 pub enum Obstacle<E> {
     /// A rule forbids it.
     Refused(LeavingRefusal),
@@ -97,6 +98,16 @@ pub enum Obstacle<E> {
     Superseded,
     /// A step failed.
     Step(E),
+}
+
+impl<E> Obstacle<E> {
+    /// A refusal has the more exact code.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Refused(refusal) => refusal.into(),
+            other => other.into(),
+        }
+    }
 }
 
 impl<E> From<Stopped> for Obstacle<E> {

@@ -26,7 +26,8 @@ pub trait Backend: Sync {
 }
 
 /// Why the cluster is not recovered.
-#[derive(Debug)]
+#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "recovery_")]
 pub enum Obstacle {
     /// Rules forbid it. Nothing was changed.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),

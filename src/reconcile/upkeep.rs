@@ -33,7 +33,8 @@ pub trait Backend: Sync {
 }
 
 /// Why an action ends early. Its completed steps stay.
-#[derive(Debug)]
+#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "action_")]
 pub enum Obstacle<E> {
     /// No member of a quorum answers.
     NoQuorum,
@@ -49,6 +50,16 @@ pub enum Obstacle<E> {
     Unsafe(Unsafe),
     /// A step failed.
     Step(E),
+}
+
+impl<E> Obstacle<E> {
+    /// A refusal has the more exact code.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Refused(_, refusal) => refusal.into(),
+            other => other.into(),
+        }
+    }
 }
 
 impl<E> From<Stopped> for Obstacle<E> {

@@ -15,10 +15,10 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::server::ServerModel;
-use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, StepError, on_each};
 use crate::shared::servers::ports;
+use crate::shared::warnings::Warning;
 use crate::topology::links::{Links, Traffic, links, relays};
 use crate::topology::{Endpoint, ServerName, Topology};
 use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units};
@@ -88,28 +88,9 @@ pub(crate) fn observe_keys(script: Script, topology: &Topology, traffic: Traffic
 
 /// The warnings for a server with stopped services, or with keys that are to be replaced.
 pub(crate) fn drift(server: &str, stopped: &[String], keys_due: bool) -> Vec<Diagnostic> {
-    let mut warnings = Vec::new();
-    if !stopped.is_empty() {
-        let detail = format!(
-            "Members find each other by these services: {}. `terraform apply` starts them.",
-            stopped.join(", ")
-        );
-        warnings.push(Diagnostic::warning(
-            format!("Services of server {server} are stopped"),
-            detail,
-        ));
-    }
-    if keys_due {
-        let detail = "They are a year old, or their replacement was not finished. If `terraform apply` reaches all servers with links, it replaces them.";
-        warnings.push(Diagnostic::warning(
-            format!("The keys of server {server} for links are to be replaced"),
-            detail,
-        ));
-    }
-    warnings
-        .into_iter()
-        .map(|warning| warning.at(CLUSTER.servers().entry(server)))
-        .collect()
+    let stopped = (!stopped.is_empty()).then_some(Warning::LinkServicesStopped { server, stopped });
+    let due = keys_due.then_some(Warning::LinkKeysDue { server });
+    stopped.into_iter().chain(due).map(Diagnostic::from).collect()
 }
 
 /// The services of the links of a server.

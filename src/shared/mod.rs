@@ -13,6 +13,7 @@ pub mod ownership;
 pub mod schema;
 pub mod servers;
 pub mod snapshot;
+pub(crate) mod warnings;
 
 /// The shell function `remove_member`, with the functions that it calls. Needs `host::PRIVILEGE` and `host::MOUNTS`.
 pub const REMOVE_MEMBER: &str = concat!(

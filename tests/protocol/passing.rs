@@ -140,7 +140,7 @@ impl Ephemeral for Pass {
     }
 
     async fn close(&self, _: &Context, private: Vec<u8>) -> Diagnostics {
-        Diagnostic::warning("Closed", String::from_utf8_lossy(&private)).into()
+        Diagnostic::warning("closed", "Closed", String::from_utf8_lossy(&private)).into()
     }
 }
 
@@ -195,7 +195,7 @@ impl List for Shelf {
             });
         }
         match shelf {
-            "dusty" => Diagnostic::warning("Dusty", "Not everything can be seen.").into(),
+            "dusty" => Diagnostic::warning("dusty", "Dusty", "Not everything can be seen.").into(),
             _ => Diagnostics::new(),
         }
     }

@@ -197,7 +197,10 @@ impl Resource for Thing {
     }
 
     async fn plan_destroy(&self, _: &Context, _: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        (private, Diagnostic::warning("It will be gone", "For ever.").into())
+        (
+            private,
+            Diagnostic::warning("gone", "It will be gone", "For ever.").into(),
+        )
     }
 
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -229,7 +232,7 @@ impl Resource for Thing {
                 return ApplyResponse {
                     state,
                     private: Vec::new(),
-                    diagnostics: Diagnostic::warning(LIE, LIE).into(),
+                    diagnostics: Diagnostic::warning("lie", LIE, LIE).into(),
                 };
             }
             "slow" => context.stop.cancelled().await,
@@ -360,7 +363,7 @@ impl DataSource for Count {
         match config.entry("of").as_str() {
             Some("panic") => panic!("too many to count"),
             Some("slow") => context.stop.cancelled().await,
-            Some("few") => diagnostics.push(Diagnostic::warning("Few", "There are few.")),
+            Some("few") => diagnostics.push(Diagnostic::warning("few", "Few", "There are few.")),
             _ => {}
         }
         let unknown = config.entry("of").as_str() == Some("stars");

@@ -3,6 +3,7 @@
 
 mod forward;
 mod listener;
+pub(crate) mod warnings;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +25,7 @@ use crate::shared::schema::cluster::inputs_of_clients;
 use crate::shared::servers::connections::Connections;
 use forward::Forward;
 use listener::Listener;
+use warnings::Warning;
 
 /// How long a healthy member is waited for.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -91,16 +93,12 @@ impl Tunnel {
         };
         if let Err(why) = healthy {
             // A plan opens it too, perhaps the one that is to bring the members back.
-            let detail = format!(
-                "No member of a quorum answers ({why}). The tunnel is open, and its connections wait for one. If members are created in the same \
-                 apply, let the tunnel wait for them: depends_on = [etcd_member.<name>]."
-            );
-            let summary = "No member answers the tunnel now";
-            diagnostics.push(Diagnostic::warning(summary, detail).at(TUNNEL.cluster()));
+            diagnostics.push(Warning::Unanswered { why }.into());
         }
         let private = config.known(TUNNEL.unix_socket()) == Some(true);
         if tls.is_none() && !private {
-            diagnostics.push(open_to_all(config.known(TUNNEL.cluster().name()).unwrap_or_default()));
+            let cluster = config.known(TUNNEL.cluster().name()).unwrap_or_default();
+            diagnostics.push(Warning::OpenToAll { cluster }.into());
         }
         let no_place = |error: std::io::Error| trouble("No place to listen at", error.to_string());
         let listener = if private {
@@ -134,15 +132,6 @@ impl Tunnel {
     fn all(&self) -> std::sync::MutexGuard<'_, HashMap<String, DropGuard>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Without TLS nothing but the place keeps others out.
-fn open_to_all(cluster: &str) -> Diagnostic {
-    let detail = format!(
-        "Cluster {cluster} has no TLS. Every user of the machine that runs Terraform can read and write its keys through the tunnel's port. Set \
-         unix_socket = true, or turn TLS on."
-    );
-    Diagnostic::warning("The tunnel is open to every local user", detail).at(TUNNEL.unix_socket())
 }
 
 #[async_trait]

@@ -6,7 +6,8 @@ use crate::membership::k3s::K3sRefusal;
 use crate::membership::quorum;
 
 /// Why a server prevents founding.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "founding_")]
 pub enum FoundingRefusal {
     /// A reason that only k3s has.
     K3s(K3sRefusal),

@@ -6,7 +6,8 @@ use crate::membership::k3s::NotNow;
 use crate::membership::quorum;
 
 /// Why a member is not touched.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "member_")]
 pub enum MemberRefusal {
     /// A reason that only k3s has.
     K3s(NotNow),

@@ -8,7 +8,7 @@ use super::catalog::ResourceEntry;
 use super::{Service, deferred, misfit};
 use crate::plugin::block::{ApplyRequest, ApplyResponse, ImportRequest, PlanRequest, Provider, ReadRequest};
 use crate::plugin::codec::{decode_optional, decode_state, encode};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
 use crate::plugin::path::Path;
 use crate::plugin::plan;
 use crate::plugin::proto::tfplugin6 as pb;
@@ -57,10 +57,9 @@ impl ResourceEntry {
         attribute: &str,
     ) -> Result<read_resource::Response, Diagnostics> {
         remembered::revise(&self.schema, &mut state, &[]);
-        let warning = Diagnostic {
-            severity: Severity::Warning,
-            ..self.not_remembered(attribute)
-        };
+        let warning = self
+            .not_remembered(attribute)
+            .into_warning(ProtocolCode::NotRemembered.into());
         Ok(read_resource::Response {
             new_state: Some(self.encode("state", &state)?),
             private: request.private,

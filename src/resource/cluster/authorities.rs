@@ -4,10 +4,11 @@
 
 use time::OffsetDateTime;
 
+use super::warnings::Warning;
 use crate::ambient::clock;
 use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
 use crate::plugin::declare::object;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value, to_value};
 use crate::shared::model::authority_checks::{self, KINDS};
@@ -86,31 +87,14 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
         Some(other) => other.into(),
     };
     if restarts_all {
-        diagnostics.push(Diagnostic::warning(
-            "All members are restarted at once",
-            "A certificate authority of the cluster has ended, and another one takes its place. Until then members can't connect to each other. \
-             All are stopped and started with the data that they have. The cluster does not answer for some seconds.",
-        ));
+        diagnostics.push(Warning::AllRestarted.into());
     }
     if let Some(step) = rotation.as_str() {
-        diagnostics.push(Diagnostic::warning(
-            "The certificate authorities are being replaced",
-            explain(step),
-        ));
+        let issuing = step == ISSUING;
+        diagnostics.push(Warning::AuthoritiesReplaced { issuing }.into());
     }
     planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
     planned.set(CLUSTER.rotation(), rotation);
-}
-
-fn explain(step: &str) -> &'static str {
-    if step == ISSUING {
-        "Step 2 of 3: the new authorities issue the members' certificates, without a restart. If a client trusts only the old authority, it \
-         can't connect after this step. Next, give your clients certificates of the new authority. Then apply once more, to forget the old ones."
-    } else {
-        "Step 1 of 3: members are restarted one at a time, to trust the old and the new authorities. Next, have your clients trust \
-         `certificate_authorities.client.trusted`. Restart those that read it only at their start, such as Kubernetes. Do that before \
-         the next apply, which makes step 2. If an etcd_k3s_server is beside a member, one more apply restarts it first."
-    }
 }
 
 fn steady(certificate: Value, private_key: Value) -> Value {

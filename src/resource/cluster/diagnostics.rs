@@ -8,6 +8,7 @@ use super::clearing::Before;
 use super::establishing::Establishing;
 use super::preflight;
 use super::restoring::{Restoring, unusable};
+use super::warnings::Warning;
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away::{self, Further};
 use crate::host::by_hand;
@@ -17,7 +18,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::reconcile::clear::{Cause, Cleared, Failure, Left, Untouched};
 use crate::reconcile::establish::{Established, Obstacle};
-use crate::shared::members::complaints::Kind;
+use crate::shared::members::kind::Kind;
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::previous::{how_to_keep, set_aside};
 use crate::shared::ownership::refounding::TAINTED;
@@ -47,6 +48,9 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
             diagnostics.append(refusal.into_iter().collect());
         }
     }
+    if let Some(obstacle) = &done.obstacle {
+        diagnostics = diagnostics.coded(obstacle.into());
+    }
     diagnostics.append(preflight::diagnostics(cluster, &done.verdict));
     for (name, why) in &done.not_brought {
         let text = format!("The snapshot could not be copied to it: {why}. The cluster was not founded.");
@@ -71,16 +75,8 @@ fn at(server: &str) -> Path {
 
 fn unwritten(name: &str, Failure { cause, why }: &Failure) -> Diagnostic {
     // A script that was sent before the connection was lost has run, or it has not.
-    let are = match cause {
-        Cause::CutOff => "may be",
-        _ => "are",
-    };
-    let detail = format!(
-        "Its /etc/hosts and its member's configuration {are} as before. So {are} the addresses by which it reaches the others. A later \
-         apply brings them up to date. If the machine is gone for good, remove it from the configuration. If it has a successor, write the \
-         addresses of that. {why}"
-    );
-    Diagnostic::warning(format!("Server {name} was not reached"), detail).at(at(name))
+    let in_doubt = matches!(cause, Cause::CutOff);
+    Warning::ServerNotWritten { name, in_doubt, why }.into()
 }
 
 /// The tokens of the clusters that servers belong to, if nothing else is wrong with any of them.
@@ -140,7 +136,8 @@ fn refusals(
             Some(founding::FoundingRefusal::PortTaken(..)) => at.join(SERVER.peer_port()),
             _ => at,
         };
-        diagnostics.push(Diagnostic::error(format!("Cluster {cluster} can't be founded"), detail).at(at));
+        let error = Diagnostic::error(format!("Cluster {cluster} can't be founded"), detail).at(at);
+        diagnostics.push(error.coded(reasons.first().map(Into::into)));
     }
     diagnostics
 }
@@ -151,7 +148,7 @@ fn vacating(
     now: &Topology,
     refused: &BTreeMap<String, vacating::VacatingRefusal>,
 ) -> Option<Diagnostic> {
-    let (first, _) = refused.first_key_value()?;
+    let (first, reason) = refused.first_key_value()?;
     let cluster = &before.cluster.name;
     let mut detail = String::from("Nothing was changed on any server.\n\n");
     for (name, refusal) in refused {
@@ -200,14 +197,15 @@ fn vacating(
         1 => format!("The member of server {first} has not left the cluster"),
         _ => "Members must leave the cluster before their servers are removed".to_owned(),
     };
-    Some(Diagnostic::error(summary, detail).at(CLUSTER.servers()))
+    let error = Diagnostic::error(summary, detail).at(CLUSTER.servers());
+    Some(error.coded(Some(reason.into())))
 }
 
 /// The diagnostics for the servers that were to leave the cluster named `cluster`.
 pub(super) fn left(cluster: &str, left: &[(String, Left)]) -> Diagnostics {
     let said = left.iter().map(|(name, left)| match left {
         Left::Cleared(found) => cleared(name, found),
-        Left::Behind(why) => not_cleared(cluster, name, why).into(),
+        Left::Behind(why) => Diagnostic::from(Warning::ServerNotCleared { cluster, name, why }).into(),
         Left::Failed(why) => {
             let summary = format!("Server {name} could not be cleared");
             Diagnostic::error(summary, why.as_str()).at(at(name)).into()
@@ -242,24 +240,13 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
         diagnostics.push(Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(at(name)));
     }
     if let Some(token) = &cleared.other {
-        diagnostics.push(Diagnostic::warning(
-            format!("Server {name} was left as it is"),
-            format!("It belongs to a cluster of the same name with another token, {token:?}."),
-        ));
+        diagnostics.push(Warning::ServerOfAnotherCluster { name, token }.into());
     }
     if let Some(member) = &cleared.anothers {
-        diagnostics.push(Diagnostic::warning(
-            format!("Server {name} was left as it is"),
-            format!(
-                "The machine holds the member {member} of the same cluster, and that one's files were not touched."
-            ),
-        ));
+        diagnostics.push(Warning::ServerOfAnotherMember { name, member }.into());
     }
     if let Some(directory) = &cleared.data_left_at {
-        diagnostics.push(Diagnostic::warning(
-            format!("Data was kept on server {name}"),
-            format!("A member that no state had was removed. Its data is in {directory} there."),
-        ));
+        diagnostics.push(Warning::DataKept { name, directory }.into());
     }
     diagnostics
 }
@@ -269,13 +256,4 @@ fn untouched(name: &str, why: &Untouched) -> Diagnostic {
         "The remains of a member there were not touched: {why}. Server {name} stays in the state. Apply again."
     );
     Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(CLUSTER.servers())
-}
-
-fn not_cleared(cluster: &str, name: &str, why: &str) -> Diagnostic {
-    Diagnostic::warning(
-        format!("Server {name} was not cleared"),
-        format!(
-            "It could not be reached, so the cluster's block in its /etc/hosts and /etc/etcd/{cluster} stay: {why}"
-        ),
-    )
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::warnings::Warning;
 use super::{ClusterResource, plan};
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::declare::object;
@@ -56,14 +57,8 @@ impl ClusterResource {
         let keys = self.connections.authority_keys(&given.cluster);
         let secured = !state.get(CLUSTER.certificate_authorities()).is_null();
         if secured && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
-            let lost = "They are on no server; they were in the state that was lost. Nothing changes for the members. But without the keys no \
-                          certificate can be issued, and no member can join. The provider also can't change anything for which it has to query the \
-                          members. If you have the keys, give them to the provider (certificate_authorities).";
-            let needed = "When members are taken over, they get new certificates. That needs the keys of both authorities. Give them to the provider \
-                          (certificate_authorities). Until then nothing is changed on any server.";
-            let detail = if foreign { needed } else { lost };
-            let summary = format!("The private keys of the authorities of {} are not known", given.cluster);
-            diagnostics.push(Diagnostic::warning(summary, detail).at(CLUSTER.certificate_authorities()));
+            let cluster = given.cluster.as_str();
+            diagnostics.push(Warning::AuthorityKeysUnknown { cluster, foreign }.into());
         }
         Ok((state, diagnostics))
     }
@@ -75,16 +70,5 @@ fn lost_names(members: &BTreeMap<String, FoundMember>) -> Option<Diagnostic> {
     let list: Vec<String> = with
         .map(|(server, member)| format!("{server}: {}", member.lost_names.join(", ")))
         .collect();
-    if list.is_empty() {
-        return None;
-    }
-    let detail = format!(
-        "The members' certificates for clients are valid for these names, and the new certificates will not be: {}. If clients connect by such a \
-         name, change it there first. Use the member's private or public address, or its new name.",
-        list.join("; ")
-    );
-    Some(Diagnostic::warning(
-        "New certificates lack some names of members",
-        detail,
-    ))
+    (!list.is_empty()).then(|| Warning::NamesLost { list }.into())
 }

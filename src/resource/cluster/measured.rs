@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::warnings::Warning;
 use crate::membership::preflight::{Findings, Outcome, percent};
 use crate::plugin::declare::object;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::field::Field;
 use crate::plugin::value::{Number, Value};
 use crate::shared::model::preflight::{PreflightModel, fresh};
@@ -58,18 +59,8 @@ pub(super) fn refine(
         dials && checks.times() && (before.is_none() || new_networks.as_ref().is_none_or(|new| !new.is_empty()));
     let open = TIMING.map(|name| config.get(name).is_null());
     if measures && before.is_some() && open.contains(&true) {
-        let names = new_networks.map_or_else(
-            || "Another network".to_owned(),
-            |new| format!("Network {}", new.into_iter().collect::<Vec<_>>().join(", ")),
-        );
-        diagnostics.push(Diagnostic::warning(
-            "The timing of the members may change",
-            format!(
-                "{names} is new to the cluster, and its round trips are measured before anything is changed. If they are longer, \
-                 heartbeat_interval and election_timeout are raised, and the members restarted one at a time. Set both to keep them as \
-                 they are."
-            ),
-        ));
+        let new = new_networks.map(|new| new.into_iter().collect::<Vec<_>>().join(", "));
+        diagnostics.push(Warning::TimingMayChange { new }.into());
     }
     for (name, open) in TIMING.into_iter().zip(open) {
         if open && measures {
@@ -248,16 +239,14 @@ pub(super) fn complete(
         && longest * 10.0 > 1000.0
         && !findings.pairs.is_empty()
     {
+        let advised = rule.election_ms;
         diagnostics.push(
-            Diagnostic::warning(
-                "The election timeout is short for this network",
-                format!(
-                    "The longest round trip between two servers is {longest:.0} ms, and election_timeout is {chosen} ms: members may \
-                     elect without need. {} ms is ten round trips, which etcd's authors ask for.",
-                    rule.election_ms
-                ),
-            )
-            .at(CLUSTER.election_timeout()),
+            Warning::ElectionTimeoutShort {
+                longest,
+                chosen,
+                advised,
+            }
+            .into(),
         );
     }
     diagnostics

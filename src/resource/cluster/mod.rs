@@ -22,6 +22,7 @@ pub mod servers;
 mod survivor;
 #[cfg(test)]
 mod tests;
+pub(crate) mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

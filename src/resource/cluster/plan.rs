@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
+use super::warnings::Warning;
 use super::{authorities, failure_domains, measured, recovering};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -16,6 +17,7 @@ use crate::shared::model::cluster as model;
 use crate::shared::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::shared::model::renamed::renames;
 use crate::shared::schema::cluster::{CLUSTER, VIEW};
+use crate::shared::warnings::of_failure_domains;
 use crate::topology::{ClusterName, Domain, ServerName, Topology, timing};
 
 /// The computed `members` for a topology: each server's view.
@@ -82,20 +84,11 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     );
     if let Some(topology) = &topology {
         for warning in topology.failure_domains().warnings {
-            diagnostics.push(
-                Diagnostic::warning("This cluster is weaker than it looks", warning.to_string()).at(CLUSTER.servers()),
-            );
+            diagnostics.push(of_failure_domains(&warning).at(CLUSTER.servers()));
         }
     }
     if planned.known(CLUSTER.tls().enabled()) == Some(false) {
-        diagnostics.push(
-            Diagnostic::warning(
-                "The cluster runs without TLS",
-                "Everyone who reaches the members' ports can read and change everything in it. Use this only if a network of your own protects every \
-                 connection.",
-            )
-            .at(CLUSTER.tls().enabled()),
-        );
+        diagnostics.push(Warning::WithoutTls.into());
     }
     authorities::refine(prior, &mut planned, &mut diagnostics);
     founding(prior, &mut planned, founded, &mut diagnostics);

@@ -13,11 +13,13 @@ pub use reading::checked;
 use reading::{only_dialled, probed};
 
 use super::observation::Observation;
+use super::warnings::Warning;
 use crate::host::{Output, PLACES, PRIVILEGE, RunError, Script};
 use crate::membership::preflight::{
     CHECKS, Findings, Firewall, Outcome, PORTS, Pair, Server, Severity, Verdict, table,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::reconcile::establish::Obstacle;
 use crate::shared::linking::{self, Down};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::ownership::random::random_text;
@@ -346,10 +348,10 @@ impl<'a> Preflight<'a> {
 /// Renders the obstacles as one error, and the tolerable findings as one warning.
 pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let at = CLUSTER.servers().to_path();
     if verdict.refuses() {
         let summary = format!("The servers of cluster {cluster} are not ready");
-        diagnostics.push(Diagnostic::error(summary, explain(verdict)).at(at.clone()));
+        let error = Diagnostic::error(summary, explain(verdict)).at(CLUSTER.servers());
+        diagnostics.push(error.coded(Some(Obstacle::Preflight.into())));
     }
     let lines: Vec<String> = verdict
         .texts(Severity::Warning)
@@ -357,9 +359,8 @@ pub fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
         .collect();
     if !lines.is_empty() {
         // One for all: Terraform shows only the first of several with the same summary.
-        let summary = format!("Preflight warnings for cluster {cluster}");
-        let detail = format!("{}\n\n{}", lines.join("\n\n"), codes(verdict, Severity::Warning));
-        diagnostics.push(Diagnostic::warning(summary, detail).at(at));
+        let codes = codes(verdict, Severity::Warning);
+        diagnostics.push(Warning::Preflight { cluster, lines, codes }.into());
     }
     diagnostics
 }

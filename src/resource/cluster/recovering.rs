@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::servers::observe;
 use super::survivor::{self, QUESTION, Recovering};
+use super::warnings::Warning;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::{Layout, unit_name};
 use crate::etcd::put_away::{self, Further};
@@ -104,13 +105,13 @@ impl Planned {
 /// A warning for an apply that failed after the recovery.
 pub(super) fn is_made(cluster: &str, recovery: &Planned) -> Diagnostic {
     let lost: Vec<&str> = recovery.lost().iter().map(String::as_str).collect();
-    let detail = format!(
-        "The cluster goes on from {survivor}. The errors of this apply are about what comes after that. Keep `recovery` in the configuration, correct \
-         the errors, and apply again. Don't start the lost servers ({lost}).",
-        survivor = recovery.wanted.survivor,
-        lost = lost.join(", "),
-    );
-    Diagnostic::warning(format!("Cluster {cluster} is recovered"), detail).at(at())
+    let survivor = &recovery.wanted.survivor;
+    Warning::Recovered {
+        cluster,
+        survivor,
+        lost,
+    }
+    .into()
 }
 
 /// The recovery to plan or apply, if any. A recovery that is already in the state is done.
@@ -202,15 +203,18 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
 impl Recovering<'_> {
     /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
     pub(super) async fn run(&self, planned: &Planned) -> Diagnostics {
-        match recover(self, &planned.wanted).await {
-            Ok(()) => Diagnostics::new(),
-            Err(Obstacle::Refused(reasons)) => refusals(&self.before.name, &reasons),
-            Err(Obstacle::NotFenced(failed)) => failed
+        let Err(obstacle) = recover(self, &planned.wanted).await else {
+            return Diagnostics::new();
+        };
+        let errors: Diagnostics = match &obstacle {
+            Obstacle::Refused(reasons) => refusals(&self.before.name, reasons),
+            Obstacle::NotFenced(failed) => failed
                 .iter()
                 .map(|(name, failure)| not_ready(name, &failure.why))
                 .collect(),
-            Err(Obstacle::Survivor(why)) => survivor::failed(self, &planned.wanted, &why),
-        }
+            Obstacle::Survivor(why) => survivor::failed(self, &planned.wanted, why),
+        };
+        errors.coded(obstacle.into())
     }
 
     /// The servers whose members say that they know a leader.
@@ -331,7 +335,9 @@ fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> 
             Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_)) => RECOVERY.lost().any(),
             _ => RECOVERY.survivor().any(),
         };
-        Diagnostic::error(format!("Cluster {cluster} can't be recovered"), text).at(at().join(attribute))
+        Diagnostic::error(format!("Cluster {cluster} can't be recovered"), text)
+            .at(at().join(attribute))
+            .coded(reasons.first().map(Into::into))
     });
     refused.collect()
 }

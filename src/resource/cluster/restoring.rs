@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::warnings::Warning;
 use crate::etcd::restoring::{Order, snapshot_folder};
 use crate::etcd::snapshot::Facts;
 use crate::host::{Host, Script, Upload};
@@ -59,9 +60,7 @@ fn changed(prior: &Value, planned: &Value) -> Option<Diagnostic> {
         return None;
     }
     if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
-        let text = "The cluster was founded before, and keeps the data that it has. `restore` has no effect any more, and nothing is restored. To go \
-                    back to a snapshot, follow \"Go back to a snapshot\" in the guide on disaster recovery.";
-        return (!after.is_null()).then(|| Diagnostic::warning("Nothing is restored", text).at(CLUSTER.restore()));
+        return (!after.is_null()).then(|| Warning::NothingRestored.into());
     }
     let text = "Its servers know what to found it from, and may have begun. Put `restore` back as it was and apply. Nothing was changed.";
     Some(

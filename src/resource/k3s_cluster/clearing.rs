@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::warnings::Warning;
 use super::{Decoded, FOUNDED, K3sClusterResource, decoded};
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{MOUNTS, Script, ServiceState, by_hand};
@@ -126,7 +127,7 @@ pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, pla
 /// One error for all servers that may not leave the map.
 pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, VacatingRefusal>) -> Option<Diagnostic> {
     let refused: Vec<(&String, &VacatingRefusal)> = refused.iter().collect();
-    let (first, _) = refused.first()?;
+    let &(first, reason) = refused.first()?;
     let mut detail = String::from("Nothing was changed on any server.\n\n");
     for (name, refusal) in &refused {
         let _ = writeln!(detail, "Server {name} can't leave: {refusal}.");
@@ -155,7 +156,8 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
         [(name, _)] => format!("The cluster is still in use on server {name}"),
         _ => "The cluster is still in use on servers that are to go".to_owned(),
     };
-    Some(Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers()))
+    let error = Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers());
+    Some(error.coded(Some(reason.into())))
 }
 
 impl K3sClusterResource {
@@ -285,14 +287,10 @@ fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
         all.push(error(name, format!("The cluster has data on server {name}"), detail));
     }
     if let Some(path) = &cleared.data_left_at {
-        all.push(Diagnostic::warning(
-            format!("Data was kept on server {name}"),
-            format!("It is in {path} there."),
-        ));
+        all.push(Warning::DataKept { name, path }.into());
     }
     if let Some(other) = &cleared.other {
-        let detail = format!("It belongs to a cluster of the same name with another ID, {other}.");
-        all.push(Diagnostic::warning(format!("Server {name} was left as it is"), detail));
+        all.push(Warning::ServerOfAnotherCluster { name, other }.into());
     }
     all
 }
@@ -308,11 +306,6 @@ fn remains_of(name: &str, why: &str) -> Diagnostic {
 }
 
 fn not_cleared(cluster: &K3sClusterModel, name: &str, why: &str) -> Diagnostic {
-    Diagnostic::warning(
-        format!("Server {name} was not cleared"),
-        format!(
-            "It could not be reached. If the machine ever comes back, run there as root:\n\n  {}\n\nThen reboot it. {why}",
-            unit::put_away(&cluster.name)
-        ),
-    )
+    let command = unit::put_away(&cluster.name);
+    Warning::ServerNotCleared { name, command, why }.into()
 }

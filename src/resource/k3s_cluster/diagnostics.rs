@@ -3,26 +3,28 @@
 use std::collections::BTreeMap;
 
 use super::clearing;
+use super::warnings::Warning;
 use crate::membership::founding::FoundingRefusal;
 use crate::membership::k3s::K3sRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::establish::{Established, Obstacle};
 use crate::shared::k3s::model::K3sClusterModel;
-use crate::shared::members::complaints::Kind;
+use crate::shared::members::kind::Kind;
 use crate::shared::ownership::previous;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::whereabouts;
 
 /// The errors of a change that was refused before anything was written. `checks` has those of the last checks.
 pub(super) fn refusal(cluster: &K3sClusterModel, obstacle: &Obstacle, checks: Option<Diagnostics>) -> Diagnostics {
-    match obstacle {
+    let errors: Diagnostics = match obstacle {
         Obstacle::Misplaced(wrong) => whereabouts::refusal(&cluster.name, wrong, &cluster.servers).into(),
         Obstacle::Founding(refusals) => refusals_of(cluster, refusals),
         Obstacle::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
         Obstacle::Preflight | Obstacle::Snapshot(_) => checks.unwrap_or_else(|| {
             Diagnostic::error("The change was refused", "Nothing was changed on any server.").into()
         }),
-    }
+    };
+    errors.coded(obstacle.into())
 }
 
 /// The errors and warnings about single servers, after a change.
@@ -32,12 +34,8 @@ pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) ->
         .into_iter()
         .collect();
     for (name, failure) in &done.unwritten {
-        let detail = format!(
-            "Its translation of addresses may be as before. A later apply brings it up to date. If the server is gone for good, remove it \
-             from the configuration. {}",
-            failure.why
-        );
-        all.push(Diagnostic::warning(format!("Server {name} was not reached"), detail).at(at(name)));
+        let why = &failure.why;
+        all.push(Warning::ServerNotWritten { name, why }.into());
     }
     for (name, failure) in &done.failed {
         let detail = format!("Its addresses could not be put into place: {}", failure.why);
@@ -60,8 +58,13 @@ fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<Foundi
         if std::mem::take(&mut is_there) {
             detail.push_str(&previous::how_to_keep(Kind::K3s, name, &cluster.servers));
         }
+        let code: &'static str = match refusal {
+            FoundingRefusal::K3s(refusal) => refusal.into(),
+            other => other.into(),
+        };
         Diagnostic::error(format!("k3s cluster {name} can't be on these servers"), detail)
             .at(K3S_CLUSTER.servers().entry(server))
+            .coded(Some(code))
     });
     all.collect()
 }

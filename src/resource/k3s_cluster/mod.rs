@@ -12,6 +12,7 @@ mod prepare;
 mod refresh;
 mod rules;
 mod schema;
+pub(crate) mod warnings;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -45,10 +46,12 @@ use crate::shared::ownership::refounding;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
+use crate::shared::warnings::of_failure_domains;
 use crate::topology::{FailureDomainWarning, ServerName, Topology, Translation};
 use clearing::{Before, Clearing};
 use establishing::Establishing;
 use founded::is_at_stake;
+use warnings::Warning;
 
 const CREATE: Duration = Duration::from_secs(60);
 const READ: Duration = Duration::from_secs(20);
@@ -282,19 +285,12 @@ impl Resource for K3sClusterResource {
             fill(&mut planned, &decoded);
             for warning in decoded.topology.failure_domains().warnings {
                 if let FailureDomainWarning::FewRelays { .. } = warning {
-                    diagnostics.push(
-                        Diagnostic::warning("This cluster is weaker than it looks", warning.to_string())
-                            .at(K3S_CLUSTER.servers()),
-                    );
+                    diagnostics.push(of_failure_domains(&warning).at(K3S_CLUSTER.servers()));
                 }
             }
             let voters = decoded.cluster.servers.len();
             if decoded.translation.is_some() && voters % 2 == 0 {
-                let detail = format!(
-                    "{voters} servers bear no more failures than {} do, and one more of them can fail. Use an odd number.",
-                    voters - 1
-                );
-                diagnostics.push(Diagnostic::warning("An even number of servers", detail).at(K3S_CLUSTER.servers()));
+                diagnostics.push(Warning::EvenServers { voters }.into());
             }
         }
         let founding = prior.known(K3S_CLUSTER.founding());

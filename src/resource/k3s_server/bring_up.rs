@@ -117,6 +117,7 @@ impl BringUp<'_> {
             server: self.server.server.clone(),
             why,
             down: Vec::new(),
+            code: None,
         }
     }
 
@@ -171,10 +172,16 @@ impl BringUp<'_> {
                         server,
                         why: reason(&refusal, &down),
                         down,
+                        code: Some(refusal.into()),
                     }
                 }
             },
-            Obstacle::Refused(refusal, _) => self.not_now(refusal.to_string()),
+            Obstacle::Refused(refusal, _) => BringUpError::NotNow {
+                server,
+                why: refusal.to_string(),
+                down: Vec::new(),
+                code: Some(refusal.into()),
+            },
         }
     }
 }

@@ -4,6 +4,7 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::install::Installed;
 use super::model::K3sServerModel;
+use super::warnings::Warning;
 use super::{ANSWER, Decoded, K3sServerResource};
 use crate::etcd::api::TlsMaterial;
 use crate::host::Host;
@@ -12,8 +13,9 @@ use crate::membership::k3s::versions::no_way_back;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::shared::k3s::etcd_client::{self, certificate};
-use crate::shared::members::complaints::{ClusterComplaints, Kind};
+use crate::shared::members::complaints::ClusterComplaints;
 use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::kind::Kind;
 use crate::shared::members::log;
 use crate::shared::members::survey::survey_as;
 use crate::shared::model::cluster::ClusterModel;
@@ -88,8 +90,7 @@ impl K3sServerResource {
                 ServiceState::Copied.set(state);
             }
             let advice = of_cluster.replacing(server, &damage).await;
-            let summary = format!("The etcd of k3s on server {server} is not itself");
-            diagnostics.push(Diagnostic::warning(summary, advice).at(K3S_SERVER.server()));
+            diagnostics.push(Warning::MemberNotItself { server, advice }.into());
         }
         diagnostics
     }
@@ -141,33 +142,24 @@ fn of_cluster<'a>(
 fn of_program(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
     let loose = seen.loose.as_ref()?;
     let server = &decoded.server.server;
-    let detail = format!(
-        "k3s runs as root, and another user can change its program ({loose}). So it is not started again, not even at the next boot. Make it \
-         root's alone (`chown root:root`, `chmod go-w`), the folders above it too."
-    );
-    let summary = format!("Another user than root can change k3s on server {server}");
-    Some(Diagnostic::warning(summary, detail).at(K3S_SERVER.install()))
+    Some(Warning::ProgramWritable { server, loose }.into())
 }
 
 /// A warning that the program was replaced by other means.
 pub(super) fn of_other_program(server: &K3sServerModel) -> Diagnostic {
     let (name, binary) = (&server.server, server.binary.as_deref().unwrap_or("k3s"));
-    let next = match server.install.host_path {
-        Some(_) => "The next apply restarts k3s with it, or refuses it if `sha256` is another.",
-        None => "The next apply installs the right one again, and restarts k3s.",
-    };
-    let detail = format!("{binary} is another program than the last apply left there. {next}");
-    Diagnostic::warning(format!("k3s was replaced on server {name}"), detail).at(K3S_SERVER.install())
+    let from_host = server.install.host_path.is_some();
+    Warning::ProgramReplaced {
+        name,
+        binary,
+        from_host,
+    }
+    .into()
 }
 
 /// A warning before k3s goes to another minor version.
 pub(super) fn of_no_way_back(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
     let (before, after) = no_way_back(from, to)?;
     let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();
-    let detail = format!(
-        "k3s {before} may not start on data that {after} has written, and this provider refuses to go back. Take a snapshot of the cluster before \
-         you apply. The servers change one at a time."
-    );
-    let summary = format!("Cluster {cluster}: there is no way back from k3s {after} to {before}");
-    Some(Diagnostic::warning(summary, detail).at(K3S_SERVER.version()))
+    Some(Warning::NoWayBack { cluster, before, after }.into())
 }

@@ -1,5 +1,6 @@
 //! Why a k3s server is not up, as a user reads it.
 
+use super::warnings::Warning;
 use crate::host::RunError;
 use crate::membership::k3s::K3sRefusal;
 use crate::membership::k3s::shared::Difference;
@@ -83,6 +84,8 @@ pub(super) enum BringUpError {
         why: String,
         /// The members that it waits for.
         down: Vec<Down>,
+        /// That of the refusal, if a rule is the reason.
+        code: Option<&'static str>,
     },
     /// k3s would not have it join.
     #[error(
@@ -145,10 +148,8 @@ impl BringUpError {
 
     /// A warning that a server does not know the others as they are now.
     pub(super) fn not_changed(&self, server: &str) -> Diagnostic {
-        let detail = format!(
-            "Its server could not be reached. Its options do not have the cluster's present servers yet. A later apply brings them up to date. {self}"
-        );
-        Diagnostic::warning(format!("k3s on server {server} was not changed"), detail).at(K3S_SERVER.server())
+        let error = self.to_string();
+        Warning::MemberNotChanged { server, error }.into()
     }
 
     /// For the user.
@@ -158,6 +159,13 @@ impl BringUpError {
             Self::Differs { at, .. } => at.clone(),
             _ => K3S_SERVER.server().to_path(),
         };
-        Diagnostic::error(format!("k3s on server {server} is not up"), self.to_string()).at(path)
+        let code: Option<&'static str> = match self {
+            Self::Refused { refusal, .. } => Some(refusal.into()),
+            Self::NotNow { code, .. } => *code,
+            _ => None,
+        };
+        Diagnostic::error(format!("k3s on server {server} is not up"), self.to_string())
+            .at(path)
+            .coded(code)
     }
 }

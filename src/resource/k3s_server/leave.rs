@@ -11,6 +11,7 @@ use futures::future::join_all;
 use super::install::stop_joining;
 use super::model::K3sServerModel;
 use super::object::thing;
+use super::warnings::Warning;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::host::{Host, MOUNTS, RunError, Script};
@@ -22,7 +23,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle, WithoutMember};
 use crate::reconcile::limits::Limits;
 use crate::shared::k3s::peers::delete_object;
-use crate::shared::k3s::{DATA, etcd_client, observe, unit};
+use crate::shared::k3s::{etcd_client, observe, unit};
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::leaving::{
     StepError, explain, left_to_successor, not_healthy, reach, still_runs, try_to_hand_over,
@@ -217,7 +218,7 @@ impl<'a> Leave<'a> {
             Err(obstacle) => {
                 let asked = (self.connections, self.etcd, "k3s.service");
                 let down = not_healthy(&obstacle, asked, self.etcd_client()).await;
-                self.failed(explain(&obstacle) + &down)
+                self.failed(explain(&obstacle) + &down).coded(obstacle.code())
             }
         }
     }
@@ -249,12 +250,9 @@ impl<'a> Leave<'a> {
     }
 
     fn left_behind(&self, error: &ConnectionError) -> Diagnostic {
-        let detail = format!(
-            "It is in its cluster no longer. If the machine ever comes back, run there as root:\n\n  {}\n\nThen reboot it. Its data stays in \
-             {DATA}. The server could not be reached: {error}",
-            unit::put_away(&self.server.cluster.name)
-        );
-        Diagnostic::warning(format!("Server {} was left as it is", self.server.server), detail).at(K3S_SERVER.server())
+        let (server, error) = (&self.server.server, error.to_string());
+        let command = unit::put_away(&self.server.cluster.name);
+        Warning::ServerLeftBehind { server, command, error }.into()
     }
 
     async fn take_off(&self, host: &Host, how: &Leaving) -> Result<Diagnostics, RunError> {

@@ -14,6 +14,7 @@ mod plan;
 mod shared_options;
 mod state;
 mod steps;
+pub(crate) mod warnings;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +58,7 @@ use model::K3sServerModel;
 use object::thing;
 use plan::refine;
 use state::{observed, state_of};
+use warnings::Warning;
 
 const CREATE: Duration = Duration::from_secs(600);
 const DELETE: Duration = Duration::from_secs(120);
@@ -157,11 +159,8 @@ impl K3sServerResource {
         };
         let name = &decoded.server.server;
         let unknown = |error: &dyn std::fmt::Display| {
-            let detail = format!("The last known state is kept. {error}");
-            Diagnostics::from(Diagnostic::warning(
-                format!("k3s on server {name} could not be observed"),
-                detail,
-            ))
+            let error = error.to_string();
+            Diagnostics::from(Diagnostic::from(Warning::MemberNotObserved { name, error }))
         };
         let Some(server) = decoded.server.cluster.servers.get(name) else {
             return (state, diagnostics);
@@ -213,8 +212,7 @@ impl K3sServerResource {
                 .session(decoded.server.cluster.id())
                 .says_first("rotated token")
         {
-            let detail = "k3s does not start again with the former token. Write the new one into `token` or `token_wo`, and apply. The servers restart one at a time.";
-            diagnostics.push(Diagnostic::warning("The token of k3s was rotated", detail));
+            diagnostics.push(Warning::TokenRotated.into());
         }
         if seen.pending || rotated {
             ServiceState::RestartPending.set(&mut state);

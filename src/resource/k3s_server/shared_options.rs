@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Decoded;
 use super::model::shared;
+use super::warnings::Warning;
 use crate::membership::k3s::shared::{Difference, Shared};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -77,19 +78,11 @@ fn compare(
     }
     for one in before.map(|before| own.differences(before)).into_iter().flatten() {
         let warning = match one.option {
-            "flannel-backend" => {
-                "The servers' k3s is restarted, one at a time. Meanwhile pods on servers with different backends don't reach each other. Restart \
-                 the agents too. A reboot removes the interfaces of the former backend."
-            }
-            "secrets-encryption" if one.own == "false" => {
-                "k3s can't read secrets that are encrypted still. First run `k3s secrets-encrypt disable` and what belongs to it, as k3s' \
-                 own documentation has it, and apply this then."
-            }
+            "flannel-backend" => Warning::FlannelBackendChanged { server, one: &one },
+            "secrets-encryption" if one.own == "false" => Warning::SecretsEncryptionEnded { server, one: &one },
             _ => continue,
         };
-        let summary = format!("{} is changed", one.option);
-        let detail = format!("On server {server} {one} any more. {warning}");
-        diagnostics.push(Diagnostic::warning(summary, detail).at(at(&one)));
+        diagnostics.push(Diagnostic::from(warning).at(at(&one)));
     }
     diagnostics
 }

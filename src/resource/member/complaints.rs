@@ -8,15 +8,16 @@ use tokio::time::Instant;
 
 use super::Decoded;
 use super::observe::{Process, Seen};
+use super::warnings::Warning;
 use crate::etcd::api::{Api, Status};
 use crate::host::{Host, Script};
 use crate::membership::damage::Damage;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::shared::members::complaints::{ClusterComplaints, Kind};
+use crate::shared::members::complaints::ClusterComplaints;
 use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::kind::Kind;
 use crate::shared::members::log;
 use crate::shared::model::service_state::ServiceState;
-use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 
 const QUESTION: Duration = Duration::from_secs(5);
@@ -67,18 +68,14 @@ impl Complaints<'_> {
         if has_quorum == Some(false) {
             return (None, of_cluster.lack(&standing).into_iter().collect());
         }
-        let others = match has_quorum {
-            Some(_) => "The others have a quorum without it.",
-            None => "It may wait for a quorum: too few of the other servers were reached to say.",
-        };
         let server = &self.decoded.member.server;
         let found = log::read(host, &self.decoded.layout.unit_name()).await;
-        let detail = format!(
-            "{others} `terraform apply` waits for it and says more. The last lines of its log:\n{}",
-            found.lines
-        );
-        let summary = format!("The member on server {server} runs and does not answer");
-        let warning = Diagnostic::warning(summary, detail).at(MEMBER.server());
+        let (log, has_quorum_without) = (found.lines, has_quorum.is_some());
+        let warning = Diagnostic::from(Warning::MemberSilent {
+            server,
+            has_quorum_without,
+            log,
+        });
         // A member may be silent for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::Silent), warning.into())
     }
@@ -138,8 +135,8 @@ impl Complaints<'_> {
     /// A warning if the member's data is wrong, with what to do.
     pub(super) async fn of_damage(&self, damage: &Damage) -> Diagnostic {
         let server = &self.decoded.member.server;
-        let summary = format!("The member on server {server} is not itself");
-        Diagnostic::warning(summary, self.of_cluster().replacing(server, damage).await).at(MEMBER.server())
+        let advice = self.of_cluster().replacing(server, damage).await;
+        Warning::MemberNotItself { server, advice }.into()
     }
 
     async fn answers(&self, server: &str) -> bool {

@@ -3,10 +3,10 @@
 use super::errors::BringUpError;
 use super::model::MemberModel;
 use super::wanted::WantedError;
+use super::warnings::Warning;
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away::{self, Further};
 use crate::host::by_hand;
-use crate::membership::health::Remark;
 use crate::membership::member::MemberRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::schema::member::MEMBER;
@@ -28,26 +28,7 @@ pub(super) fn unverified(server: &str, others: &[String]) -> Diagnostics {
     if others.is_empty() {
         return Diagnostics::new();
     }
-    let detail = format!(
-        "These members of the cluster did not answer before {server} was changed: {}. So the provider could not verify that they and {server} reach \
-         each other. The cluster has a quorum without them, but tolerates fewer failures.",
-        others.join(", ")
-    );
-    Diagnostic::warning("Some members did not answer", detail).into()
-}
-
-/// A warning where a member is up whose disk, clock or lines have become poor since the preflight saw them.
-pub(super) fn remarkable(server: &str, remarks: &[Remark]) -> Diagnostics {
-    if remarks.is_empty() {
-        return Diagnostics::new();
-    }
-    let sentences: Vec<String> = remarks
-        .iter()
-        .map(|remark| format!("Server {server} {remark}."))
-        .collect();
-    Diagnostic::warning(format!("Member {server} is up, with warnings"), sentences.join("\n\n"))
-        .at(MEMBER.server())
-        .into()
+    Diagnostic::from(Warning::OthersNotVerified { server, others }).into()
 }
 
 /// A warning where a peer that moved could not be dialled at its new address.
@@ -55,13 +36,8 @@ pub(super) fn not_dialled(member: &MemberModel, left: &[String]) -> Diagnostics 
     if left.is_empty() {
         return Diagnostics::new();
     }
-    let summary = format!(
-        "Member {} is not connected to all peers at their new addresses",
-        member.server
-    );
-    Diagnostic::warning(summary, format!("Addresses have changed, and {}.", left.join("; ")))
-        .at(MEMBER.cluster().servers())
-        .into()
+    let server = &member.server;
+    Diagnostic::from(Warning::PeersNotDialled { server, left }).into()
 }
 
 /// The error with the attribute that it is about. One that `existed` and was not changed may well be up.
@@ -86,11 +62,16 @@ pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError)
     } else {
         "is not up"
     };
-    let detail = match error {
-        BringUpError::Refused { refusal, .. } => format!("{error}{}", more(member, existed, refusal)),
-        _ => error.to_string(),
+    let (code, detail): (Option<&'static str>, String) = match error {
+        BringUpError::Refused { refusal, .. } => (
+            Some(refusal.into()),
+            format!("{error}{}", more(member, existed, refusal)),
+        ),
+        _ => (None, error.to_string()),
     };
-    Diagnostic::error(format!("Member {} {what}", member.server), detail).at(at)
+    Diagnostic::error(format!("Member {} {what}", member.server), detail)
+        .at(at)
+        .coded(code)
 }
 
 /// Where that is on the server which a refusal speaks of, and what the state adds to it.

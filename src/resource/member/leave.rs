@@ -13,6 +13,7 @@ use super::model::MemberModel;
 use super::object::thing;
 use super::observe::{self, Look, Seen};
 use super::revoked;
+use super::warnings::Warning;
 use crate::etcd::api::Member;
 use crate::etcd::layout::Layout;
 use crate::etcd::lock::Lock;
@@ -216,7 +217,7 @@ impl<'a> Leave<'a> {
                 let unit = self.layout.unit_name();
                 let asked = (self.connections, &self.member.cluster, unit.as_str());
                 let down = not_healthy(&obstacle, asked, self.etcd_client()).await;
-                self.failed(explain(&obstacle) + &down)
+                self.failed(explain(&obstacle) + &down).coded(obstacle.code())
             }
         }
     }
@@ -258,30 +259,18 @@ impl<'a> Leave<'a> {
 
     fn left_behind(&self, how: &Leaving, error: &ConnectionError) -> Diagnostic {
         let name = &self.member.server;
-        let outcome = match how {
-            Leaving::Rest | Leaving::LeaveRunning => {
-                "No other member of its cluster is left. If its etcd runs, it was not stopped."
-            }
-            _ => "It was removed from its cluster. If its etcd still runs, it stops when it reaches the other members.",
-        };
-        let revoke = match revoked::listed(self.member) {
-            Some(listed) => format!(
-                " If others may have the machine or its disk, revoke its certificates: add {listed} to `tls.revoked` of the cluster. Then replace \
-                 the authorities (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
-            ),
-            None => String::new(),
-        };
         let further = Further {
             look_up: look_up::is_needed_on(self.topology, name),
             snapshots: self.member.snapshots.is_some(),
         };
-        let command = put_away::command(self.layout, further);
-        let detail = format!(
-            "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nIts data stays in {}. The server could not be \
-             reached: {error}",
-            self.layout.data_dir(),
-        );
-        Diagnostic::warning(format!("Server {name} was left as it is"), detail).at(MEMBER.server())
+        Diagnostic::from(Warning::ServerLeftBehind {
+            name,
+            was_last: matches!(how, Leaving::Rest | Leaving::LeaveRunning),
+            to_revoke: revoked::listed(self.member),
+            command: put_away::command(self.layout, further),
+            data: self.layout.data_dir().to_string(),
+            error: error.to_string(),
+        })
     }
 
     async fn observe(&self, host: &Host, key: bool) -> Result<Seen, RunError> {
@@ -359,13 +348,7 @@ impl<'a> Leave<'a> {
         if output.value("rests").is_none() || self.member.cluster.servers.keys().all(|name| leaving.contains(name)) {
             return Ok(Diagnostics::new());
         }
-        let detail = format!(
-            "It was the last member of the cluster {cluster}. It was stopped, and its data stays in {data} until the cluster is destroyed. If you \
-             want to keep the cluster, bring the member on {name} back into the configuration. It continues with its data. Until then no other \
-             member has a cluster to join.",
-            data = self.layout.data_dir(),
-        );
-        let summary = format!("The last member of cluster {cluster} is stopped on server {name}");
-        Ok(Diagnostic::warning(summary, detail).at(MEMBER.server()).into())
+        let data = self.layout.data_dir().to_string();
+        Ok(Diagnostic::from(Warning::LastMemberStopped { name, cluster, data }).into())
     }
 }

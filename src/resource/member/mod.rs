@@ -32,6 +32,7 @@ mod textfile;
 mod verify;
 mod waiting;
 pub mod wanted;
+pub(crate) mod warnings;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -68,12 +69,13 @@ use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 use binary::Known;
 use bring_up::BringUp;
-use diagnostics::{explain, not_dialled, not_ours, remarkable, unverified};
+use diagnostics::{explain, not_dialled, not_ours, unverified};
 use errors::BringUpError;
 use leave::Leave;
 use model::MemberModel;
 use object::thing;
 use state::state_of;
+use warnings::{Warning, of_remarks};
 
 const CREATE: Duration = Duration::from_secs(300);
 const DELETE: Duration = Duration::from_secs(120);
@@ -161,7 +163,7 @@ impl MemberResource {
             Ok(up) => ApplyResponse {
                 diagnostics: [
                     unverified(&decoded.member.server, &up.verified.outside),
-                    remarkable(&decoded.member.server, &up.verified.remarks),
+                    of_remarks(&decoded.member.server, &up.verified.remarks),
                     not_dialled(&decoded.member, &up.left),
                     { up.arch.filter(|arch| *arch != Arch::Amd64) }
                         .and_then(|arch| plan::unknown_release(&prior, &request.planned, arch))
@@ -176,10 +178,8 @@ impl MemberResource {
             // A running member belongs in the state, and an error would make Terraform replace it.
             Err(error @ BringUpError::Stopped { runs: true }) => {
                 let state = request.planned.unknown_as_null();
-                let warning = Diagnostic::warning(
-                    format!("Member {} is not verified", decoded.member.server),
-                    error.to_string(),
-                );
+                let (server, error) = (&decoded.member.server, error.to_string());
+                let warning = Diagnostic::from(Warning::MemberNotVerified { server, error });
                 ApplyResponse {
                     state,
                     private: claim.private_state().with(Note::Unverified).write(),
@@ -247,11 +247,8 @@ fn unreached(
         planned.set(name, prior.get(name).clone());
     }
     let warning = error.map(|error| {
-        let detail = format!(
-            "Its server could not be reached. Its configuration does not have the cluster's present members yet. It needs them only for a \
-             start without data. A later apply brings it up to date. {error}"
-        );
-        Diagnostic::warning(format!("Member {} was not changed", member.server), detail).at(MEMBER.server())
+        let (server, error) = (&member.server, error.to_string());
+        Diagnostic::from(Warning::MemberNotChanged { server, error })
     });
     ApplyResponse {
         state: planned.unknown_as_null(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::metrics;
 use super::scheduled::model::{self as scheduled};
+use super::warnings::of_version;
 use crate::etcd::config::{OptionError, check_option, owned_option};
 use crate::etcd::layout::hidden_above;
 use crate::etcd::release::{Arch, Sha256Sum, carried_sum};
@@ -108,8 +109,7 @@ pub fn validate(config: &Value) -> Diagnostics {
     let version = match config.known(MEMBER.version()).map(Version::parse) {
         Some(Ok(version)) => {
             if let Some(warning) = version.warning() {
-                let text = warning.to_string();
-                diagnostics.push(Diagnostic::warning("Consider another version of etcd", text).at(MEMBER.version()));
+                diagnostics.push(of_version(&warning));
             }
             Some(version)
         }

@@ -2,9 +2,9 @@
 
 use super::bring_up::BringUp;
 use super::model::MemberModel;
+use super::warnings::Warning;
 use super::{Decoded, MemberResource, READ};
 use crate::etcd::api::Status;
-use crate::host::by_hand;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -74,14 +74,8 @@ impl MemberResource {
                     .into()
             }
             Err(error) => {
-                let detail = format!(
-                    "Its server is gone for good, as `recovery` says, so it was only removed from the state. If the machine comes back, its member \
-                     can't join the new cluster {cluster}. Run `{}` there. {error}",
-                    by_hand::disable(&format!("etcd-{cluster}"))
-                );
-                Diagnostic::warning(format!("Member {name} was forgotten"), detail)
-                    .at(MEMBER.server())
-                    .into()
+                let error = error.to_string();
+                Diagnostic::from(Warning::MemberForgotten { name, cluster, error }).into()
             }
         }
     }

@@ -7,13 +7,14 @@ use time::format_description::well_known::Rfc3339;
 
 use super::model::{self, MemberModel};
 use super::wanted::{configurations, issued};
+use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
 use crate::ambient::clock;
 use crate::etcd::certificates::parse;
 use crate::etcd::config::restarting;
 use crate::etcd::layout::Layout;
 use crate::etcd::release::{Arch, carried_sum};
-use crate::etcd::version::{Minor, Version, VersionChange};
+use crate::etcd::version::{Version, VersionChange};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
@@ -185,18 +186,7 @@ pub(super) fn unknown_release(prior: &Value, planned: &Value, arch: Arch) -> Opt
     if !comes || !fetched || carried_sum(&version, arch).is_some() {
         return None;
     }
-    let detail = format!(
-        "This provider carries no checksum of etcd {version} for {arch}. The server compares the archive with the SHA256SUMS of that release, which \
-         come from the same place. Set binary = {{ sha256 = … }} to compare it with a checksum of your own, or use a newer version of \
-         the provider."
-    );
-    Some(
-        Diagnostic::warning(
-            "The checksum of this release has the same source as the release",
-            detail,
-        )
-        .at(MEMBER.version()),
-    )
+    Some(Warning::ChecksumOfSameSource { version, arch }.into())
 }
 
 /// The keys that the member is given, and that are not those of its cluster's authorities.
@@ -227,22 +217,16 @@ pub(super) fn no_way_back(prior: &Value, planned: &Value) -> Option<Diagnostic> 
         return None;
     }
     let cluster = planned.known(MEMBER.cluster().name()).unwrap_or_default();
-    let twice = if after.minor() == Minor::V3_7 {
-        " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its old version, to write a snapshot."
-    } else {
-        ""
-    };
-    let detail = format!(
-        "etcd {} does not start on data that {after} has written, and this provider refuses to go back. Take a snapshot of the cluster before \
-         you apply.{twice} The members change one at a time.",
-        minor(&before)
-    );
-    let summary = format!(
-        "Cluster {cluster}: there is no way back from etcd {} to {}",
-        minor(&after),
-        minor(&before)
-    );
-    Some(Diagnostic::warning(summary, detail).at(MEMBER.version()))
+    let (from, to) = (minor(&before), minor(&after));
+    Some(
+        Warning::NoWayBack {
+            cluster,
+            from,
+            to,
+            after,
+        }
+        .into(),
+    )
 }
 
 fn minor(version: &Version) -> String {
@@ -320,7 +304,8 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
         && let Err(refusal) = before.change_to(&after)
     {
         let text = format!("{refusal}. Nothing was changed.");
-        diagnostics.push(Diagnostic::error("The member can't go to this version", text).at(MEMBER.version()));
+        let error = Diagnostic::error("The member can't go to this version", text).at(MEMBER.version());
+        diagnostics.push(error.coded(Some(refusal.into())));
     }
     if let (Some(before), Some(after), true) = (
         version(prior, MEMBER.running_version()),

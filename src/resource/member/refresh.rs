@@ -7,6 +7,7 @@ use time::OffsetDateTime;
 use super::complaints::{Complaints, Settled};
 use super::observe::{self, Look, Seen};
 use super::state::rfc3339;
+use super::warnings::Warning;
 use super::{ANSWER, Decoded, MemberResource, READ, binary, copied, decoded, drift, revoked, wanted};
 use crate::ambient::clock;
 use crate::etcd::api::{Api, Status};
@@ -44,10 +45,8 @@ impl MemberResource {
         let private = PrivateState::read(private);
         let server = &decoded.member.server;
         let unknown = |error: &dyn std::fmt::Display| {
-            Diagnostic::warning(
-                format!("Member {server} could not be observed"),
-                format!("Keeping the last known state. {error}"),
-            )
+            let error = error.to_string();
+            Diagnostic::from(Warning::MemberNotObserved { server, error })
         };
         let Some(model) = decoded.member.server() else {
             return (state, Diagnostics::new());

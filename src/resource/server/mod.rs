@@ -2,6 +2,7 @@
 
 mod checks;
 mod import;
+pub(crate) mod warnings;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::plugin::block::{
     ReadResponse, Resource,
 };
 use crate::plugin::declare::attributes;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
@@ -27,6 +28,7 @@ use crate::shared::servers::blind::{Unseen, without_tunnels};
 use crate::shared::servers::connections::{ConnectionError, Connections, Denied};
 use crate::shared::servers::ssh_settings::ShownKeys;
 use checks::{check, refuse_lockout};
+use warnings::Warning;
 
 /// How long a machine may take to appear, by default.
 const CREATE: Duration = Duration::from_secs(300);
@@ -140,10 +142,8 @@ impl ServerResource {
             };
             return Err(unseen.explain(&error));
         }
-        self.observe(server, None).await.map_err(|mut diagnostic| {
-            diagnostic.severity = Severity::Warning;
-            diagnostic.into()
-        })
+        let observed = self.observe(server, None).await;
+        observed.map_err(|error| Diagnostic::from(Warning::ServerNotObserved(error)).into())
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
@@ -219,28 +219,15 @@ impl Observed {
         if lines.is_empty() {
             return Diagnostics::new();
         }
-        let detail = format!(
-            "host_key_checking is accept_new, so the key that it showed was pinned. These lines are about it or its bastion and were not used:\n{}",
-            lines.join("\n")
-        );
-        Diagnostic::warning(
-            format!("The host key of server {} was not checked", server.name),
-            detail,
-        )
-        .at(SERVER.ssh().host_key())
-        .into()
+        let name = &server.name;
+        Diagnostic::from(Warning::HostKeyNotChecked { name, lines }).into()
     }
 
     fn weaker_sandbox(&self, server: &ServerModel) -> Option<Diagnostic> {
         let omits = self.facts.sandbox_omits.as_ref().filter(|omits| !omits.is_empty())?;
         let cause = self.facts.init_system.why_it_omits(omits);
-        let detail = format!(
-            "{cause} The member still has a user of its own, and can't gain privileges. The attribute `sandbox_omits` records this."
-        );
-        Some(Diagnostic::warning(
-            format!("Services on server {} get a weaker sandbox", server.name),
-            detail,
-        ))
+        let name = &server.name;
+        Some(Warning::WeakerSandbox { name, cause }.into())
     }
 
     fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
@@ -378,10 +365,7 @@ impl Resource for ServerResource {
                     if !observed.facts.has_tunnels {
                         self.connections.note_refusal(&server, Denied::Tunnels);
                         if self.connections.allows_unreachable() {
-                            diagnostics.push(Diagnostic {
-                                severity: Severity::Warning,
-                                ..without_tunnels(&server.name)
-                            });
+                            diagnostics.push(Warning::NoTunnels(without_tunnels(&server.name)).into());
                         }
                     }
                     observed.into_state(request.state, &server)

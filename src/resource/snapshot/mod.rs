@@ -1,5 +1,7 @@
 //! `etcd_snapshot`: a snapshot of a cluster in a bucket, or on the machine that runs Terraform.
 
+pub(crate) mod warnings;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use crate::shared::snapshot::diagnostics::{explain, warnings};
 use crate::shared::snapshot::model;
 use crate::shared::snapshot::model::{SnapshotModel, TAKEN};
 use crate::shared::snapshot::take::{Taken, Taking};
+use warnings::Warning;
 
 /// How long a snapshot may take.
 const TAKE: Duration = Duration::from_secs(3600);
@@ -60,8 +63,7 @@ impl SnapshotResource {
             None => !has_checksum(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
         });
         if is_another {
-            let detail = format!("{file} was written by something else since. Delete it if you don't need it.");
-            return Ok(Diagnostic::warning("The file of a snapshot stays", detail).into());
+            return Ok(Diagnostic::from(Warning::FileStays { file }).into());
         }
         self.protect(&request.prior, false).await?;
         store.delete(file).await.map(|()| Diagnostics::new())
@@ -112,11 +114,8 @@ impl SnapshotResource {
                 let state = state_of(request.planned, &taken);
                 let released = self.protect(&request.prior, false).await;
                 if let Err(error) = self.protect(&state, true).await {
-                    let text = format!(
-                        "{} is stored, and could not be marked: {error}. The retention of other blocks may delete it.",
-                        taken.file
-                    );
-                    diagnostics.push(Diagnostic::warning("The snapshot is not protected", text));
+                    let file = &taken.file;
+                    diagnostics.push(Warning::NotProtected { file, error }.into());
                 }
                 let store = self.connections.stores().of(&taken.file);
                 let pruned = store
@@ -194,10 +193,7 @@ impl Resource for SnapshotResource {
         let (there, diagnostics) = match self.connections.stores().of(file).look(file).await {
             Ok(found) => (found.is_some_and(|found| is_whole(found.size)), Diagnostics::new()),
             // An outage of the store must not block the repair of a cluster.
-            Err(error) => {
-                let detail = format!("{file} can't be read: {error}. Keeping the last known state.");
-                (true, Diagnostic::warning("The snapshot was not checked", detail).into())
-            }
+            Err(error) => (true, Diagnostic::from(Warning::NotChecked { file, error }).into()),
         };
         ReadResponse {
             // One that is gone, or not whole any more, is taken again.

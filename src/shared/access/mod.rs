@@ -24,6 +24,7 @@ use crate::shared::schema::access::{AUTH, USER};
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::shared_connection::ClusterKey;
+use crate::shared::warnings::Warning;
 use crate::topology::Topology;
 use objects::Thing;
 
@@ -333,10 +334,8 @@ pub async fn looked(
                 AccessError::Nobody(_) => refuse_blind(connections, &before).await,
                 _ => None,
             };
-            let said = blind.unwrap_or_else(|| {
-                let detail = format!("Keeping the last known state. {}", sentence(&error));
-                Diagnostic::warning(format!("{what} could not be looked at"), detail)
-            });
+            let why = sentence(&error);
+            let said = blind.unwrap_or_else(|| Warning::AccessNotObserved { what, why }.into());
             (before, said.at(AUTH.cluster()).into())
         }
     };
@@ -377,9 +376,8 @@ pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), Acc
     let (state, diagnostics) = match outcome {
         Ok(()) => (Value::Null, Diagnostics::new()),
         Err(error @ AccessError::Nobody(_)) if !private.has(Note::ClusterStays) => {
-            let detail = format!("It is deleted with the cluster. {}", sentence(&error));
-            let warning = Diagnostic::warning(format!("{what} was left in the cluster's data"), detail);
-            (Value::Null, warning.at(AUTH.cluster()).into())
+            let why = sentence(&error);
+            (Value::Null, Diagnostic::from(Warning::AccessLeft { what, why }).into())
         }
         Err(error) => {
             let error = Diagnostic::error(format!("{what} could not be removed"), sentence(&error));

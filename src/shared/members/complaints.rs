@@ -6,98 +6,21 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::down::{Standing, lines, who_is_down};
 use super::etcd_client::EtcdClient;
+use super::kind::Kind;
 use super::log;
 use crate::etcd::api::{Api, Member, Status};
-use crate::host::{Host, by_hand};
+use crate::host::Host;
 use crate::membership::damage::{Damage, Remedy};
-use crate::membership::quorum;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::k3s::DATA;
 use crate::shared::model::cluster::ClusterModel;
-use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
+use crate::shared::warnings::Warning;
 
 const QUESTION: Duration = Duration::from_secs(5);
-
-/// The program that runs the members.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// A service for each member.
-    Etcd,
-    /// k3s, with etcd in it.
-    K3s,
-}
-
-impl Kind {
-    fn cluster(self) -> &'static str {
-        match self {
-            Self::Etcd => "cluster",
-            Self::K3s => "k3s cluster",
-        }
-    }
-
-    /// The process on a server.
-    fn process(self) -> &'static str {
-        match self {
-            Self::Etcd => "The member",
-            Self::K3s => "k3s",
-        }
-    }
-
-    /// The block of the cluster.
-    pub fn cluster_block(self) -> &'static str {
-        match self {
-            Self::Etcd => "etcd_cluster",
-            Self::K3s => "etcd_k3s_cluster",
-        }
-    }
-
-    /// The guide that says how data comes back.
-    pub fn recovery_guide(self) -> &'static str {
-        match self {
-            Self::Etcd => "the guide on disaster recovery",
-            Self::K3s => "the guide on k3s",
-        }
-    }
-
-    /// The resource type of such a member.
-    pub fn block(self) -> &'static str {
-        match self {
-            Self::Etcd => "etcd_member",
-            Self::K3s => "etcd_k3s_server",
-        }
-    }
-
-    fn renews(self) -> &'static str {
-        match self {
-            Self::Etcd => {
-                "`terraform apply` renews them first, which needs no restart, and then makes all other changes."
-            }
-            Self::K3s => "k3s renews them when it starts. `terraform apply` restarts it on each server with such.",
-        }
-    }
-
-    fn lost_for_good(self) -> &'static str {
-        match self {
-            Self::Etcd => "If servers are gone for good, see the guide on disaster recovery.",
-            Self::K3s => "If servers are gone for good, see \"Go on from one server\" in the guide on k3s.",
-        }
-    }
-
-    fn full_database(self) -> String {
-        match self {
-            Self::Etcd => "see the guide on a full database.".to_owned(),
-            Self::K3s => format!(
-                "k3s makes room and disarms the alarm when it starts. Run `{}` on one server after the other.",
-                by_hand::restart("k3s")
-            ),
-        }
-    }
-}
 
 /// The cluster to check for warnings.
 pub struct ClusterComplaints<'a> {
@@ -132,15 +55,17 @@ impl ClusterComplaints<'_> {
             return None;
         }
         let (voters, well) = standing.voters();
-        let needed = quorum(voters);
-        let detail = format!(
-            "{well} of its {voters} members are healthy, and {needed} are needed. Nothing can be written. Bring these back:{}\n\n\
-             `terraform apply` starts members that were stopped. {}",
-            lines(&standing.down),
-            self.kind.lost_for_good()
-        );
-        let summary = format!("The {} {} has no quorum", self.kind.cluster(), self.name);
-        Some(Diagnostic::warning(summary, detail).at(MEMBER.cluster()))
+        let (kind, name, down) = (self.kind, self.name, lines(&standing.down));
+        Some(
+            Warning::NoQuorum {
+                kind,
+                name,
+                voters,
+                well,
+                down,
+            }
+            .into(),
+        )
     }
 
     /// Of a member that answers: whether it knows no leader, or an alarm.
@@ -178,15 +103,16 @@ impl ClusterComplaints<'_> {
         if apart.is_empty() || !self.says_first("split") {
             return None;
         }
-        let detail = format!(
-            "One part has {}, and the other part has {}. Each has a leader and accepts writes, so their data differs. That happens after \
-             `--force-new-cluster` or a restore on one server. No apply joins them: you have to choose whose data stays. Follow \"A cluster that is \
-             split\" in the guide on troubleshooting.",
-            Vec::from_iter(listed).join(", "),
-            apart.join(", "),
-        );
-        let summary = format!("The {} {} is split", self.kind.cluster(), self.name);
-        Some(Diagnostic::warning(summary, detail).at(MEMBER.cluster()))
+        let (kind, name) = (self.kind, self.name);
+        Some(
+            Warning::Split {
+                kind,
+                name,
+                listed,
+                apart,
+            }
+            .into(),
+        )
     }
 
     /// A warning for the alarms that are raised. Once for a cluster and run.
@@ -197,24 +123,17 @@ impl ClusterComplaints<'_> {
             return None;
         }
         let names: BTreeMap<u64, String> = self.etcd_client.names_of(&members.unwrap_or_default());
-        let raised: Vec<String> = alarms
-            .iter()
-            .map(|(id, alarm)| {
-                let who = names
-                    .get(id)
-                    .cloned()
-                    .unwrap_or_else(|| format!("the member with the ID {id:x}"));
-                format!("\n  {who}: {alarm}")
-            })
-            .collect();
-        let detail = format!(
-            "etcd has raised:{}\n\nWith NOSPACE the cluster refuses writes: {} With CORRUPT the data of members \
-             differ: see the guide on troubleshooting.",
-            raised.concat(),
-            self.kind.full_database()
-        );
-        let summary = format!("The {} {} has an alarm", self.kind.cluster(), self.name);
-        Some(Diagnostic::warning(summary, detail).at(MEMBER.cluster()))
+        let raised = alarms.iter().map(|(id, alarm)| (*id, alarm.to_string())).collect();
+        let (kind, name) = (self.kind, self.name);
+        Some(
+            Warning::Alarm {
+                kind,
+                name,
+                raised,
+                names,
+            }
+            .into(),
+        )
     }
 
     /// A warning if certificates of the member on this server have ended. Once for a cluster and run.
@@ -222,33 +141,33 @@ impl ClusterComplaints<'_> {
         if ended.is_empty() || !self.says_first("expired") {
             return None;
         }
-        let lines = ended.iter().map(|(purpose, end)| {
-            let end = end.format(&Rfc3339).unwrap_or_default();
-            format!("\n  its certificate for {purpose}: {end}")
-        });
-        let detail = format!(
-            "The member on server {server} has expired certificates, and others of the cluster may have them too:{}\n\nNew connections fail \
-             until they are renewed, also those of this provider. {}",
-            lines.collect::<String>(),
-            self.kind.renews()
-        );
-        let summary = format!("Certificates of the {} {} have expired", self.kind.cluster(), self.name);
-        Some(Diagnostic::warning(summary, detail).at(MEMBER.cluster()))
+        let (kind, name) = (self.kind, self.name);
+        Some(
+            Warning::CertificatesExpired {
+                kind,
+                name,
+                server,
+                ended,
+            }
+            .into(),
+        )
     }
 
     /// Of a server whose process ends again and again.
     pub async fn of_end(&self, host: &Host, server: &str) -> Diagnostic {
         let found = log::read(host, &self.unit).await;
         let advice = match found.damage {
-            Some(damage) => format!("\n{}", self.replacing(server, &damage).await),
-            None => String::new(),
+            Some(damage) => Some(self.replacing(server, &damage).await),
+            None => None,
         };
-        let detail = format!(
-            "systemd starts it again and again. The last lines of its log:\n{}{advice}",
-            found.lines
-        );
-        let summary = format!("{} on server {server} ends again and again", self.kind.process());
-        Diagnostic::warning(summary, detail).at(MEMBER.server())
+        let (kind, log) = (self.kind, found.lines);
+        Warning::ProcessEnds {
+            kind,
+            server,
+            log,
+            advice,
+        }
+        .into()
     }
 
     /// How to repair the data of the member on this server, and whether that is safe now.

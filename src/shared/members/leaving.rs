@@ -19,8 +19,8 @@ use crate::reconcile::session::Session;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::claim::Owner;
-use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::{ConnectionError, Connections};
+use crate::shared::warnings::Warning;
 
 const REACH: Duration = Duration::from_secs(15);
 
@@ -96,14 +96,8 @@ pub fn imported(object: &str) -> Option<Incarnation> {
 
 /// A warning that `what` still runs on `server` since its cluster may stay. None if this process gave it for the cluster before.
 pub fn still_runs(session: &Session, what: &str, server: &str, cluster: &str) -> Option<Diagnostic> {
-    let summary = format!("The last members of cluster {cluster} still run");
-    let detail = format!(
-        "The plan deletes all members of the cluster. It did not know whether the cluster stays. So this delete left {what} on server {server} \
-         running, with its data. If this run destroys the cluster too, that stops it. If another block of your configuration has the member, \
-         that block takes it over. In both cases you need to do nothing. If not, destroy the cluster."
-    );
     let first = session.says_first("members still run");
-    first.then(|| Diagnostic::warning(summary, detail).at(MEMBER.server()))
+    first.then(|| Warning::MembersStillRun { what, server, cluster }.into())
 }
 
 /// The end of a refusal that waits for other members: those that are not healthy, and why.

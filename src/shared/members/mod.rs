@@ -6,6 +6,7 @@ pub mod down;
 pub mod etcd_client;
 pub mod foreign;
 pub mod hand_over;
+pub mod kind;
 pub mod leaving;
 pub mod list_changes;
 pub mod log;

@@ -4,11 +4,12 @@ use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, PrivateKeyPem, parse_all};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority, CLUSTER, TLS};
+use crate::shared::warnings::Warning;
 
 /// So long before an authority ends a plan says so. Another one takes its place in three applies, with days between them.
 const WARN_BEFORE: Duration = Duration::days(90);
@@ -109,41 +110,29 @@ fn authority(
             .at(at.clone())
             .into();
     }
-    let what = if given {
-        format!(
-            "Give the certificate of another authority in {at}. Add its key to that of the old one, one PEM block after the other"
-        )
-    } else {
-        "Set `tls.ca_rotation` to another text".to_owned()
-    };
+    let kind = kind.to_string();
     if first.not_after <= now {
-        let way = match given {
-            true => format!("Give the certificate of another authority in {at}, with its key, and apply."),
-            false => "Set `tls.ca_rotation` to another text, and apply.".to_owned(),
-        };
-        let restart = match runs {
-            true => " All members are restarted at once: they can't connect to each other before.",
-            false => "",
-        };
-        let text = format!(
-            "The authority {subject} for {kind}s ended at {end}. No member and no client trusts its certificates, and it can sign no others. {way}{restart}"
-        );
-        let summary = "A certificate authority has ended";
-        let diagnostic = match given {
-            true => Diagnostic::error(summary, text),
-            false => Diagnostic::warning(summary, text),
-        };
-        return diagnostic.at(at.clone()).into();
+        return Diagnostic::from(Warning::AuthorityEnded {
+            subject,
+            kind,
+            end,
+            at,
+            given,
+            runs,
+        })
+        .into();
     }
     if first.not_after - now < WARN_BEFORE {
         let days = (first.not_after - now).whole_days();
-        let text = format!(
-            "The authority {subject} for {kind}s ends at {end}, in {days} days. All certificates that it signed end with it. {what}, and apply \
-             three times. Members are restarted one at a time in the first and the third."
-        );
-        return Diagnostic::warning("A certificate authority ends soon", text)
-            .at(at.clone())
-            .into();
+        return Diagnostic::from(Warning::AuthorityEndsSoon {
+            subject,
+            kind,
+            end,
+            at,
+            given,
+            days,
+        })
+        .into();
     }
     Diagnostics::new()
 }
@@ -175,18 +164,8 @@ fn common(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -
     let Some(reason) = reasons.next() else {
         return unseen_issuer(peers, clients);
     };
-    let text = format!(
-        "Peers and clients have an authority in common: {reason}. Every client could act as a member of the cluster. Make two authorities that have \
-         nothing in common. Or give each intermediate authority alone, without the one that signed it: members trust an intermediate authority as it \
-         is."
-    );
-    let at = CLUSTER.tls().client_ca_certificate().to_path();
-    let summary = "Peers and clients need authorities of their own";
-    let diagnostic = match known {
-        true => Diagnostic::warning(summary, text),
-        false => Diagnostic::error(summary, text),
-    };
-    diagnostic.at(at).into()
+    let severity = if known { Severity::Warning } else { Severity::Error };
+    Diagnostic::from(Warning::AuthorityInCommon { reason, severity }).into()
 }
 
 /// An authority for clients may lead to that for peers through one that is in neither bundle. A client can send that one along.
@@ -207,15 +186,7 @@ fn unseen_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diag
     let Some((client, peer)) = possible else {
         return Diagnostics::new();
     };
-    let text = format!(
-        "{} signed {}, the authority for clients. The plan was not given the certificate of {}. If {}, the authority for peers, signed that one, \
-         every client can act as a member of the cluster. Use an authority for peers that can sign no other authorities (`pathlen:0`).",
-        client.issuer, client.subject, client.issuer, peer.subject
-    );
-    let at = CLUSTER.tls().peer_ca_certificate().to_path();
-    Diagnostic::warning("Clients may lead to the authority for peers", text)
-        .at(at)
-        .into()
+    Diagnostic::from(Warning::AuthorityOfUnknownIssuer { client, peer }).into()
 }
 
 /// Refuses keys that are not the authority's. `keys` is one PEM block or several, of which one has to fit. A member has them in `attribute`, the

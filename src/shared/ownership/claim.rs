@@ -12,9 +12,9 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::model::private_state::PrivateState;
 use crate::shared::model::server::ServerModel;
-use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::root_file;
+use crate::shared::warnings::Warning;
 
 const READ: Duration = Duration::from_secs(20);
 
@@ -202,13 +202,7 @@ pub enum Owner {
 impl Owner {
     /// A warning for the user, if the delete of the object leaves `what` running on `server`.
     pub fn remark(self, what: &str, server: &str) -> Option<Diagnostic> {
-        let detail = format!(
-            "The {what} on server {server} belongs to another resource object, which a later create made. So this delete changed nothing on the \
-             server. If your configuration still has the resource, you need to do nothing. If not, add it again and apply: it takes over the \
-             running {what}. Then remove it."
-        );
-        let remark = Diagnostic::warning(format!("The {what} on server {server} was not removed"), detail);
-        (self == Self::Another).then(|| remark.at(MEMBER.server()))
+        (self == Self::Another).then(|| Warning::OwnedByAnother { what, server }.into())
     }
 }
 

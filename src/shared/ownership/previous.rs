@@ -4,29 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::field::Field;
-use crate::shared::members::complaints::Kind;
+use crate::shared::members::kind::Kind;
 use crate::shared::model::server::{CLIENT_PORT, PEER_PORT, ServerModel};
-use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::server::SERVER;
+use crate::shared::warnings::Warning;
 
 /// Says where data of a former cluster lies, before an empty one is founded. `aside` has the folders by their servers.
 pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>>) -> Option<Diagnostic> {
-    if aside.is_empty() {
-        return None;
-    }
-    let places = { aside.iter() }.map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
-    let previous = match kind {
-        Kind::Etcd => "a former cluster of this name",
-        Kind::K3s => "a former k3s",
-    };
-    let detail = format!(
-        "Data of {previous} was set aside ({}). The new cluster does not have it. If you want it back, see \"Back from data that was set aside\" \
-         in {}. If not, delete it.",
-        places.collect::<Vec<_>>().join("; "),
-        kind.recovery_guide()
-    );
-    let summary = format!("The cluster {cluster} is founded empty");
-    Some(Diagnostic::warning(summary, detail).at(CLUSTER.servers()))
+    (!aside.is_empty()).then(|| Warning::FoundedEmpty { kind, cluster, aside }.into())
 }
 
 /// Advice on keeping the cluster that is already on the servers.

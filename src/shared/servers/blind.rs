@@ -8,11 +8,12 @@ use futures::future::join_all;
 use super::connections::{ConnectionError, Connections, Denied};
 use super::each::StepError;
 use crate::host::RunError;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server::ServerModel;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::server::SERVER;
+use crate::shared::warnings::Warning;
 
 /// A server that a refresh could not observe.
 pub struct Unseen<'a> {
@@ -38,15 +39,13 @@ impl<'a> Unseen<'a> {
             }
             _ => {}
         }
-        let summary = format!("Server {} could not be observed", self.name);
-        let warning = Diagnostic::warning(summary, format!("{} {error}", self.what));
-        warning.at(CLUSTER.servers().entry(self.name)).into()
+        let (name, what, error) = (self.name, self.what, error.to_string());
+        Diagnostic::from(Warning::ServerNotObserved { name, what, error }).into()
     }
 
     /// A warning, once for a server and run, or once if the provider's configuration is not known yet. Each block asks the same server, and the first one to ask says it. An error, once for a run,
     /// if the provider's own configuration is at fault.
     pub fn explain(self, error: &ConnectionError) -> Diagnostics {
-        let summary = format!("Server {} can't be reached", self.name);
         if self.server.is_some_and(|server| !self.connections.says_first(server)) {
             return Diagnostics::new();
         }
@@ -58,19 +57,10 @@ impl<'a> Unseen<'a> {
             .into();
         }
         if let ConnectionError::NotConfigured = error {
-            let detail = "The provider's configuration depends on something that is not known yet. So the plan uses what the state has, and the apply \
-                          looks at the servers. To see them in the plan, apply first what the provider's configuration depends on (`-target`).";
-            return Diagnostic::warning("No server was looked at", detail).into();
+            return Diagnostic::from(Warning::ProviderNotConfigured).into();
         }
-        let detail = format!(
-            "{error}. {} A refresh uses the addresses in the state. If the configuration has others, the apply uses those.",
-            self.what
-        );
-        Diagnostic {
-            severity: Severity::Warning,
-            ..Diagnostic::error(summary, detail).at(SERVER.ssh())
-        }
-        .into()
+        let (name, what, error) = (self.name, self.what, error.to_string());
+        Diagnostic::from(Warning::ServerUnreached { name, what, error }).into()
     }
 }
 

@@ -5,6 +5,7 @@ use super::stores::Stores;
 use super::take::{TakeError, Taken};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::schema::snapshot::SNAPSHOT;
+use crate::shared::warnings::Warning;
 
 /// The error for a block that has the place in `path` or `directory`.
 pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
@@ -18,6 +19,10 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
         Place::File(file) if !Stores::default().of(file).is_local() => format!("{error}. Nothing was deleted."),
         _ => format!("{error}. Nothing was changed: earlier snapshots are as they were."),
     };
+    let code: Option<&'static str> = match error {
+        TakeError::Refused(refusal) => Some(refusal.into()),
+        _ => None,
+    };
     Diagnostic::error(
         format!("There is no snapshot of the cluster {cluster}"),
         // A path keeps its spelling.
@@ -28,6 +33,7 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
         },
     )
     .at(at)
+    .coded(code)
 }
 
 fn capital(text: &str) -> String {
@@ -39,22 +45,13 @@ fn capital(text: &str) -> String {
 
 /// The warnings about a snapshot that is stored. `pruned` is the error of the retention.
 pub fn warnings(taken: &Taken, pruned: Option<&std::io::Error>) -> Diagnostics {
-    let stay = pruned.map(|error| {
-        let text = format!(
-            "{} is stored. Older snapshots next to it could not be deleted: {error}. The next snapshot tries again.",
-            taken.file
-        );
-        Diagnostic::warning("Old snapshots stay", text).at(SNAPSHOT.directory())
+    let old = taken.without_leader.then_some(Warning::SnapshotMayBeOld {
+        member: &taken.member,
+        revision: taken.facts.revision,
     });
-    maybe_old(taken).into_iter().chain(stay).collect()
-}
-
-fn maybe_old(taken: &Taken) -> Option<Diagnostic> {
-    let text = format!(
-        "The member on {} knew no leader when it was asked. The snapshot holds what that member has, up to revision {}; others may have more.",
-        taken.member, taken.facts.revision
-    );
-    taken
-        .without_leader
-        .then(|| Diagnostic::warning("The snapshot may be old", text).at(SNAPSHOT.member()))
+    let stay = pruned.map(|error| Warning::OldSnapshotsStay {
+        file: &taken.file,
+        error,
+    });
+    old.into_iter().chain(stay).map(Diagnostic::from).collect()
 }

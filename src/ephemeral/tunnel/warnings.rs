@@ -1,0 +1,39 @@
+//! The warnings of a tunnel. `docs/guides/codes.md` says what each means.
+
+use super::TUNNEL;
+use crate::plugin::diagnostics::Diagnostic;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "tunnel_")]
+pub(crate) enum Warning<'a> {
+    Unanswered {
+        why: String,
+    },
+    /// Without TLS nothing but the place keeps others out.
+    OpenToAll {
+        cluster: &'a str,
+    },
+}
+
+impl From<Warning<'_>> for Diagnostic {
+    fn from(warning: Warning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
+            Warning::Unanswered { why } => {
+                let detail = format!(
+                    "No member of a quorum answers ({why}). The tunnel is open, and its connections wait for one. If \
+                     members are created in the same apply, let the tunnel wait for them: depends_on = \
+                     [etcd_member.<name>]."
+                );
+                Diagnostic::warning(code, "No member answers the tunnel now", detail).at(TUNNEL.cluster())
+            }
+            Warning::OpenToAll { cluster } => {
+                let detail = format!(
+                    "Cluster {cluster} has no TLS. Every user of the machine that runs Terraform can read and write \
+                     its keys through the tunnel's port. Set unix_socket = true, or turn TLS on."
+                );
+                Diagnostic::warning(code, "The tunnel is open to every local user", detail).at(TUNNEL.unix_socket())
+            }
+        }
+    }
+}

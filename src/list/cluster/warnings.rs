@@ -1,0 +1,26 @@
+//! The warnings of the list. `docs/guides/codes.md` says what each means.
+
+use super::QUERY;
+use crate::plugin::diagnostics::Diagnostic;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "list_")]
+pub(crate) enum Warning<'a> {
+    ServerSkipped { name: &'a str, why: String },
+    ClusterNotRead(Diagnostic),
+}
+
+impl From<Warning<'_>> for Diagnostic {
+    fn from(warning: Warning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
+            Warning::ServerSkipped { name, why } => {
+                let summary = format!("Server {name} was not looked at");
+                let detail = format!("Clusters on it are not listed. {why}");
+                Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry(name))
+            }
+            // A path of the managed resource means nothing in the list's own configuration.
+            Warning::ClusterNotRead(one) => Diagnostic::warning(one.code.unwrap_or(code), one.summary, one.detail),
+        }
+    }
+}

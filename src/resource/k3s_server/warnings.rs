@@ -1,0 +1,132 @@
+//! The warnings of a k3s server. `docs/guides/codes.md` says what each means.
+
+use crate::membership::k3s::shared::Difference;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::shared::k3s::DATA;
+use crate::shared::schema::k3s::K3S_SERVER;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Warning<'a> {
+    NoWayBack {
+        cluster: &'a str,
+        before: String,
+        after: String,
+    },
+    FlannelBackendChanged {
+        server: &'a str,
+        one: &'a Difference,
+    },
+    SecretsEncryptionEnded {
+        server: &'a str,
+        one: &'a Difference,
+    },
+    MemberNotObserved {
+        name: &'a str,
+        error: String,
+    },
+    MemberNotItself {
+        server: &'a str,
+        advice: String,
+    },
+    TokenRotated,
+    ProgramWritable {
+        server: &'a str,
+        loose: &'a str,
+    },
+    ProgramReplaced {
+        name: &'a str,
+        binary: &'a str,
+        from_host: bool,
+    },
+    MemberNotChanged {
+        server: &'a str,
+        error: String,
+    },
+    ServerLeftBehind {
+        server: &'a str,
+        command: String,
+        error: String,
+    },
+}
+
+impl From<Warning<'_>> for Diagnostic {
+    fn from(warning: Warning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
+            Warning::NoWayBack { cluster, before, after } => {
+                let detail = format!(
+                    "k3s {before} may not start on data that {after} has written, and this provider refuses to go \
+                     back. Take a snapshot of the cluster before you apply. The servers change one at a time."
+                );
+                let summary = format!("Cluster {cluster}: there is no way back from k3s {after} to {before}");
+                Diagnostic::warning(code, summary, detail).at(K3S_SERVER.version())
+            }
+            Warning::FlannelBackendChanged { server, one } => {
+                let advice = "The servers' k3s is restarted, one at a time. Meanwhile pods on servers with different backends \
+                     don't reach each other. Restart the agents too. A reboot removes the interfaces of the former \
+                     backend.";
+                of_option(code, server, one, advice)
+            }
+            Warning::SecretsEncryptionEnded { server, one } => {
+                let advice = "k3s can't read secrets that are encrypted still. First run `k3s secrets-encrypt disable` and \
+                     what belongs to it, as k3s' own documentation has it, and apply this then.";
+                of_option(code, server, one, advice)
+            }
+            Warning::MemberNotObserved { name, error } => {
+                let detail = format!("The last known state is kept. {error}");
+                Diagnostic::warning(code, format!("k3s on server {name} could not be observed"), detail)
+            }
+            Warning::MemberNotItself { server, advice } => {
+                let summary = format!("The etcd of k3s on server {server} is not itself");
+                Diagnostic::warning(code, summary, advice).at(K3S_SERVER.server())
+            }
+            Warning::TokenRotated => {
+                let detail = "k3s does not start again with the former token. Write the new one into `token` or `token_wo`, \
+                     and apply. The servers restart one at a time.";
+                Diagnostic::warning(code, "The token of k3s was rotated", detail)
+            }
+            Warning::ProgramWritable { server, loose } => {
+                let detail = format!(
+                    "k3s runs as root, and another user can change its program ({loose}). So it is not started \
+                     again, not even at the next boot. Make it root's alone (`chown root:root`, `chmod go-w`), the \
+                     folders above it too."
+                );
+                let summary = format!("Another user than root can change k3s on server {server}");
+                Diagnostic::warning(code, summary, detail).at(K3S_SERVER.install())
+            }
+            Warning::ProgramReplaced {
+                name,
+                binary,
+                from_host,
+            } => {
+                let next = match from_host {
+                    true => "The next apply restarts k3s with it, or refuses it if `sha256` is another.",
+                    false => "The next apply installs the right one again, and restarts k3s.",
+                };
+                let detail = format!("{binary} is another program than the last apply left there. {next}");
+                Diagnostic::warning(code, format!("k3s was replaced on server {name}"), detail).at(K3S_SERVER.install())
+            }
+            Warning::MemberNotChanged { server, error } => {
+                let summary = format!("k3s on server {server} was not changed");
+                let detail = format!(
+                    "Its server could not be reached. Its options do not have the cluster's present servers yet. A \
+                     later apply brings them up to date. {error}"
+                );
+                Diagnostic::warning(code, summary, detail).at(K3S_SERVER.server())
+            }
+            Warning::ServerLeftBehind { server, command, error } => {
+                let detail = format!(
+                    "It is in its cluster no longer. If the machine ever comes back, run there as root:\n\n  \
+                     {command}\n\nThen reboot it. Its data stays in {DATA}. The server could not be reached: {error}"
+                );
+                Diagnostic::warning(code, format!("Server {server} was left as it is"), detail).at(K3S_SERVER.server())
+            }
+        }
+    }
+}
+
+fn of_option(code: &'static str, server: &str, one: &Difference, advice: &str) -> Diagnostic {
+    let detail = format!("On server {server} {one} any more. {advice}");
+    Diagnostic::warning(code, format!("{} is changed", one.option), detail)
+}

@@ -1,0 +1,217 @@
+//! The warnings of a member. `docs/guides/codes.md` says what each means.
+
+use crate::etcd::release::Arch;
+use crate::etcd::version::{Minor, Version, VersionWarning};
+use crate::membership::health::Remark;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::shared::schema::member::MEMBER;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Warning<'a> {
+    ChecksumOfSameSource {
+        version: Version,
+        arch: Arch,
+    },
+    /// `from` and `to` are minor versions.
+    NoWayBack {
+        cluster: &'a str,
+        from: String,
+        to: String,
+        after: Version,
+    },
+    MemberNotObserved {
+        server: &'a str,
+        error: String,
+    },
+    MemberSilent {
+        server: &'a str,
+        has_quorum_without: bool,
+        log: String,
+    },
+    MemberNotItself {
+        server: &'a str,
+        advice: String,
+    },
+    MemberNotVerified {
+        server: &'a str,
+        error: String,
+    },
+    MemberNotChanged {
+        server: &'a str,
+        error: String,
+    },
+    OthersNotVerified {
+        server: &'a str,
+        others: &'a [String],
+    },
+    PeersNotDialled {
+        server: &'a str,
+        left: &'a [String],
+    },
+    MemberForgotten {
+        name: &'a str,
+        cluster: &'a str,
+        error: String,
+    },
+    ServerLeftBehind {
+        name: &'a str,
+        was_last: bool,
+        to_revoke: Option<String>,
+        command: String,
+        data: String,
+        error: String,
+    },
+    LastMemberStopped {
+        name: &'a str,
+        cluster: &'a str,
+        data: String,
+    },
+}
+
+impl From<Warning<'_>> for Diagnostic {
+    fn from(warning: Warning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
+            Warning::ChecksumOfSameSource { version, arch } => {
+                let summary = "The checksum of this release has the same source as the release";
+                let detail = format!(
+                    "This provider carries no checksum of etcd {version} for {arch}. The server compares the archive \
+                     with the SHA256SUMS of that release, which come from the same place. Set binary = {{ sha256 = … \
+                     }} to compare it with a checksum of your own, or use a newer version of the provider."
+                );
+                Diagnostic::warning(code, summary, detail).at(MEMBER.version())
+            }
+            Warning::NoWayBack {
+                cluster,
+                from,
+                to,
+                after,
+            } => {
+                let twice = if after.minor() == Minor::V3_7 {
+                    " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
+                     old version, to write a snapshot."
+                } else {
+                    ""
+                };
+                let detail = format!(
+                    "etcd {from} does not start on data that {after} has written, and this provider refuses to go back. \
+                     Take a snapshot of the cluster before you apply.{twice} The members change one at a time."
+                );
+                let summary = format!("Cluster {cluster}: there is no way back from etcd {to} to {from}");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.version())
+            }
+            Warning::MemberNotObserved { server, error } => {
+                let detail = format!("Keeping the last known state. {error}");
+                Diagnostic::warning(code, format!("Member {server} could not be observed"), detail)
+            }
+            Warning::MemberSilent {
+                server,
+                has_quorum_without,
+                log,
+            } => {
+                let others = match has_quorum_without {
+                    true => "The others have a quorum without it.",
+                    false => "It may wait for a quorum: too few of the other servers were reached to say.",
+                };
+                let detail =
+                    format!("{others} `terraform apply` waits for it and says more. The last lines of its log:\n{log}");
+                let summary = format!("The member on server {server} runs and does not answer");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+            Warning::MemberNotItself { server, advice } => {
+                let summary = format!("The member on server {server} is not itself");
+                Diagnostic::warning(code, summary, advice).at(MEMBER.server())
+            }
+            Warning::MemberNotVerified { server, error } => {
+                Diagnostic::warning(code, format!("Member {server} is not verified"), error)
+            }
+            Warning::MemberNotChanged { server, error } => {
+                let detail = format!(
+                    "Its server could not be reached. Its configuration does not have the cluster's present members \
+                     yet. It needs them only for a start without data. A later apply brings it up to date. {error}"
+                );
+                Diagnostic::warning(code, format!("Member {server} was not changed"), detail).at(MEMBER.server())
+            }
+            Warning::OthersNotVerified { server, others } => {
+                let detail = format!(
+                    "These members of the cluster did not answer before {server} was changed: {}. So the provider \
+                     could not verify that they and {server} reach each other. The cluster has a quorum without \
+                     them, but tolerates fewer failures.",
+                    others.join(", ")
+                );
+                Diagnostic::warning(code, "Some members did not answer", detail)
+            }
+            Warning::PeersNotDialled { server, left } => {
+                let summary = format!("Member {server} is not connected to all peers at their new addresses");
+                let detail = format!("Addresses have changed, and {}.", left.join("; "));
+                Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
+            }
+            Warning::MemberForgotten { name, cluster, error } => {
+                let detail = format!(
+                    "Its server is gone for good, as `recovery` says, so it was only removed from the state. If the \
+                     machine comes back, its member can't join the new cluster {cluster}. Run `systemctl disable \
+                     --now etcd-{cluster}` there. {error}"
+                );
+                Diagnostic::warning(code, format!("Member {name} was forgotten"), detail).at(MEMBER.server())
+            }
+            Warning::ServerLeftBehind {
+                name,
+                was_last,
+                to_revoke,
+                command,
+                data,
+                error,
+            } => {
+                let outcome = if was_last {
+                    "No other member of its cluster is left. If its etcd runs, it was not stopped."
+                } else {
+                    "It was removed from its cluster. If its etcd still runs, it stops when it reaches the other \
+                     members."
+                };
+                let revoke = match to_revoke {
+                    Some(listed) => format!(
+                        " If others may have the machine or its disk, revoke its certificates: add {listed} to \
+                         `tls.revoked` of the cluster. Then replace the authorities (`tls.ca_rotation`). The guide \"A \
+                         server that was stolen\" has the steps."
+                    ),
+                    None => String::new(),
+                };
+                let detail = format!(
+                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nIts data \
+                     stays in {data}. The server could not be reached: {error}"
+                );
+                Diagnostic::warning(code, format!("Server {name} was left as it is"), detail).at(MEMBER.server())
+            }
+            Warning::LastMemberStopped { name, cluster, data } => {
+                let detail = format!(
+                    "It was the last member of the cluster {cluster}. It was stopped, and its data stays in {data} \
+                     until the cluster is destroyed. If you want to keep the cluster, bring the member on {name} \
+                     back into the configuration. It continues with its data. Until then no other member has a \
+                     cluster to join."
+                );
+                let summary = format!("The last member of cluster {cluster} is stopped on server {name}");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+        }
+    }
+}
+
+pub(super) fn of_version(warning: &VersionWarning) -> Diagnostic {
+    Diagnostic::warning(warning.into(), "Consider another version of etcd", warning.to_string()).at(MEMBER.version())
+}
+
+/// One warning for a member whose disk, clock or lines have become poor since the preflight. It has the code of the first remark.
+pub(super) fn of_remarks(server: &str, remarks: &[Remark]) -> Diagnostics {
+    let Some(first) = remarks.first() else {
+        return Diagnostics::new();
+    };
+    let sentences: Vec<String> = remarks
+        .iter()
+        .map(|remark| format!("Server {server} {remark}."))
+        .collect();
+    let summary = format!("Member {server} is up, with warnings");
+    Diagnostic::warning(first.into(), summary, sentences.join("\n\n"))
+        .at(MEMBER.server())
+        .into()
+}

@@ -1,0 +1,33 @@
+//! The warnings about a snapshot's file. `docs/guides/codes.md` says what each means.
+
+use crate::plugin::diagnostics::Diagnostic;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case", prefix = "snapshot_")]
+pub(crate) enum Warning<'a> {
+    FileStays { file: &'a str },
+    NotProtected { file: &'a str, error: std::io::Error },
+    NotChecked { file: &'a str, error: std::io::Error },
+}
+
+impl From<Warning<'_>> for Diagnostic {
+    fn from(warning: Warning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
+            Warning::FileStays { file } => {
+                let detail = format!("{file} was written by something else since. Delete it if you don't need it.");
+                Diagnostic::warning(code, "The file of a snapshot stays", detail)
+            }
+            Warning::NotProtected { file, error } => {
+                let detail = format!(
+                    "{file} is stored, and could not be marked: {error}. The retention of other blocks may delete it."
+                );
+                Diagnostic::warning(code, "The snapshot is not protected", detail)
+            }
+            Warning::NotChecked { file, error } => {
+                let detail = format!("{file} can't be read: {error}. Keeping the last known state.");
+                Diagnostic::warning(code, "The snapshot was not checked", detail)
+            }
+        }
+    }
+}

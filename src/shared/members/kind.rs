@@ -1,0 +1,76 @@
+//! The words that differ between etcd as a service of its own and the etcd in k3s.
+
+/// The program that runs the members.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A service for each member.
+    Etcd,
+    /// k3s, with etcd in it.
+    K3s,
+}
+
+impl Kind {
+    pub(crate) fn cluster(self) -> &'static str {
+        match self {
+            Self::Etcd => "cluster",
+            Self::K3s => "k3s cluster",
+        }
+    }
+
+    /// The process on a server.
+    pub(crate) fn process(self) -> &'static str {
+        match self {
+            Self::Etcd => "The member",
+            Self::K3s => "k3s",
+        }
+    }
+
+    /// The block of the cluster.
+    pub fn cluster_block(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd_cluster",
+            Self::K3s => "etcd_k3s_cluster",
+        }
+    }
+
+    /// The guide that says how data comes back.
+    pub fn recovery_guide(self) -> &'static str {
+        match self {
+            Self::Etcd => "the guide on disaster recovery",
+            Self::K3s => "the guide on k3s",
+        }
+    }
+
+    /// The resource type of such a member.
+    pub fn block(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd_member",
+            Self::K3s => "etcd_k3s_server",
+        }
+    }
+
+    pub(crate) fn renews(self) -> &'static str {
+        match self {
+            Self::Etcd => {
+                "`terraform apply` renews them first, which needs no restart, and then makes all other changes."
+            }
+            Self::K3s => "k3s renews them when it starts. `terraform apply` restarts it on each server with such.",
+        }
+    }
+
+    pub(crate) fn lost_for_good(self) -> &'static str {
+        match self {
+            Self::Etcd => "If servers are gone for good, see the guide on disaster recovery.",
+            Self::K3s => "If servers are gone for good, see \"Go on from one server\" in the guide on k3s.",
+        }
+    }
+
+    pub(crate) fn full_database(self) -> &'static str {
+        match self {
+            Self::Etcd => "see the guide on a full database.",
+            Self::K3s => {
+                "k3s makes room and disarms the alarm when it starts. Run `systemctl restart k3s` on one server after the other."
+            }
+        }
+    }
+}
