@@ -172,6 +172,8 @@ fn what_breaks_after_founding_is_named() -> Result<()> {
         problems(&seen).contains("c1: its etcd does not run (the service is inactive)"),
         "{seen:#}"
     );
+    let codes = seen["problem_codes"].as_array();
+    ensure!(codes.is_some_and(|codes| codes.contains(&"stopped".into())), "{seen:#}");
     lab.power_off("c1")?;
     let (seen, took) = look(&terraform)?;
     eprintln!("a look with a dead server took {took:?}, and {usual:?} without one, Terraform included");

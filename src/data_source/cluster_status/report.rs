@@ -82,6 +82,9 @@ pub(super) fn report(
     state.set(STATUS.healthy(), known(healthy.into()));
     state.set(STATUS.has_quorum(), health.has_quorum());
     state.set(STATUS.problems(), problems);
+    let codes: BTreeSet<&'static str> = health.problems.iter().map(Into::into).collect();
+    let codes: Vec<Value> = codes.into_iter().map(Value::from).collect();
+    state.set(STATUS.problem_codes(), codes);
     state.set(STATUS.leader(), leader.cloned());
     state.set(STATUS.cluster_id(), cluster_id.map(|id| format!("{id:x}")));
     state.set(STATUS.voters(), whole(health.voters));

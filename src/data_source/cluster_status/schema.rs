@@ -36,6 +36,8 @@ attributes! {
         has_quorum: bool [computed],
         /// Everything that is wrong, a sentence each.
         problems: Vec<String> [computed],
+        /// The codes of `problems`, sorted and each once. Sentences may change between releases, and codes stay.
+        problem_codes: Vec<String> [computed],
         /// The member that leads, by the name of its server; null if there is none.
         leader: String [computed],
         /// etcd's ID of the cluster, in hexadecimal.

@@ -103,6 +103,7 @@ fn what_could_not_be_asked_is_null_and_not_unhealthy() {
         "it was asked"
     );
     assert!(!state.get("problems").as_list().unwrap().is_empty());
+    assert!(!state.get("problem_codes").as_list().unwrap().is_empty());
 }
 
 proptest! {
