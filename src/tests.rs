@@ -37,13 +37,13 @@ const CODES: &[&[&str]] = &[
 
 /// Users get the code of the refusal inside these variants, or that of a warning.
 const NEVER_SHOWN: &[&str] = &[
-    "action_refused",
-    "change_founding",
-    "change_vacating",
-    "founding_k3s",
-    "leaving_refused",
-    "leaving_superseded",
-    "recovery_refused",
+    "action-refused",
+    "change-founding",
+    "change-vacating",
+    "founding-k3s",
+    "leaving-refused",
+    "leaving-superseded",
+    "recovery-refused",
 ];
 
 #[test]

@@ -55,7 +55,7 @@ pub enum VersionError {
 
 /// A version that works, and why another would be better.
 #[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "version_")]
+#[strum(serialize_all = "kebab-case", prefix = "version-")]
 pub enum VersionWarning {
     /// Newer than what is known here.
     NewerThanKnown {
@@ -109,7 +109,7 @@ pub enum VersionChange {
 
 /// Why a member's version must not change so.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "version_")]
+#[strum(serialize_all = "kebab-case", prefix = "version-")]
 pub enum VersionRefusal {
     /// To an older minor version.
     #[error(

@@ -173,7 +173,7 @@ impl Health {
 
 /// Something that is wrong.
 #[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Problem {
     /// Too few voters are healthy.
     NoQuorum {
@@ -390,7 +390,7 @@ fn is_too_far(round_trip: f64, election: u32) -> bool {
 
 /// A warning about a member that passed verification.
 #[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "remark_")]
+#[strum(serialize_all = "kebab-case", prefix = "remark-")]
 pub enum Remark {
     /// Its disk is slow: ms for a synchronous write.
     SlowDisk(f64),

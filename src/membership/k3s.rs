@@ -57,7 +57,7 @@ pub enum Seen {
 
 /// Why a server is in the way.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "k3s_")]
+#[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub enum K3sRefusal {
     /// It was not reached.
     Unreached(String),

@@ -74,7 +74,7 @@ pub enum Leaving {
 
 /// Why a member can't leave.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "leaving_")]
+#[strum(serialize_all = "kebab-case", prefix = "leaving-")]
 pub enum LeavingRefusal {
     /// The members that would stay healthy are no quorum of those that would remain.
     Quorum {

@@ -52,7 +52,7 @@ pub enum Recovery {
 
 /// Why a server prevents the recovery.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "recovery_")]
+#[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum RecoveryRefusal {
     /// It is said to be lost, and answers.
     Answers,

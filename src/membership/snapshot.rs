@@ -25,7 +25,7 @@ pub struct Candidate {
 
 /// Why there is no snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "snapshot_")]
+#[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub enum SnapshotRefusal {
     /// No member answers.
     Nobody,

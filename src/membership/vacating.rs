@@ -52,7 +52,7 @@ pub enum Vacating {
 
 /// Why a server may not leave the map.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "vacating_")]
+#[strum(serialize_all = "kebab-case", prefix = "vacating-")]
 pub enum VacatingRefusal {
     /// The cluster lists its member.
     Listed(u64),

@@ -13,7 +13,7 @@ pub enum Severity {
 
 /// The codes of the protocol's own messages. Blocks have theirs in `warnings.rs`.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum ProtocolCode {
     NotRemembered,
     MessagesLeftOut,

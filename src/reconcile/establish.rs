@@ -162,7 +162,7 @@ pub struct Before {
 
 /// Why nothing was changed on any server.
 #[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "change_")]
+#[strum(serialize_all = "kebab-case", prefix = "change-")]
 pub enum Obstacle {
     /// The snapshot can't be used.
     Snapshot(String),

@@ -86,7 +86,7 @@ pub struct DesiredState {
 
 /// Why a member did not leave.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "leaving_")]
+#[strum(serialize_all = "kebab-case", prefix = "leaving-")]
 pub enum Obstacle<E> {
     /// A rule forbids it.
     Refused(LeavingRefusal),

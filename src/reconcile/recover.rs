@@ -27,7 +27,7 @@ pub trait Backend: Sync {
 
 /// Why the cluster is not recovered.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "recovery_")]
+#[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum Obstacle {
     /// Rules forbid it. Nothing was changed.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),

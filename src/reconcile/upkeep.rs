@@ -34,7 +34,7 @@ pub trait Backend: Sync {
 
 /// Why an action ends early. Its completed steps stay.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "action_")]
+#[strum(serialize_all = "kebab-case", prefix = "action-")]
 pub enum Obstacle<E> {
     /// No member of a quorum answers.
     NoQuorum,

@@ -18,7 +18,7 @@ use crate::plugin::path::Path;
 use crate::topology::FailureDomainWarning;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     NoQuorum {
         kind: Kind,

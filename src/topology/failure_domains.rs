@@ -30,7 +30,7 @@ pub struct FailureDomains {
 
 /// A layout that works, and is weaker than it looks.
 #[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "layout_")]
+#[strum(serialize_all = "kebab-case", prefix = "layout-")]
 pub enum FailureDomainWarning {
     /// An even number of voters tolerates no more failures than one fewer would.
     EvenVoters {

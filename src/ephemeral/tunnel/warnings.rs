@@ -4,7 +4,7 @@ use super::TUNNEL;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "tunnel_")]
+#[strum(serialize_all = "kebab-case", prefix = "tunnel-")]
 pub(crate) enum Warning<'a> {
     Unanswered {
         why: String,

@@ -4,7 +4,7 @@ use super::QUERY;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "list_")]
+#[strum(serialize_all = "kebab-case", prefix = "list-")]
 pub(crate) enum Warning<'a> {
     ServerSkipped { name: &'a str, why: String },
     ClusterNotRead(Diagnostic),

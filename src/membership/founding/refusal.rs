@@ -7,7 +7,7 @@ use crate::membership::quorum;
 
 /// Why a server prevents founding.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "founding_")]
+#[strum(serialize_all = "kebab-case", prefix = "founding-")]
 pub enum FoundingRefusal {
     /// A reason that only k3s has.
     K3s(K3sRefusal),

@@ -7,7 +7,7 @@ use crate::membership::quorum;
 
 /// Why a member is not touched.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "member_")]
+#[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum MemberRefusal {
     /// A reason that only k3s has.
     K3s(NotNow),

@@ -4,7 +4,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::shared::schema::cluster::CLUSTER;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     WithoutTls,
     AllRestarted,

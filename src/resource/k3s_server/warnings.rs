@@ -6,7 +6,7 @@ use crate::shared::k3s::DATA;
 use crate::shared::schema::k3s::K3S_SERVER;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     NoWayBack {
         cluster: &'a str,

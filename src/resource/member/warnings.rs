@@ -2,12 +2,13 @@
 
 use crate::etcd::release::Arch;
 use crate::etcd::version::{Minor, Version, VersionWarning};
+use crate::host::by_hand;
 use crate::membership::health::Remark;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::schema::member::MEMBER;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     ChecksumOfSameSource {
         version: Version,
@@ -150,8 +151,8 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::MemberForgotten { name, cluster, error } => {
                 let detail = format!(
                     "Its server is gone for good, as `recovery` says, so it was only removed from the state. If the \
-                     machine comes back, its member can't join the new cluster {cluster}. Run `systemctl disable \
-                     --now etcd-{cluster}` there. {error}"
+                     machine comes back, its member can't join the new cluster {cluster}. Run `{}` there. {error}",
+                    by_hand::disable(&format!("etcd-{cluster}"))
                 );
                 Diagnostic::warning(code, format!("Member {name} was forgotten"), detail).at(MEMBER.server())
             }

@@ -3,7 +3,7 @@
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "snake_case", prefix = "snapshot_")]
+#[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub(crate) enum Warning<'a> {
     FileStays { file: &'a str },
     NotProtected { file: &'a str, error: std::io::Error },

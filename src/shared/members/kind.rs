@@ -1,5 +1,7 @@
 //! The words that differ between etcd as a service of its own and the etcd in k3s.
 
+use crate::host::by_hand;
+
 /// The program that runs the members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -65,12 +67,13 @@ impl Kind {
         }
     }
 
-    pub(crate) fn full_database(self) -> &'static str {
+    pub(crate) fn full_database(self) -> String {
         match self {
-            Self::Etcd => "see the guide on a full database.",
-            Self::K3s => {
-                "k3s makes room and disarms the alarm when it starts. Run `systemctl restart k3s` on one server after the other."
-            }
+            Self::Etcd => "see the guide on a full database.".to_owned(),
+            Self::K3s => format!(
+                "k3s makes room and disarms the alarm when it starts. Run `{}` on one server after the other.",
+                by_hand::restart("k3s")
+            ),
         }
     }
 }
