@@ -38,7 +38,6 @@ use crate::shared::servers::connections::{AuthorityKeys, Connections};
 use crate::shared::servers::ssh_settings::{ConfigError, SSH, SshConfig};
 use crate::shared::snapshot::stores::Stores;
 
-/// The provider.
 #[must_use]
 pub fn provider() -> impl Provider {
     let connections = Arc::new(Connections::default());

@@ -17,11 +17,8 @@ pub const ROOT: &str = "root";
 /// The operations that a role may do on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
-    /// Reading and watching.
     Read,
-    /// Writing and deleting.
     Write,
-    /// Both.
     ReadWrite,
 }
 
@@ -36,7 +33,6 @@ impl Access {
         }
     }
 
-    /// Reads what [`Self::as_str`] says.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Read, Self::Write, Self::ReadWrite]
@@ -48,7 +44,6 @@ impl Access {
 /// A role's permissions. etcd has one access for each range.
 pub type Permissions = BTreeMap<KeyRange, Access>;
 
-/// One request to etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
     /// Adds a role that allows nothing yet.
@@ -57,28 +52,21 @@ pub enum Call {
     DeleteRole(String),
     /// Allows this role something.
     Grant(String, KeyRange, Access),
-    /// No longer allows it.
     Revoke(String, KeyRange),
     /// Adds a user without roles; with a password, which the caller has, or without any.
     AddUser {
-        /// Its name.
         user: String,
         /// Whether it has one.
         password: bool,
     },
-    /// Takes a user away.
     DeleteUser(String),
     /// Gives a user its new password, which the caller has.
     ChangePassword(String),
-    /// Gives a user a role.
     GrantRole(String, String),
-    /// Takes a role from a user.
     RevokeRole(String, String),
-    /// Switches access control on.
     Enable,
 }
 
-/// Why nothing is changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessRefusal {
     /// The user or role exists, and this configuration did not make it.
@@ -147,12 +135,9 @@ pub fn without_role(name: &str, observed: bool, enabled: bool) -> Result<Vec<Cal
         .collect())
 }
 
-/// The desired state of a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// Its name.
     pub name: String,
-    /// Its roles.
     pub roles: BTreeSet<String>,
     /// Whether it has a password.
     pub password: bool,

@@ -3,14 +3,12 @@
 /// All that is not before the key.
 const TO_THE_END: &[u8] = b"\0";
 
-/// Some keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRange {
     key: Vec<u8>,
     end: Vec<u8>,
 }
 
-/// Why there is no such range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     /// Neither of the two, or both.
@@ -45,7 +43,6 @@ impl KeyRange {
         }
     }
 
-    /// As etcd says it.
     #[must_use]
     pub fn of(key: &[u8], end: &[u8]) -> Self {
         Self {
@@ -54,7 +51,6 @@ impl KeyRange {
         }
     }
 
-    /// All keys that begin so.
     fn prefix(prefix: &str) -> Self {
         if prefix.is_empty() {
             return Self::of(b"\0", TO_THE_END);
@@ -62,7 +58,6 @@ impl KeyRange {
         Self::of(prefix.as_bytes(), &end_of(prefix.as_bytes()))
     }
 
-    /// Its first key.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.key

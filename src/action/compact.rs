@@ -28,7 +28,6 @@ attributes! {
     }
 }
 
-/// The block.
 pub struct Compact {
     connections: Arc<Connections>,
 }

@@ -16,7 +16,6 @@ use crate::reconcile::upkeep::defragment::{Backend, defragment};
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::connections::Connections;
 
-/// The block.
 pub struct Defragment {
     connections: Arc<Connections>,
 }

@@ -26,7 +26,6 @@ attributes! {
     }
 }
 
-/// The block.
 pub struct DisarmAlarms {
     connections: Arc<Connections>,
 }

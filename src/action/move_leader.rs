@@ -23,7 +23,6 @@ attributes! {
     }
 }
 
-/// The block.
 pub struct MoveLeader {
     connections: Arc<Connections>,
 }

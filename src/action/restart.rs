@@ -23,7 +23,6 @@ use crate::shared::members::stale_connections;
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::connections::Connections;
 
-/// The block.
 pub struct Restart {
     connections: Arc<Connections>,
 }

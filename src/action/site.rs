@@ -30,7 +30,6 @@ use crate::shared::schema::cluster::inputs_of_clients;
 use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
 
-/// How long an action may take.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the new leader may take to show.
 const SHOWS: Duration = Duration::from_secs(30);
@@ -72,13 +71,9 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
 
 /// The cluster that is worked on.
 pub(super) struct Site<'a> {
-    /// The connections to its servers.
     pub connections: &'a Connections,
-    /// The cluster's configuration.
     pub model: ClusterModel,
-    /// Its servers.
     pub topology: Topology,
-    /// All must be done by then.
     pub deadline: Instant,
 }
 
@@ -177,17 +172,14 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// How much time is left.
     pub(super) fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// An error about the cluster.
     pub(super) fn trouble(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
         Diagnostic::error(format!("Cluster {} {what}", self.model.name), detail).at(SITE.cluster())
     }
 
-    /// That Terraform asked to stop.
     pub(super) fn stopped(&self) -> Diagnostic {
         self.trouble(
             "was left in the middle",
@@ -287,7 +279,6 @@ pub(super) fn name_of(survey: &Survey, id: u64) -> String {
     { survey.names.get(&id).cloned() }.unwrap_or_else(|| format!("{id:x}"))
 }
 
-/// Bytes for people.
 pub(super) fn size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let (mut whole, mut unit, mut rest) = (bytes, "B", 0);

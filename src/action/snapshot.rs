@@ -19,7 +19,6 @@ use crate::shared::snapshot::take::{Progress as Step, Taking};
 /// How many bytes are between two lines of progress.
 const LINE_EVERY: u64 = 256 * 1024 * 1024;
 
-/// The block.
 pub struct Snapshot {
     connections: Arc<Connections>,
 }

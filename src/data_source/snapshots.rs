@@ -45,13 +45,11 @@ attributes! {
     }
 }
 
-/// The block.
 pub struct Snapshots {
     connections: Arc<Connections>,
 }
 
 impl Snapshots {
-    /// The block, with the provider's stores.
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }

@@ -12,7 +12,6 @@ use crate::shared::client_certificate::{issue, model};
 use crate::shared::schema::certificate::ephemeral_attributes;
 use crate::shared::servers::connections::Connections;
 
-/// The block.
 pub struct ClientCertificate {
     connections: Arc<Connections>,
 }

@@ -36,7 +36,6 @@ attributes! {
     }
 }
 
-/// The block.
 pub struct K3sKubeconfig {
     connections: Arc<Connections>,
 }

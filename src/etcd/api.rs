@@ -38,20 +38,16 @@ use transport::{Dialler, Protocol};
 /// One member of the cluster, as another or itself lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its ID.
     pub id: u64,
     /// Its name; empty for one that was added and has not started.
     pub name: String,
-    /// Its peer URLs.
     pub peer_urls: Vec<String>,
     /// Its client URLs; none as long as it has not started.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
     pub is_learner: bool,
 }
 
 impl Member {
-    /// Whether it has ever started.
     pub fn has_started(&self) -> bool {
         // Not the name: one that was restored from a snapshot has that before its first start.
         !self.client_urls.is_empty()
@@ -61,37 +57,28 @@ impl Member {
 /// A member's own status. It answers without a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Its ID.
     pub member_id: u64,
-    /// Its cluster's ID.
     pub cluster_id: u64,
     /// The leader's ID; 0 when it knows none.
     pub leader: u64,
-    /// Raft's term.
     pub raft_term: u64,
-    /// Raft's committed index.
     pub raft_index: u64,
-    /// Raft's applied index.
     pub raft_applied_index: u64,
-    /// The version that runs.
     pub version: String,
     /// Size of the backend in bytes, if it says one that there can be.
     pub db_size: Option<u64>,
     /// Bytes of it that are in use, likewise.
     pub db_size_in_use: Option<u64>,
-    /// Whether it has no vote.
     pub is_learner: bool,
     /// The errors that it reports (no leader, alarms).
     pub errors: Vec<String>,
 }
 
 impl Status {
-    /// Whether it knows a leader.
     pub fn has_leader(&self) -> bool {
         self.leader != 0
     }
 
-    /// Whether it is the leader.
     pub fn is_leader(&self) -> bool {
         self.leader == self.member_id
     }
@@ -103,7 +90,6 @@ impl Status {
     }
 }
 
-/// The kind of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
     /// The backend's quota is used up: no writes.
@@ -112,7 +98,6 @@ pub enum Alarm {
     Corrupt,
 }
 
-/// As etcd has it.
 impl std::fmt::Display for Alarm {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {

@@ -25,7 +25,6 @@ use crate::topology::{ClusterName, Domain, Server, ServerName};
 pub use parse::{CertificateInfo, count, ended, have_ended, parse, parse_all};
 pub use revocation::{Serial, revocation_list};
 
-/// How long an authority lives.
 const CA_LIFETIME: Duration = Duration::days(3650);
 /// How long a member's certificate lives unless something else is asked for.
 pub const LEAF_LIFETIME: Duration = Duration::days(365);
@@ -38,19 +37,13 @@ pub const ROOT: &str = "root";
 /// How long before its issue a certificate is valid, for servers whose clock is behind.
 const CLOCK_SKEW: Duration = Duration::hours(1);
 
-/// Why there is no certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// The text isn't a certificate in PEM form.
     #[error("this is not a certificate in PEM form: {0}")]
     NotACertificate(String),
-    /// The certificate can't sign others.
     #[error("the certificate of {subject} is no certificate authority: its basic constraints don't say so")]
-    NotACa {
-        /// Its subject.
-        subject: String,
-    },
-    /// The key can't be read.
+    NotACa { subject: String },
     #[error(
         "the private key of the certificate authority {subject} can't be read. It must be an unencrypted key in PEM form ({why})"
     )]
@@ -66,22 +59,14 @@ pub enum CertificateError {
         /// The authority's subject.
         subject: String,
     },
-    /// The authority is no longer valid.
     #[error(
         "the certificate authority {subject} expired at {not_after}: no member and no client would trust what it signs"
     )]
-    ExpiredCa {
-        /// Its subject.
-        subject: String,
-        /// When.
-        not_after: OffsetDateTime,
-    },
-    /// Something that ought to work didn't.
+    ExpiredCa { subject: String, not_after: OffsetDateTime },
     #[error("the certificate of {subject} can't be made: {why}")]
     Generate {
         /// Its common name.
         subject: String,
-        /// The library's message.
         why: String,
     },
 }
@@ -203,7 +188,6 @@ impl Ca {
         &self.cert_pem
     }
 
-    /// The key.
     #[must_use]
     pub fn key_pem(&self) -> &PrivateKeyPem {
         &self.key_pem
@@ -250,19 +234,14 @@ impl Ca {
     }
 }
 
-/// A certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaf {
-    /// The certificate.
     pub cert_pem: String,
-    /// Its key.
     pub key_pem: PrivateKeyPem,
 }
 
-/// The desired fields of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafRequest {
-    /// The subject's common name.
     pub common_name: String,
     /// Names that it is valid for; sorted.
     pub dns_names: Vec<String>,
@@ -352,7 +331,6 @@ impl LeafRequest {
         self.sorted()
     }
 
-    /// The same with another lifetime.
     #[must_use]
     pub fn with_lifetime(mut self, lifetime: Duration) -> Self {
         self.lifetime = lifetime;
@@ -374,19 +352,13 @@ impl LeafRequest {
 /// Why a certificate must be issued again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RenewalReason {
-    /// It isn't valid any more.
     Expired {
-        /// Since when.
         not_after: OffsetDateTime,
     },
-    /// It soon won't be.
     Expiring {
-        /// From when.
         not_after: OffsetDateTime,
     },
-    /// Another authority signed it.
     OtherCa {
-        /// By whom.
         issuer: String,
     },
     /// It names something else than it should, or is for another use.

@@ -28,14 +28,11 @@ pub const CONFIG_VALUE: &str = include_str!("config/value.sh");
 pub struct PeerTls {
     /// The certificate that the member shows to peers who dial it.
     pub cert_file: PathBuf,
-    /// Its key.
     pub key_file: PathBuf,
     /// The certificate without names that the member shows to peers that it dials. Not read before 3.5, where the
     /// member shows `cert_file` in both directions.
     pub client_cert_file: PathBuf,
-    /// Its key.
     pub client_key_file: PathBuf,
-    /// The certificate authority for peers only.
     pub trusted_ca_file: PathBuf,
 }
 
@@ -44,18 +41,14 @@ pub struct PeerTls {
 pub struct ClientTls {
     /// The certificate that the member shows to clients.
     pub cert_file: PathBuf,
-    /// Its key.
     pub key_file: PathBuf,
-    /// The certificate authority of the clients.
     pub trusted_ca_file: PathBuf,
 }
 
 /// Everything that goes into one member's configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberConfig {
-    /// The member's name.
     pub name: String,
-    /// The data directory.
     pub data_dir: PathBuf,
     /// The URLs that it listens on for peers; hosts must be IP addresses.
     pub listen_peer_urls: Vec<String>,
@@ -65,11 +58,9 @@ pub struct MemberConfig {
     pub initial_advertise_peer_urls: Vec<String>,
     /// The client URLs that it tells clients.
     pub advertise_client_urls: Vec<String>,
-    /// The whole `initial-cluster` string.
     pub initial_cluster: String,
     /// Whether the member founds a cluster or belongs to one.
     pub initial_cluster_state: InitialClusterState,
-    /// The cluster's token.
     pub initial_cluster_token: String,
     /// TLS between peers; none: plain text.
     pub peer_tls: Option<PeerTls>,
@@ -85,12 +76,10 @@ pub struct MemberConfig {
     pub extra: BTreeMap<String, String>,
 }
 
-/// `initial-cluster-state`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InitialClusterState {
     /// The member founds the cluster together with the others.
     New,
-    /// The cluster exists.
     Existing,
 }
 
@@ -111,7 +100,6 @@ pub enum ConfigError {
     ListenUrl {
         /// etcd's name of the option.
         option: &'static str,
-        /// The URL.
         url: String,
     },
     /// etcd's own limits on the two.
@@ -119,13 +107,7 @@ pub enum ConfigError {
         "election_timeout is {election_ms} ms and heartbeat_interval {heartbeat_ms} ms. The heartbeat must be at least 1 ms. The election timeout \
          must be at least five heartbeats, and at most 50000 ms"
     )]
-    Timing {
-        /// The heartbeat interval.
-        heartbeat_ms: u32,
-        /// The election timeout.
-        election_ms: u32,
-    },
-    /// One of the user's options.
+    Timing { heartbeat_ms: u32, election_ms: u32 },
     #[error(transparent)]
     Option(#[from] OptionError),
 }
@@ -225,7 +207,6 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
 /// and `2001-01-01` a date, so that a member of such a name would be called something else. YAML writers of 1.2 don't quote these.
 struct File(Vec<String>);
 
-/// The options of a section.
 type Section = Vec<(&'static str, Value)>;
 
 impl File {

@@ -17,9 +17,7 @@ pub struct ForeignMember {
     pub data_dir: String,
     /// Whether peers and clients use TLS.
     pub tls: bool,
-    /// Where it listens for peers.
     pub listen_peer: Vec<Endpoint>,
-    /// Where it listens for clients.
     pub listen_client: Vec<Endpoint>,
     /// Milliseconds.
     pub heartbeat_interval: u32,
@@ -31,12 +29,9 @@ pub struct ForeignMember {
     pub config: BTreeMap<String, String>,
 }
 
-/// Paths on the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// The authority of the peers.
     pub peer_authority: String,
-    /// The authority of the clients.
     pub client_authority: String,
     /// The certificate that it shows to clients.
     pub certificate: String,
@@ -44,14 +39,10 @@ pub struct CertificateFiles {
     pub key: String,
 }
 
-/// A URL's parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// `https`.
     pub tls: bool,
-    /// Name or address.
     pub host: String,
-    /// Port.
     pub port: u16,
 }
 
@@ -93,12 +84,7 @@ impl Endpoint {
 pub enum Obstacle {
     /// It is not said, or not said well, where it listens.
     #[error("{option} is {value:?}, which is no list of http or https URLs with ports, all of one kind")]
-    Urls {
-        /// The option.
-        option: &'static str,
-        /// The option's value.
-        value: String,
-    },
+    Urls { option: &'static str, value: String },
     /// One with TLS, the other one without.
     #[error(
         "{} are served with TLS and {} without. This provider secures both or none. Change them to the same first, member by member",
@@ -116,29 +102,15 @@ pub enum Obstacle {
          peer-client-cert-auth, and the trusted-ca-file of each. Change the members to that first, one by one"
     )]
     Tls {
-        /// The option.
         option: &'static str,
-        /// A description of the problem.
         problem: &'static str,
     },
     /// A number that is none.
     #[error("{option} is {value:?}, which is no number of milliseconds")]
-    Milliseconds {
-        /// The option.
-        option: &'static str,
-        /// The option's value.
-        value: String,
-    },
+    Milliseconds { option: &'static str, value: String },
     /// An option of which nothing could be taken over.
     #[error("it is started with {option}={value}, which can't be taken over: {why}{}", first(.option, .value))]
-    Option {
-        /// The option.
-        option: String,
-        /// The option's value.
-        value: String,
-        /// Why.
-        why: String,
-    },
+    Option { option: String, value: String, why: String },
 }
 
 /// Options that the provider adopts in another form, or sets itself. `strict-reconfig-check` comes on.

@@ -25,13 +25,10 @@ pub fn unit_name(cluster: &ClusterName) -> String {
     format!("etcd-{cluster}.service")
 }
 
-/// A path that can't be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path:?} can't be used: {why}")]
 pub struct PathError {
-    /// The path.
     pub path: String,
-    /// The reason why it is invalid.
     pub why: &'static str,
 }
 
@@ -63,7 +60,6 @@ impl ServerPath {
         Ok(Self(path.to_owned()))
     }
 
-    /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -179,7 +175,6 @@ impl Layout {
         })
     }
 
-    /// The cluster.
     #[must_use]
     pub fn cluster(&self) -> &ClusterName {
         &self.cluster
@@ -191,7 +186,6 @@ impl Layout {
         unit_name(&self.cluster)
     }
 
-    /// The path of the service unit.
     #[must_use]
     pub fn unit_file(&self) -> ServerPath {
         ServerPath(unit_path(&self.unit_name()))
@@ -324,7 +318,6 @@ impl Layout {
         self.pki_dir().join("revoked.crl")
     }
 
-    /// The paths of the peer certificates.
     #[must_use]
     pub fn peer_tls(&self) -> PeerTls {
         let pki = |name: &str| PathBuf::from(&self.pki_dir().join(name));

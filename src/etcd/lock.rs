@@ -21,7 +21,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 const QUESTION: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Why there is no lock.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// Another run holds the lock.
@@ -42,7 +41,6 @@ pub enum LockError {
          and reached too few of them"
     )]
     TooFew,
-    /// There is no member to ask.
     #[error("the cluster's lock could not be taken: no member answers")]
     Nobody,
 }
@@ -55,13 +53,17 @@ pub struct Lock {
     keeping: JoinHandle<()>,
 }
 
-/// How it is held.
 #[derive(Debug)]
 enum Held {
     /// By the lease of a key.
-    Key { apis: Vec<Api>, lease: i64 },
-    /// On the servers.
-    Servers { servers: Servers, holder: Holder },
+    Key {
+        apis: Vec<Api>,
+        lease: i64,
+    },
+    Servers {
+        servers: Servers,
+        holder: Holder,
+    },
 }
 
 impl Lock {
@@ -179,7 +181,6 @@ impl Lock {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Gives it back at once.
     pub async fn release(self) {
         self.keeping.abort();
         match &self.held {

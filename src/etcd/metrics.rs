@@ -46,7 +46,6 @@ pub struct Metrics {
 pub struct Durations {
     /// All of them together.
     pub sum: Option<f64>,
-    /// How many.
     pub count: Option<u64>,
 }
 

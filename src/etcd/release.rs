@@ -11,13 +11,9 @@ pub const OFFICIAL_BASE: &str = "https://github.com/etcd-io/etcd/releases/downlo
 /// The processors that the etcd project builds for, under Go's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arch {
-    /// x86-64.
     Amd64,
-    /// 64-bit ARM.
     Arm64,
-    /// 64-bit POWER, little endian.
     Ppc64le,
-    /// IBM Z.
     S390x,
 }
 
@@ -49,7 +45,6 @@ impl fmt::Display for Arch {
 /// An archive that a server fetches itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Archive {
-    /// Where it is.
     pub url: String,
     /// Its sum, if it is known. Otherwise the release's own `SHA256SUMS` says so.
     pub sha256: Option<Sha256Sum>,
@@ -91,17 +86,14 @@ impl Sha256Sum {
         Err(ReleaseError::BadSum(text.to_owned()))
     }
 
-    /// The digits.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// An invalid source of binaries.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReleaseError {
-    /// Not a SHA-256 sum.
     #[error("{0:?} is not a SHA-256 sum: it must have 64 hexadecimal digits")]
     BadSum(String),
 }

@@ -17,7 +17,6 @@ pub struct Order {
 }
 
 impl Order {
-    /// Its lines.
     #[must_use]
     pub fn render(&self) -> String {
         let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();

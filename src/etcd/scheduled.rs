@@ -36,11 +36,9 @@ pub struct Scheduled {
     pub schedule: String,
     /// How many stay.
     pub keep: u32,
-    /// Where they go.
     pub directory: ServerPath,
     /// The etcd that runs; its client is beside it.
     pub binary: ServerPath,
-    /// Its version.
     pub version: Version,
     /// Where the member listens for clients on the server itself.
     pub endpoint: String,
@@ -104,13 +102,11 @@ pub fn service_name(cluster: &ClusterName) -> String {
     format!("etcd-snapshot@{cluster}.service")
 }
 
-/// The path of the timer unit.
 #[must_use]
 pub fn timer_file(cluster: &ClusterName) -> String {
     unit_path(&timer_name(cluster))
 }
 
-/// The path of the service unit.
 #[must_use]
 pub fn service_file(cluster: &ClusterName) -> String {
     unit_path(&service_name(cluster))
@@ -122,7 +118,6 @@ pub fn script_file(layout: &Layout) -> String {
     format!("{}/scheduled-snapshot", layout.etc_dir())
 }
 
-/// The text of the timer.
 #[must_use]
 pub fn timer(cluster: &ClusterName, schedule: &str) -> String {
     Unit::timer(format!(
@@ -179,7 +174,6 @@ fn tools(what: &Scheduled) -> &str {
     what.binary.as_str().rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
-/// The text of the script.
 #[must_use]
 pub fn script(layout: &Layout, what: &Scheduled) -> String {
     let tools = tools(what);

@@ -20,7 +20,6 @@ const SECTOR: u64 = 512;
 /// Bytes that are read at once.
 const PIECE: usize = 256 * 1024;
 
-/// The properties of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// Bytes of the file.
@@ -46,43 +45,24 @@ impl Facts {
 /// Why a file is no snapshot that could be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// It can't be read.
     #[error("{path} can't be read: {source}")]
-    Read {
-        /// The file.
-        path: String,
-        /// Why.
-        source: io::Error,
-    },
+    Read { path: String, source: io::Error },
     /// It is something else.
     #[error("{path} is no snapshot of etcd: {why}")]
-    Foreign {
-        /// The file.
-        path: String,
-        /// The reason.
-        why: &'static str,
-    },
+    Foreign { path: String, why: &'static str },
     /// It is a database without the checksum, or not all of it.
     #[error(
         "{path} is not whole: its {size} bytes are no database with a checksum behind it. Perhaps it was cut off while it was copied. Or it is a \
          copy of a member's `member/snap/db` and not a snapshot. Nothing shows whether such a copy is damaged"
     )]
-    Cut {
-        /// The file.
-        path: String,
-        /// Its length.
-        size: u64,
-    },
+    Cut { path: String, size: u64 },
     /// It was changed since it was taken.
     #[error(
         "{path} is damaged: its checksum is {found}, and it was taken with {wanted}. Copy it again from its source"
     )]
     Damaged {
-        /// The file.
         path: String,
-        /// The expected checksum.
         wanted: String,
-        /// The actual checksum.
         found: String,
     },
 }
@@ -120,7 +100,6 @@ impl Default for Checking {
 }
 
 impl Checking {
-    /// The next bytes of it.
     pub fn update(&mut self, bytes: &[u8]) {
         self.whole.update(bytes);
         self.size += bytes.len() as u64;
@@ -167,9 +146,7 @@ impl Checking {
 pub struct Inside {
     /// The revision of the newest change in it.
     pub revision: i64,
-    /// As in [`Facts`].
     pub storage_version: Option<String>,
-    /// As in [`Facts`].
     pub cluster_version: Option<String>,
 }
 

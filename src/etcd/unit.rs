@@ -22,17 +22,13 @@ pub const REFUSED_STATUS: u8 = 78;
 /// The inputs of a service unit, apart from the layout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitSpec {
-    /// The etcd binary.
     pub binary: ServerPath,
-    /// Its version.
     pub version: Version,
-    /// The server's processor.
     pub arch: Arch,
     /// The lowest port that the member listens on; below 1024 it needs a capability for that.
     pub lowest_port: u16,
 }
 
-/// The text of the service unit.
 #[must_use]
 pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     let cluster = layout.cluster();

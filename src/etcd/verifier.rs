@@ -24,7 +24,6 @@ pub(super) trait Names: Send + Sync {
 pub(super) struct Verifier<N> {
     /// rustls' own.
     pub usual: Arc<WebPkiServerVerifier>,
-    /// The names.
     pub names: N,
 }
 

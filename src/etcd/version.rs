@@ -10,13 +10,9 @@ pub struct Version(semver::Version);
 /// The minor versions whose rules are known. A newer etcd is treated like the newest of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Minor {
-    /// 3.4
     V3_4,
-    /// 3.5
     V3_5,
-    /// 3.6
     V3_6,
-    /// 3.7
     V3_7,
 }
 
@@ -42,13 +38,10 @@ impl fmt::Display for Minor {
     }
 }
 
-/// A version that can't be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VersionError {
-    /// Not a version at all.
     #[error("{0:?} is not an etcd version; write all three numbers, like 3.6.5")]
     Malformed(String),
-    /// Older than anything that is supported.
     #[error("etcd {0} is too old: {floor} is the floor", floor = Minor::OLDEST)]
     TooOld(String),
 }
@@ -58,13 +51,9 @@ pub enum VersionError {
 #[strum(serialize_all = "kebab-case", prefix = "version-")]
 pub enum VersionWarning {
     /// Newer than what is known here.
-    NewerThanKnown {
-        /// The version.
-        version: Version,
-    },
+    NewerThanKnown { version: Version },
     /// Below the patch level that peers on the internet should have (GHSA-6vch-q96h-7gc3).
     BelowFloor {
-        /// The version.
         version: Version,
         /// The first good patch level of its minor version; none if there is no known one.
         floor: Option<Version>,
@@ -99,11 +88,9 @@ impl fmt::Display for VersionWarning {
 /// The kind of a change of a member's version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionChange {
-    /// The same version.
     None,
     /// Another patch level of the same minor version, in either direction.
     Patch,
-    /// The next minor version.
     NextMinor,
 }
 
@@ -111,23 +98,15 @@ pub enum VersionChange {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "version-")]
 pub enum VersionRefusal {
-    /// To an older minor version.
     #[error(
         "etcd {to} does not start on the data of {from}, and this provider does not go back a minor version. Set `version` to {from} again, and \
          apply"
     )]
-    Downgrade {
-        /// The running version.
-        from: Version,
-        /// The desired version.
-        to: Version,
-    },
+    Downgrade { from: Version, to: Version },
     /// More than one minor version at once.
     #[error("etcd upgrades one minor version at a time: go from {from} to the latest {next} first, then on to {to}")]
     SkipsMinor {
-        /// The running version.
         from: Version,
-        /// The desired version.
         to: Version,
         /// The minor version to go to first, like "3.6".
         next: String,
@@ -137,9 +116,7 @@ pub enum VersionRefusal {
         "etcd {from} is too old to be upgraded to {to}. Set `version` to {floor} or a later patch level first, and apply. Then go on to {to}"
     )]
     SourceTooOld {
-        /// The running version.
         from: Version,
-        /// The desired version.
         to: Version,
         /// The oldest patch level that may be upgraded.
         floor: Version,

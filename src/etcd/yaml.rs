@@ -20,16 +20,12 @@ const LONGEST: usize = 256 << 10;
 /// How deep lists and sections may nest. etcd's nest two levels deep.
 const DEEPEST: usize = 32;
 
-/// Why a file can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum YamlError {
-    /// It is too long.
     #[error("it has {0} bytes, and {LONGEST} are read at most")]
     TooLong(usize),
-    /// It is no YAML.
     #[error("{0}")]
     NoYaml(#[from] ScanError),
-    /// It nests too deep.
     #[error("its lists and sections nest deeper than {DEEPEST} levels")]
     TooDeep,
     /// Its aliases expand to too much data.
@@ -47,7 +43,6 @@ pub enum YamlError {
     /// A value has a type of its own.
     #[error("a value in it has the tag {0:?}, which is not supported")]
     Tag(String),
-    /// There is a second document.
     #[error("it has more than one document")]
     Documents,
     /// It is YAML, but something else.

@@ -11,13 +11,10 @@ use crate::plugin::value::Value;
 use crate::shared::model::flows::{ACCESS, Flow, K3S, LINK, PEER, Service, between, flows_type, is_outbound_only};
 use crate::shared::schema::server::SERVER;
 
-/// `peer_flows(servers)`.
 pub struct PeerFlows;
 
-/// `k3s_flows(servers)`.
 pub struct K3sFlows;
 
-/// `access_flows(servers, sources)`.
 pub struct AccessFlows;
 
 impl Function for PeerFlows {

@@ -19,10 +19,8 @@ use crate::topology::{ClusterName, Domain, Scheme, ServerName, Topology, View};
 
 pub use flows::{AccessFlows, K3sFlows, PeerFlows};
 
-/// `initial_cluster(servers, viewer)`.
 pub struct InitialCluster;
 
-/// `peer_addresses(servers, viewer)`.
 pub struct PeerAddresses;
 
 impl Function for InitialCluster {
@@ -89,7 +87,6 @@ impl Function for PeerAddresses {
     }
 }
 
-/// `topology_diagram(servers)`.
 pub struct TopologyDiagram;
 
 attributes! {

@@ -35,7 +35,6 @@ pub enum AnswerFault {
     TooMany,
 }
 
-/// Values by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Answers {
     one: BTreeMap<String, Told>,

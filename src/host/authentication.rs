@@ -22,7 +22,6 @@ pub(super) struct Shown {
     pub(super) unused: Vec<String>,
 }
 
-/// Why there is no session.
 pub(super) struct LoginFailure {
     pub(super) error: ConnectError,
     /// Whether the methods of both sides may have nothing in common.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::known_hosts::HostKey;
 use super::methods::Gap;
 
-/// Why there is no connection.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The name has no address.
@@ -15,9 +14,7 @@ pub enum ConnectError {
     Resolve {
         /// `user@host:port`.
         server: String,
-        /// The name that was looked up.
         host: String,
-        /// The resolver's message.
         detail: String,
     },
     /// Nothing listens there, or there is no way there.
@@ -27,17 +24,13 @@ pub enum ConnectError {
     Unreachable {
         /// `user@host:port`.
         server: String,
-        /// The operating system's error.
         detail: String,
     },
-    /// No answer within the time given.
     #[error("{server}: no answer within {}s while {step}", waited.as_secs())]
     TimedOut {
         /// `user@host:port`.
         server: String,
-        /// The step that timed out.
         step: &'static str,
-        /// How long.
         waited: Duration,
     },
     /// The connection ended, or didn't speak SSH.
@@ -45,9 +38,7 @@ pub enum ConnectError {
     Broken {
         /// `user@host:port`.
         server: String,
-        /// The step that failed.
         step: &'static str,
-        /// libssh2's message.
         detail: String,
     },
     /// A machine of which no key is known.
@@ -163,9 +154,7 @@ pub enum ConnectError {
     BastionRefused {
         /// `user@host:port`.
         server: String,
-        /// The bastion.
         bastion: String,
-        /// The error message.
         detail: String,
     },
     /// The bastion forwards no connection to the machine, and has no shell that could carry one.
@@ -175,9 +164,7 @@ pub enum ConnectError {
     BastionProhibits {
         /// `user@host:port`.
         server: String,
-        /// The bastion.
         bastion: String,
-        /// The error message.
         detail: String,
     },
     /// A setting here or there allows no connection, so a retry won't help.
@@ -188,18 +175,14 @@ pub enum ConnectError {
         /// The setting, and how to correct it.
         detail: String,
     },
-    /// Patience ran out.
     #[error("{reason} (gave up after {attempts} attempts in {}s)", waited.as_secs())]
     GaveUp {
-        /// How often it was tried.
         attempts: u32,
-        /// How long.
         waited: Duration,
         /// Why the server refused us, if it did; else the last attempt's error.
         #[source]
         reason: Box<ConnectError>,
     },
-    /// The user asked to stop.
     #[error("{server}: stopped on request while connecting")]
     Cancelled {
         /// `user@host:port`.
@@ -258,7 +241,6 @@ impl ConnectError {
     }
 }
 
-/// Why the user can't become root.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RootError {
     /// Not root, and sudo is not to be used.
@@ -269,26 +251,18 @@ pub enum RootError {
     NoSudo,
     /// doas has no rule that lets this user become root without a password.
     #[error("the machine has no sudo, and its doas refuses: {said}. Add `permit nopass` for this user to doas.conf")]
-    NoDoasRights {
-        /// doas' words.
-        said: String,
-    },
+    NoDoasRights { said: String },
     /// The sudoers file doesn't let this user run a shell as root.
     #[error("sudo doesn't let the user become root: {said}")]
-    NoSudoRights {
-        /// sudo's words.
-        said: String,
-    },
+    NoSudoRights { said: String },
     /// sudo wants a password and none was given.
     #[error("sudo asks for a password and none is configured")]
     SudoPasswordNeeded,
-    /// sudo didn't take the password.
     #[error("sudo did not accept the password")]
     SudoPasswordWrong,
     /// `Defaults requiretty`.
     #[error("sudo wants a terminal (`Defaults requiretty` in the sudoers file): switch that off for this user")]
     NeedsTerminal,
-    /// Anything else.
     #[error("the root shell did not start: {said}")]
     Other {
         /// The last lines of standard error.
@@ -296,18 +270,14 @@ pub enum RootError {
     },
 }
 
-/// Why a script has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// There is no connection.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The user can't become root.
     #[error("{server}: {source}")]
     Root {
         /// `user@host:port`.
         server: String,
-        /// Why.
         #[source]
         source: RootError,
     },
@@ -316,11 +286,9 @@ pub enum RunError {
     ConnectionLost {
         /// `user@host:port`.
         server: String,
-        /// The script's title.
         title: String,
         /// Whether all of the script was sent.
         sent: bool,
-        /// Why.
         detail: String,
     },
     /// The answer was longer than any of the provider's scripts gives. The connection is not used again.
@@ -331,7 +299,6 @@ pub enum RunError {
     TooMuch {
         /// `user@host:port`.
         server: String,
-        /// The script's title.
         title: String,
         /// Names the limit that was exceeded, and its size.
         excess: String,
@@ -341,9 +308,7 @@ pub enum RunError {
     TimedOut {
         /// `user@host:port`.
         server: String,
-        /// The script's title.
         title: String,
-        /// How long.
         waited: Duration,
     },
     /// The script ended with another exit code than 0.
@@ -351,9 +316,7 @@ pub enum RunError {
     Failed {
         /// `user@host:port`.
         server: String,
-        /// The script's title.
         title: String,
-        /// Its exit code.
         exit_code: i32,
         /// The last lines of its standard error (or output, where that is empty).
         last_lines: String,
@@ -365,9 +328,7 @@ pub enum RunError {
     Answer {
         /// `user@host:port`.
         server: String,
-        /// The script's title.
         title: String,
-        /// Why.
         fault: super::answers::AnswerFault,
     },
     /// The user asked to stop, and the script had not been sent.
@@ -375,7 +336,6 @@ pub enum RunError {
     Cancelled {
         /// `user@host:port`.
         server: String,
-        /// The script's title.
         title: String,
     },
 }
@@ -390,10 +350,8 @@ impl RunError {
     }
 }
 
-/// Why there is no tunnel.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
-    /// There is no connection.
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// The machine refused to open it, or no process listens there.
@@ -403,12 +361,10 @@ pub enum TunnelError {
         server: String,
         /// `address:port` on the machine.
         address: String,
-        /// The error message.
         detail: String,
         /// Whether the SSH server's settings forbid the forwarding.
         prohibited: bool,
     },
-    /// The user asked to stop.
     #[error("{server}: stopped on request while opening a tunnel")]
     Cancelled {
         /// `user@host:port`.
@@ -416,18 +372,13 @@ pub enum TunnelError {
     },
 }
 
-/// Why a file didn't arrive.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
-    /// The connections.
     #[error(transparent)]
     Run(#[from] RunError),
-    /// The local file.
     #[error("{path}: {source}")]
     Local {
-        /// Local path.
         path: String,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
@@ -436,7 +387,6 @@ pub enum UploadError {
     Checksum {
         /// `user@host:port`.
         server: String,
-        /// Remote path.
         path: String,
         /// The expected checksum, in hex.
         expected: String,
@@ -448,9 +398,7 @@ pub enum UploadError {
     Broken {
         /// `user@host:port`.
         server: String,
-        /// Remote path.
         path: String,
-        /// Why.
         detail: String,
     },
 }

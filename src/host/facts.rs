@@ -26,13 +26,11 @@ pub struct Facts {
     pub arch: String,
     /// `uname -r`.
     pub kernel: String,
-    /// The machine's service manager.
     pub init_system: InitSystem,
     /// The settings of the sandbox that the machine can't apply. `None` if it could not be tried.
     pub sandbox_omits: Option<Vec<String>>,
     /// Whether [`Host::tcp`] works there.
     pub has_tunnels: bool,
-    /// The host name.
     pub hostname: String,
     /// Addresses of all interfaces, loopback included.
     pub addresses: Vec<IpAddr>,
@@ -46,7 +44,6 @@ pub struct Facts {
     pub cloud_init: Option<CloudInit>,
 }
 
-/// The state of cloud-init.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudInit {
     /// It still works on this boot: wait.

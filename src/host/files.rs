@@ -27,7 +27,6 @@ pub struct FileSpec {
 }
 
 impl FileSpec {
-    /// A file of root's.
     pub fn of_root(path: impl Into<String>, mode: u32, contents: impl Into<Vec<u8>>) -> Self {
         Self {
             path: path.into(),

@@ -86,7 +86,6 @@ pub fn password_line(sudo: &Sudo) -> String {
 /// Where a script's standard input comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// Nowhere.
     Nothing,
     /// From what follows the frame, to the end of the channel: the shell's last script.
     Follows,
@@ -97,7 +96,6 @@ fn whole(script: &str) -> String {
     format!("{}\n:", script.trim_end_matches('\n'))
 }
 
-/// One script on its way.
 #[derive(Debug)]
 pub struct Frame {
     nonce: String,
@@ -111,7 +109,6 @@ impl Frame {
         }
     }
 
-    /// Header and script.
     pub fn encode(&self, script: &str, input: Input) -> Vec<u8> {
         let mode = match input {
             Input::Nothing => "quiet",
@@ -234,7 +231,6 @@ mod tests {
         (output.stdout, output.stderr)
     }
 
-    /// Decodes both streams.
     fn answer(frame: &Frame, stdout: &[u8], stderr: &[u8]) -> Option<Output> {
         let [mut out, mut err] = [frame.stream(1 << 20), frame.stream(1 << 20)];
         out.take(stdout).expect("not too much");

@@ -275,12 +275,10 @@ enum Role {
 }
 
 impl Host {
-    /// Where this machine is.
     pub fn target(&self) -> &Target {
         &self.target
     }
 
-    /// The key that the machine showed.
     pub fn host_key(&self) -> &HostKey {
         &self.shown.key
     }

@@ -156,7 +156,6 @@ pub fn remove_by_hand(cluster: &ClusterName) -> String {
 pub struct Line<'a> {
     /// The address that the member's name has there.
     pub address: &'a str,
-    /// The member's name.
     pub member: &'a str,
     /// The name of the server whose address that is now.
     pub name: Option<&'a str>,

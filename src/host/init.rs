@@ -71,15 +71,12 @@ pub(super) const TELL_SANDBOX: &str = r#"if sandbox_omits; then
 fi
 "#;
 
-/// The machine's service manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitSystem {
-    /// systemd, with its version.
     Systemd {
         /// The first number that `systemctl --version` prints; 0 when it prints none.
         version: u32,
     },
-    /// OpenRC.
     OpenRc {
         /// Packages that the server needs and lacks, by Alpine's names. A server with systemd has them all.
         lacks: Vec<String>,

@@ -9,7 +9,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use sha2::{Digest as _, Sha256};
 
-/// The public key of a machine.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct HostKey {
     algorithm: String,
@@ -212,7 +211,6 @@ pub struct Known {
 /// The result of checking a machine's host key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is known.
     Right,
     /// No key of this machine is known.
     Unknown {
@@ -221,14 +219,11 @@ pub enum Verdict {
     },
     /// Other keys of this machine are known.
     Changed {
-        /// Their fingerprints.
         expected: Vec<String>,
-        /// Where from.
         known_from: String,
     },
     /// It is marked `@revoked`.
     Revoked {
-        /// Where.
         known_from: String,
     },
 }

@@ -46,7 +46,6 @@ enum Stage {
 /// Where there was too much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Excess {
-    /// Before the start mark.
     Before,
     /// Between the marks: more than this.
     Between(usize),

@@ -74,7 +74,6 @@ pub struct Offer {
 /// The result of parsing a server's first bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// More has to come.
     Incomplete,
     /// All of it is there.
     Complete(Offer),
@@ -85,9 +84,7 @@ pub enum Reading {
 /// A kind of method of which both sides have none in common.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The kind.
     pub kind: &'static str,
-    /// The algorithms that the server offers.
     pub offered: Vec<String>,
     /// The algorithms that the provider accepts.
     pub taken: &'static [&'static str],

@@ -5,12 +5,10 @@ use std::time::Duration;
 use super::answers::{AnswerFault, Answers};
 use super::errors::last_lines;
 
-/// The result of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
     /// Standard output, without the script's answers.
     pub stdout: String,
-    /// Standard error.
     pub stderr: String,
     /// Exit code; 128 + n after signal n.
     pub exit_code: i32,

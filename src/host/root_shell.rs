@@ -20,7 +20,6 @@ use super::script::Script;
 use super::target::Sudo;
 use crate::ambient::random;
 
-/// The size of one read.
 const PIECE: usize = 16 * 1024;
 
 /// Why a script has no output, before anybody's names are put to it.
@@ -140,7 +139,6 @@ pub(super) fn rand_nonce() -> u128 {
     u128::from_be_bytes(random::bytes().expect("the system gives random bytes"))
 }
 
-/// A shell that runs.
 pub(super) struct Open {
     command: RemoteCommand,
     /// sudo's password, until it has been sent.
@@ -168,8 +166,10 @@ impl Answer {
 /// Why a conversation has ended without an answer.
 pub(super) enum Ended {
     /// The shell ended, or the connection did.
-    Lost { sent: bool, error: Option<io::Error> },
-    /// It said too much.
+    Lost {
+        sent: bool,
+        error: Option<io::Error>,
+    },
     TooMuch(Excess),
 }
 

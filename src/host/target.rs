@@ -15,11 +15,9 @@ pub struct Target {
     pub host: String,
     /// Port of the SSH server; 22 as a rule.
     pub port: u16,
-    /// User to log in as.
     pub user: String,
     /// Ways to authenticate, tried in this order.
     pub credentials: Vec<Credential>,
-    /// Which host keys are right.
     pub host_keys: HostKeyPolicy,
     /// How this user becomes root. Ignored where the user is root, which the machine itself is asked.
     pub sudo: Sudo,
@@ -86,10 +84,8 @@ impl fmt::Display for Target {
     }
 }
 
-/// One way to authenticate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Credential {
-    /// A running ssh-agent.
     Agent {
         /// The agent's socket. `None`: the one that `SSH_AUTH_SOCK` names.
         socket: Option<PathBuf>,
@@ -98,7 +94,6 @@ pub enum Credential {
     },
     /// A private key in PEM or OpenSSH form (the text, not a path).
     PrivateKey {
-        /// The key's text.
         key: Secret,
         /// The passphrase of an encrypted key.
         passphrase: Option<Secret>,
@@ -109,7 +104,6 @@ pub enum Credential {
     Password(Secret),
 }
 
-/// Which host keys are right.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum HostKeyPolicy {
     /// Only a key that is pinned or, when none is, listed in a known_hosts file. One that such a file revokes is never right.
@@ -129,7 +123,6 @@ pub enum HostKeyPolicy {
 }
 
 impl HostKeyPolicy {
-    /// The known_hosts files to read.
     pub fn known_hosts(&self) -> &[PathBuf] {
         match self {
             Self::Strict { known_hosts, .. } | Self::AcceptNew { known_hosts, .. } => known_hosts,
@@ -166,7 +159,6 @@ impl Target {
     }
 }
 
-/// How the user becomes root.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Sudo {
     /// Not at all: the user must be root already.

@@ -23,7 +23,6 @@ const STALL: Duration = Duration::from_secs(60);
 /// A local file and where it goes.
 #[derive(Clone, Debug)]
 pub struct Upload {
-    /// Local path.
     pub from: PathBuf,
     /// Absolute path on the machine. Its directory must exist.
     pub to: String,
@@ -35,14 +34,11 @@ pub struct Upload {
     pub look_first: bool,
 }
 
-/// The result of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadOutcome {
-    /// The machine had it.
     AlreadyThere,
     /// It was sent and put in place.
     Sent {
-        /// How many bytes.
         bytes: u64,
     },
 }

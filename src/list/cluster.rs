@@ -32,7 +32,6 @@ attributes! {
     }
 }
 
-/// The block.
 pub struct Clusters {
     connections: Arc<Connections>,
     resource: Box<dyn Resource>,

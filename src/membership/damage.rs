@@ -29,19 +29,11 @@ pub enum Damage {
 #[derive(Clone, Copy, Debug)]
 pub enum Remedy<'a> {
     /// Terraform replaces it.
-    Replace {
-        /// Its resource type.
-        block: &'a str,
-        /// Its server.
-        server: &'a str,
-    },
+    Replace { block: &'a str, server: &'a str },
     /// No state has it, so there is nothing to replace. Its data is moved away by hand.
     MoveAway {
-        /// Its server.
         server: &'a str,
-        /// Its service.
         unit: &'a str,
-        /// Its data directory.
         folder: &'a str,
     },
 }

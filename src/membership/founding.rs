@@ -15,7 +15,6 @@ use super::quorum;
 pub enum Seen {
     /// It could not be observed; the text says why.
     Unreached(String),
-    /// It was observed.
     Reached(Holding),
 }
 
@@ -45,7 +44,6 @@ pub struct Holding {
     pub ports_taken: Vec<(u16, String)>,
 }
 
-/// The decision on founding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Founding {
     /// Every server was reached and none holds data: leave a permit on each of these.

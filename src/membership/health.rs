@@ -24,10 +24,8 @@ const LOSSY_PERCENT: f64 = 1.0;
 /// Fewer packets than this say nothing: one that was lost in a short outage was sent again many times.
 const SOME_PACKETS: u64 = 500;
 
-/// The observed state of one member.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Look {
-    /// The network of its server.
     pub network: String,
     /// Whether other networks reach it only through a server that is not so.
     pub outbound_only: bool,
@@ -59,12 +57,9 @@ pub struct Look {
     pub snapshots: Option<String>,
 }
 
-/// Synchronous writes of a member.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Fsyncs {
-    /// How many.
     pub writes: u64,
-    /// The mean in ms.
     pub mean_ms: f64,
     /// How many of them took more than 64 ms.
     pub slow: u64,
@@ -86,7 +81,6 @@ impl From<(u64, f64, u64)> for Fsyncs {
 /// A member's role in the member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It votes.
     Voter,
     /// It is to vote one day.
     Learner,
@@ -97,7 +91,6 @@ pub enum Standing {
 /// The observed state of one directed pair.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Pair {
-    /// The server that connects.
     pub from: String,
     /// The server that it connects to.
     pub to: String,
@@ -113,7 +106,6 @@ pub struct Pair {
     pub unreachable: Option<String>,
     /// Where `to` rejected connections from `from`: how many, from which address, and etcd's reason.
     pub rejected: Option<(u64, String, String)>,
-    /// The round trip in ms.
     pub round_trip_ms: Option<f64>,
     /// How many packets were sent on the connections that there are, and how many of them were lost.
     pub packets: Option<(u64, u64)>,
@@ -136,14 +128,12 @@ pub struct Elsewhere {
     pub alarms: Vec<(String, String)>,
 }
 
-/// The health of the whole cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Health {
     /// How many members vote. Before the member list is known: how many servers there are.
     pub voters: usize,
     /// How many of them are a quorum.
     pub quorum: usize,
-    /// How many of them are healthy.
     pub healthy_voters: usize,
     /// How many more healthy voters may fail.
     pub failures_tolerated: usize,
@@ -153,7 +143,6 @@ pub struct Health {
     pub clock_difference_ms: i64,
     /// How many voters' servers were not reached.
     pub unreached_voters: usize,
-    /// Everything that is wrong.
     pub problems: Vec<Problem>,
 }
 
@@ -171,7 +160,6 @@ impl Health {
     }
 }
 
-/// Something that is wrong.
 #[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Problem {
@@ -179,25 +167,19 @@ pub enum Problem {
     NoQuorum {
         /// How many are.
         healthy: usize,
-        /// How many are needed.
         quorum: usize,
-        /// How many there are.
         voters: usize,
     },
     /// Too few voters are known to be healthy, and with those that were not reached there may be enough.
     QuorumUnknown {
         /// How many are.
         healthy: usize,
-        /// How many were not reached.
         unreached: usize,
-        /// How many are needed.
         quorum: usize,
-        /// How many there are.
         voters: usize,
     },
     /// Not all follow one leader.
     Leaders,
-    /// A server was not reached.
     Unreached(String, String),
     /// A member's service does not run.
     Stopped(String, String),
@@ -215,7 +197,6 @@ pub enum Problem {
     NotListed(String),
     /// The member list has one that no server runs.
     Foreign(String),
-    /// A member raised an alarm.
     Alarm(String, String),
     /// An alarm is raised by one that no server runs, so that no server's member has it.
     AlarmElsewhere(String, String),
@@ -229,7 +210,6 @@ pub enum Problem {
     Clocks(String, String, i64),
     /// A server has another address for a peer than it should.
     Address(Pair),
-    /// A directed pair is not connected.
     Disconnected(Pair),
 }
 
@@ -247,7 +227,6 @@ fn together(members: &[&Look], stays: impl Fn(&Look) -> bool) -> usize {
         .unwrap_or_default()
 }
 
-/// Judges.
 pub fn judge(looks: &BTreeMap<String, Look>, pairs: &[Pair], elsewhere: &Elsewhere) -> Health {
     let listed = looks.values().any(|look| look.standing.is_some());
     let votes = |look: &Look| !listed || look.standing == Some(Standing::Voter);

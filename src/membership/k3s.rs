@@ -14,7 +14,6 @@ pub mod versions;
 /// The state of etcd's data on a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Data {
-    /// None.
     #[default]
     Empty,
     /// A write-ahead log.
@@ -36,7 +35,6 @@ pub struct Holding {
     pub permit: bool,
     /// Its k3s was ready once, in this cluster. The mark outlives the data.
     pub founded: bool,
-    /// Its data.
     pub data: Data,
     /// k3s runs there, or is being started.
     pub runs: bool,
@@ -49,9 +47,7 @@ pub struct Holding {
 /// A server, as far as it was seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// It was reached.
     Reached(Holding),
-    /// It was not.
     Unreached(String),
 }
 
@@ -59,13 +55,9 @@ pub enum Seen {
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub enum K3sRefusal {
-    /// It was not reached.
     Unreached(String),
-    /// It belongs to another k3s cluster.
     OtherCluster {
-        /// Its name.
         name: String,
-        /// Its ID.
         id: String,
     },
     /// It holds data of etcd's, and no cluster of this provider's.
@@ -218,7 +210,6 @@ pub enum Start {
     Join(Vec<String>),
     /// Not yet: the server that founds is being started.
     Await(String),
-    /// Not at all.
     Refuse(String, K3sRefusal),
 }
 
@@ -287,7 +278,6 @@ pub fn start(id: &str, name: &str, servers: &BTreeMap<String, Seen>) -> Start {
 pub enum Other {
     /// It runs, and others can connect to its etcd.
     Well,
-    /// It does not run.
     Stopped,
     /// It runs, and certificates of its etcd have ended.
     Expired,
@@ -309,7 +299,6 @@ pub enum NotNow {
              keeps the data aside, and the server joins the others"
     )]
     Apart,
-    /// Another server's learner does not answer.
     #[error(
         "another server was added, has no vote yet, and does not answer. etcd takes no second one meanwhile. Repair that server, or remove \
          it from the configuration"
@@ -330,7 +319,6 @@ pub enum NotNow {
     /// This server runs with other options, of those that all servers must share.
     #[error("server {0} has other options")]
     Differs(String, Vec<shared::Difference>),
-    /// This server is in the way.
     #[error("server {0} {1}")]
     InTheWay(String, K3sRefusal),
 }

@@ -10,7 +10,6 @@ use super::quorum;
 pub struct Peer {
     /// The name of its server, as its peer URL has it though no state of ours may know that server; or its ID where that says nothing.
     pub name: String,
-    /// It votes.
     pub voter: bool,
     /// It answers, and knows a leader.
     pub healthy: bool,
@@ -18,7 +17,6 @@ pub struct Peer {
     pub given_up: bool,
 }
 
-/// How a member is to leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// For good.
@@ -30,7 +28,6 @@ pub enum Fate {
 /// The plan for a member's cluster, as far as Terraform had made it when it planned the member's delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterPlan {
-    /// The cluster stays.
     Stays,
     /// The cluster goes too, or nothing of the plan says that it stays.
     Goes,
@@ -68,11 +65,9 @@ pub enum Leaving {
     Remove,
     /// Remove a founder first that was given up: it counts for the quorum, and never voted.
     RemoveGivenUp,
-    /// Not now.
     Refuse(LeavingRefusal),
 }
 
-/// Why a member can't leave.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "leaving-")]
 pub enum LeavingRefusal {
@@ -80,7 +75,6 @@ pub enum LeavingRefusal {
     Quorum {
         /// Voters that would remain.
         voters: usize,
-        /// How many of them are healthy.
         healthy: usize,
     },
     /// No member answers, and others may still run.

@@ -15,7 +15,6 @@ pub use step::{Operation, Start, Step};
 
 use super::{may_pause, quorum};
 
-/// The contents of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Data {
     /// Nothing, or it is not there.
@@ -24,18 +23,14 @@ pub enum Data {
     Member,
     /// The data of a member that k3s has marked as removed.
     Removed,
-    /// Files that don't belong to etcd.
     Other,
 }
 
-/// The state of the member's service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
-    /// It is not running.
     Stopped,
     /// Its process runs; it may still wait for its peers.
     Running,
-    /// It ended with an error.
     Failed,
 }
 
@@ -50,13 +45,11 @@ pub struct Observed {
     pub token: Option<String>,
     /// Whether no member was ever installed there: a token, and perhaps a permit, is all that an interrupted create of a cluster leaves.
     pub bare: bool,
-    /// Its data directory.
     pub data: Data,
     /// Another directory that its files are for, if that has a member's data.
     pub elsewhere: Option<String>,
     /// Whether the data was restored from a snapshot for this cluster. Such data may exist together with a permit.
     pub restored: bool,
-    /// Its service.
     pub service: Service,
     /// Whether binary, configuration, certificates and unit are as wanted.
     pub installed: bool,
@@ -103,7 +96,6 @@ impl Observed {
 /// A member's own role, reported once it knows a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It votes.
     Voter,
     /// It receives the log, and does not vote yet.
     Learner,
@@ -123,11 +115,8 @@ pub enum Cluster {
 pub struct Lives {
     /// This member's entry in the member list.
     pub own: Listed,
-    /// The other voters.
     pub others: usize,
-    /// How many of them are healthy.
     pub healthy: usize,
-    /// Whether this member leads.
     pub leads: bool,
     /// The oldest and the newest minor version among the other members that answer: 5 for etcd 3.5.
     pub minors: Option<(u64, u64)>,
@@ -152,7 +141,6 @@ pub enum OtherLearner {
 /// A member's status in etcd's member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listed {
-    /// Not at all.
     Not,
     /// Added, and never started.
     Unstarted,
@@ -162,12 +150,9 @@ pub enum Listed {
     Learner,
 }
 
-/// The desired state of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Desired {
-    /// The cluster's token.
     pub token: String,
-    /// How many members found the cluster.
     pub founders: usize,
     /// Whether this member is one of them.
     pub founder: bool,
@@ -181,7 +166,6 @@ pub struct Desired {
     pub peer_url_differs: bool,
 }
 
-/// Decides.
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
     let ours = observed.token.as_deref() == Some(desired.token.as_str());
     if let (false, false, Some(other)) = (ours, observed.bare, &observed.token) {

@@ -5,16 +5,13 @@ use std::collections::BTreeSet;
 use super::leaving::Peer;
 use super::member::{Listed, Lives, OtherLearner, PeerUrl};
 
-/// A member in the list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its ID.
     pub id: u64,
     /// Its server: as the state knows it, or else as its peer URL names it in the cluster's own domain.
     pub server: Option<String>,
     /// Whether the state has that server.
     pub known: bool,
-    /// Whether it votes.
     pub voter: bool,
     /// Whether it has said its name to the others.
     pub started: bool,
@@ -31,34 +28,27 @@ impl Entry {
     }
 }
 
-/// The list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberList {
-    /// The members.
     pub entries: Vec<Entry>,
     /// The ID of the member that asks, if it is listed.
     pub own: Option<u64>,
-    /// The ID of the leader.
     pub leader: Option<u64>,
 }
 
 impl MemberList {
-    /// Whether a member has this ID.
     pub fn has(&self, id: u64) -> bool {
         self.entries.iter().any(|one| one.id == id)
     }
 
-    /// The member that asks.
     pub fn own(&self) -> Option<&Entry> {
         self.entries.iter().find(|one| Some(one.id) == self.own)
     }
 
-    /// All other members.
     pub fn others(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().filter(|one| Some(one.id) != self.own)
     }
 
-    /// Whether the member that asks leads.
     pub fn leads(&self) -> bool {
         self.own.is_some() && self.own == self.leader
     }
@@ -80,7 +70,6 @@ impl MemberList {
         self.given_up().or_else(|| self.other_learner())
     }
 
-    /// The servers whose members answer.
     pub fn answering(&self) -> BTreeSet<String> {
         let healthy = self.entries.iter().filter(|one| one.healthy && one.known);
         healthy.filter_map(|one| one.server.clone()).collect()

@@ -46,7 +46,6 @@ pub fn quorum(voters: usize) -> usize {
 /// The voters of a cluster, as far as they were seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeenVoters {
-    /// How many there are.
     pub all: usize,
     /// How many are known to take part.
     pub well: usize,

@@ -31,7 +31,6 @@ pub const CHECKS: &[Check] = &[
     round_trips::CHECK,
 ];
 
-/// One check of the preflight.
 pub struct Check {
     /// The name of its switch.
     pub name: &'static str,
@@ -52,7 +51,6 @@ pub struct Probe {
     pub parse: fn(&dyn Answers, &mut Server),
 }
 
-/// The answers of a server's script.
 pub trait Answers {
     /// The value of a `tell`.
     fn one(&self, key: &str) -> Option<&str>;
@@ -81,10 +79,8 @@ pub struct Findings {
     pub switched_off: BTreeSet<&'static str>,
 }
 
-/// The results for one server.
 #[derive(Clone, Debug, Default)]
 pub struct Server {
-    /// Its network.
     pub network: String,
     /// Whether it is to get its member yet.
     pub new: bool,
@@ -101,19 +97,16 @@ pub struct Server {
 /// One server dialled another one's peer port.
 #[derive(Clone, Debug)]
 pub struct Pair {
-    /// The server that connected.
     pub from: String,
     /// The server that it connected to.
     pub to: String,
     /// Where: address or name, and port.
     pub address: String,
-    /// The port.
     pub port: u16,
     /// Whether that is the near end of a link.
     pub linked: bool,
     /// The addresses that it may come from, the likeliest first.
     pub expected_sources: Vec<IpAddr>,
-    /// The result of the attempt.
     pub outcome: Outcome,
 }
 
@@ -132,7 +125,6 @@ pub enum Outcome {
         relay: String,
         /// The address for links of that server, with the port.
         at: String,
-        /// The port.
         port: u16,
         /// The last message of ssh, or another cause.
         why: String,
@@ -141,14 +133,12 @@ pub enum Outcome {
     Stranger,
     /// Another server of the cluster answered.
     Other(String),
-    /// The right one answered.
     Open(Trip),
 }
 
 /// The measurements of one connection.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Trip {
-    /// A round trip, in ms.
     pub round_trip_ms: Option<f64>,
     /// The address that the one who was dialled saw it come from.
     pub source: Option<IpAddr>,
@@ -160,7 +150,6 @@ pub struct Trip {
     pub back: Option<Bulk>,
 }
 
-/// A larger message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bulk {
     /// Its bytes.

@@ -11,7 +11,6 @@ use super::quorum;
 pub enum Seen {
     /// It could not be observed; the text says why.
     Unreached(String),
-    /// It was observed.
     Reached(Holding),
 }
 
@@ -20,11 +19,9 @@ pub enum Seen {
 pub struct Holding {
     /// The token that is written down on the server.
     pub token: Option<String>,
-    /// Whether it holds a member's data.
     pub data: bool,
     /// Whether that was made for the cluster that is to be: an earlier run has come that far.
     pub recovered: bool,
-    /// Whether its member knows a leader.
     pub leader: bool,
 }
 
@@ -41,7 +38,6 @@ pub struct Wanted {
     pub lost: BTreeSet<String>,
 }
 
-/// The decision on recovering.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recovery {
     /// Stop the members on these servers for good, then make the survivor's data that of a cluster of its own.
@@ -50,7 +46,6 @@ pub enum Recovery {
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
 }
 
-/// Why a server prevents the recovery.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum RecoveryRefusal {
@@ -62,13 +57,10 @@ pub enum RecoveryRefusal {
     Leader,
     /// There is nothing to go on from.
     NoData,
-    /// It belongs to another cluster.
     OtherCluster(Option<String>),
     /// It and others hold the data of a quorum.
     Quorum {
-        /// How many hold data.
         with_data: usize,
-        /// How many members the cluster has.
         members: usize,
     },
 }

@@ -5,10 +5,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// A cluster in a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
-    /// Its name.
     pub name: String,
     /// Where its servers are, as far as that is known.
     pub places: BTreeSet<String>,

@@ -6,16 +6,11 @@ use std::time::Duration;
 /// How far a member may lag behind the newest entry that anybody knows of: a moment's work.
 const LAG: u64 = 5000;
 
-/// A member that answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The name of its server.
     pub name: String,
-    /// Whether it knows a leader.
     pub has_leader: bool,
-    /// Whether it is the leader.
     pub leads: bool,
-    /// Whether it votes.
     pub votes: bool,
     /// Whether an alarm says that its data is corrupt.
     pub corrupt: bool,
@@ -23,11 +18,9 @@ pub struct Candidate {
     pub applied: u64,
 }
 
-/// Why there is no snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub enum SnapshotRefusal {
-    /// No member answers.
     Nobody,
     /// No member that answers knows a leader, so their data may be stale.
     NoQuorum(Vec<String>),
@@ -93,9 +86,7 @@ pub fn choose<'c>(candidates: &'c [Candidate], wanted: Option<&str>) -> Result<&
 /// Which snapshots stay. A snapshot is deleted if either limit says so.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// How many.
     pub keep: Option<usize>,
-    /// For how long.
     pub max_age: Option<Duration>,
 }
 

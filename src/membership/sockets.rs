@@ -14,7 +14,6 @@ pub fn is_big_endian(machine: &str) -> bool {
 pub struct Socket {
     /// The end that looks.
     pub local: SocketAddr,
-    /// The other end.
     pub remote: SocketAddr,
 }
 

@@ -12,11 +12,8 @@ const CAUGHT_UP: u64 = 5000;
 /// A member of the list, as the survey saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its ID.
     pub id: u64,
-    /// The name of its server.
     pub name: String,
-    /// Whether it votes.
     pub voter: bool,
     /// Its status; `None` if it does not answer, or knows no leader.
     pub says: Option<Says>,
@@ -25,7 +22,6 @@ pub struct Member {
 /// A member's version and raft progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Says {
-    /// Major, minor and patch version.
     pub version: (u64, u64, u64),
     /// How far it has applied the log.
     pub applied: u64,
@@ -33,40 +29,32 @@ pub struct Says {
     pub committed: u64,
 }
 
-/// The next step of a defragmentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
     /// This member.
     Defragment(u64),
     /// The leader is next: another one is to lead first.
     MoveLeader(u64),
-    /// All that were wanted are done.
     Done,
-    /// Not now.
     Refuse(Unsafe),
 }
 
 /// Why a member is left alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unsafe {
-    /// It does not answer.
     Silent(String),
     /// Without it there would be no quorum.
     Quorum {
-        /// The member.
         name: String,
-        /// How many vote.
         voters: usize,
         /// How many of the others are healthy.
         healthy: usize,
     },
     /// A member may be receiving a snapshot, and its version may lose data when it is defragmented then.
     Behind {
-        /// The member.
         name: String,
         /// By how many entries.
         by: u64,
-        /// Its version.
         version: (u64, u64, u64),
     },
 }

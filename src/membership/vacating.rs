@@ -15,7 +15,6 @@ pub struct Leaving {
 /// The observed state of a reachable server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct There {
-    /// Its member runs.
     pub runs: bool,
     /// Where its member's data is.
     pub data: Option<String>,
@@ -34,7 +33,6 @@ pub enum Listed {
     Unknown,
 }
 
-/// The decision about the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Vacating {
     /// Stop the leftover member and set its data aside: it is no longer in the member list. Only under the cluster's lock, after another look at the

@@ -8,11 +8,8 @@ use std::net::IpAddr;
 /// A server of the map, with the machine that answered for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Its network.
     pub network: String,
-    /// Its private address.
     pub private: IpAddr,
-    /// Its public address.
     pub public: Option<IpAddr>,
     /// Whether it is new in the map, or its place in it changed.
     pub moved: bool,
@@ -20,7 +17,6 @@ pub struct Server {
     pub machine: Option<Machine>,
 }
 
-/// The identity that a machine reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     /// An ID that is unique among running machines. `None` if it could not be read.

@@ -79,7 +79,6 @@ impl PrivateSocket {
         Ok(Self { listener, folder, name })
     }
 
-    /// Where clients connect.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         self.folder.path().join(self.name)

@@ -63,7 +63,6 @@ impl PrivateSocket {
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 
-    /// Where clients connect.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         match *self {}

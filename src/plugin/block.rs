@@ -16,7 +16,6 @@ pub use action::{Action, Progress};
 pub use ephemeral::{Ephemeral, Opened, Renewed};
 pub use list::{Findings, Found, List, ListRequest};
 
-/// The context of every request.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
     /// Cancelled when Terraform asks to stop: end at the next safe point and return the state reached.
@@ -31,29 +30,22 @@ pub enum Deferral {
     ConfigurationUnknown,
     /// Something in the provider's configuration is not known yet.
     ProviderUnknown,
-    /// A prerequisite does not exist yet.
     PrerequisiteAbsent,
 }
 
-/// A refresh of one resource.
 pub struct ReadRequest {
-    /// The recorded state.
     pub state: Value,
-    /// The block's private state.
     pub private: Vec<u8>,
 }
 
-/// The answer to a refresh.
 pub struct ReadResponse {
     /// The current state; null if the resource is gone.
     pub state: Value,
     /// To be kept beside it.
     pub private: Vec<u8>,
-    /// Errors and warnings.
     pub diagnostics: Diagnostics,
 }
 
-/// A request to change one resource.
 pub struct PlanRequest {
     /// The state before; null for a create.
     pub prior: Value,
@@ -61,7 +53,6 @@ pub struct PlanRequest {
     pub planned: Value,
     /// The configuration, with write-only values.
     pub config: Value,
-    /// The block's private state.
     pub private: Vec<u8>,
 }
 
@@ -73,11 +64,9 @@ pub struct PlanResponse {
     pub requires_replace: Vec<Path>,
     /// To be given to apply.
     pub private: Vec<u8>,
-    /// Errors and warnings.
     pub diagnostics: Diagnostics,
 }
 
-/// A change to carry out.
 pub struct ApplyRequest {
     /// The state before; null for a create.
     pub prior: Value,
@@ -95,7 +84,6 @@ pub struct ApplyResponse {
     pub state: Value,
     /// To be kept beside it.
     pub private: Vec<u8>,
-    /// Errors and warnings.
     pub diagnostics: Diagnostics,
 }
 
@@ -128,13 +116,11 @@ pub struct ImportRequest {
     pub identity: Value,
 }
 
-/// The result of an import.
 pub struct ImportResponse {
     /// A state that the read after it completes.
     pub state: Value,
     /// To be kept beside it.
     pub private: Vec<u8>,
-    /// Errors and warnings.
     pub diagnostics: Diagnostics,
 }
 
@@ -149,13 +135,11 @@ impl From<Result<(Value, Diagnostics), Diagnostics>> for ImportResponse {
     }
 }
 
-/// A managed resource.
 #[async_trait]
 pub trait Resource: Send + Sync {
     /// The full type name, such as `etcd_server`.
     fn name(&self) -> &'static str;
 
-    /// Its schema.
     fn schema(&self) -> Schema;
 
     /// The attributes of the resource's identity (Terraform 1.12 and later); empty if it has none. Required ones are in every identity; optional ones
@@ -180,7 +164,6 @@ pub trait Resource: Send + Sync {
         Diagnostics::new()
     }
 
-    /// Observes.
     async fn read(&self, context: &Context, request: ReadRequest) -> ReadResponse;
 
     /// Whether it can only be planned later. Asked for where Terraform can wait; elsewhere `plan` is asked at once.
@@ -206,16 +189,12 @@ pub trait Resource: Send + Sync {
         (private, Diagnostics::new())
     }
 
-    /// Makes it.
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse;
 
-    /// Changes it.
     async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse;
 
-    /// Takes it away.
     async fn delete(&self, context: &Context, request: ApplyRequest) -> ApplyResponse;
 
-    /// Finds one that exists.
     async fn import(&self, context: &Context, request: ImportRequest) -> ImportResponse {
         let _ = (context, request);
         ImportResponse {
@@ -243,7 +222,6 @@ pub trait Resource: Send + Sync {
 pub struct DataResponse {
     /// The configuration with everything that was computed. Nothing in it may be unknown.
     pub state: Value,
-    /// Errors and warnings.
     pub diagnostics: Diagnostics,
 }
 
@@ -253,7 +231,6 @@ pub trait DataSource: Send + Sync {
     /// The full type name, such as `etcd_cluster_status`.
     fn name(&self) -> &'static str;
 
-    /// Its schema.
     fn schema(&self) -> Schema;
 
     /// Checks a configuration as far as it is known, without I/O.
@@ -266,11 +243,8 @@ pub trait DataSource: Send + Sync {
     async fn read(&self, context: &Context, config: Value) -> DataResponse;
 }
 
-/// A parameter of a function.
 pub struct Parameter {
-    /// Its name in messages.
     pub name: &'static str,
-    /// Its type.
     pub r#type: Type,
     /// Its description, in Markdown.
     pub description: &'static str,
@@ -278,10 +252,8 @@ pub struct Parameter {
     pub may_be_unknown: bool,
 }
 
-/// Why a function call failed.
 #[derive(Debug)]
 pub struct FunctionError {
-    /// The error message.
     pub message: String,
     /// The argument that it is about, counted from 0.
     pub argument: Option<i64>,
@@ -289,15 +261,12 @@ pub struct FunctionError {
 
 /// A function of the provider (Terraform 1.8 and later).
 pub trait Function: Send + Sync {
-    /// Its name.
     fn name(&self) -> &'static str;
     /// One line.
     fn summary(&self) -> &'static str;
     /// Its description, in Markdown.
     fn description(&self) -> &'static str;
-    /// Its parameters.
     fn parameters(&self) -> Vec<Parameter>;
-    /// The type of what it returns.
     fn returns(&self) -> Type;
     /// Computes. Arguments are known, unless a parameter may be unknown.
     ///
@@ -309,7 +278,6 @@ pub trait Function: Send + Sync {
 /// A provider: its own configuration and its blocks.
 #[async_trait]
 pub trait Provider: Send + Sync {
-    /// The schema of the provider block.
     fn schema(&self) -> Schema;
 
     /// Checks the provider's configuration as far as it is known.
@@ -332,26 +300,20 @@ pub trait Provider: Send + Sync {
     /// This process refreshes resources. One that only plans how to destroy them does not.
     fn refreshes(&self) {}
 
-    /// Its managed resources.
     fn resources(&self) -> &[Box<dyn Resource>];
 
-    /// Its data sources.
     fn data_sources(&self) -> &[Box<dyn DataSource>];
 
-    /// Its functions.
     fn functions(&self) -> &[Box<dyn Function>];
 
-    /// Its actions.
     fn actions(&self) -> &[Box<dyn Action>] {
         &[]
     }
 
-    /// Its ephemeral resources.
     fn ephemerals(&self) -> &[Box<dyn Ephemeral>] {
         &[]
     }
 
-    /// Its list resources.
     fn lists(&self) -> &[Box<dyn List>] {
         &[]
     }

@@ -29,7 +29,6 @@ use super::value::Value;
 pub trait Declared {
     /// The `T` of its `Field<T>`.
     type Holds;
-    /// Terraform's type for it.
     fn kind() -> Kind;
 }
 

@@ -2,12 +2,9 @@
 
 use super::path::Path;
 
-/// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
-    /// The operation failed.
     Error,
-    /// The operation went on.
     Warning,
 }
 
@@ -19,10 +16,8 @@ pub(crate) enum ProtocolCode {
     MessagesLeftOut,
 }
 
-/// One message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// Error or warning.
     pub severity: Severity,
     /// A name that stays while texts change. Every warning has one, and so has the error for a refusal.
     pub code: Option<&'static str>,
@@ -30,7 +25,6 @@ pub struct Diagnostic {
     pub summary: String,
     /// The observation and the advice, in sentences.
     pub detail: String,
-    /// The attribute it is about.
     pub path: Option<Path>,
 }
 
@@ -81,17 +75,14 @@ impl Diagnostic {
 pub struct Diagnostics(Vec<Diagnostic>);
 
 impl Diagnostics {
-    /// Nothing to say.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds one.
     pub fn push(&mut self, diagnostic: Diagnostic) {
         self.0.push(diagnostic);
     }
 
-    /// Adds all of another.
     pub fn append(&mut self, other: Diagnostics) {
         self.0.extend(other.0);
     }
@@ -102,12 +93,10 @@ impl Diagnostics {
         self.into_iter().map(|one| one.coded(Some(code))).collect()
     }
 
-    /// Whether any is an error.
     pub fn has_errors(&self) -> bool {
         self.0.iter().any(|one| one.severity == Severity::Error)
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -61,7 +61,6 @@ impl<T> Field<T> {
         Path::root().join(self)
     }
 
-    /// Its schema, as declared.
     pub fn attribute(self) -> Attribute {
         (self.declaration)()
     }
@@ -150,7 +149,6 @@ impl Path {
 /// Selects an attribute of a value. Outside of unit tests only a [`Field`] does.
 #[diagnostic::on_unimplemented(note = "use a declared field, or `entry` for the key of a map")]
 pub trait Key {
-    /// The attribute's type.
     type Holds;
     /// The names that lead to it, outermost first.
     fn names(&self) -> &[&str];

@@ -19,7 +19,6 @@ const COOKIE: &str = "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca
 /// Terraform's settings for the process, read from the environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Handshake {
-    /// Where to listen.
     pub listen: Listen,
     /// The client certificate (PEM) that alone may connect; `None` means a plain connection.
     pub client_certificate: Option<String>,
@@ -29,7 +28,6 @@ pub struct Handshake {
     pub offers_our_protocol: bool,
 }
 
-/// Where to listen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Listen {
     /// A socket file in `directory` (default: the temporary directory), writable for `group` if one is given.
@@ -46,7 +44,6 @@ pub enum Listen {
     },
 }
 
-/// Why there is no handshake.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum HandshakeError {
     /// Started by a person, not by Terraform.
@@ -58,12 +55,7 @@ pub enum HandshakeError {
     NoCookie,
     /// A port variable that is no port.
     #[error("{variable} must be a port number, but is {value:?}")]
-    BadPort {
-        /// Name of the environment variable.
-        variable: &'static str,
-        /// The variable's value.
-        value: String,
-    },
+    BadPort { variable: &'static str, value: String },
 }
 
 impl Listen {

@@ -23,7 +23,6 @@ use super::handshake::{Address, Listen};
 /// How long a client may take for its side of the TLS handshake.
 const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// Why nothing listens.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// No socket file could be made.
@@ -31,9 +30,7 @@ pub enum ListenError {
         "listening on the unix socket {path} (a short PLUGIN_UNIX_SOCKET_DIR or TMPDIR that can be written to helps)"
     )]
     Unix {
-        /// The socket file.
         path: PathBuf,
-        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -42,7 +39,6 @@ pub enum ListenError {
     Group {
         /// Name or number of the group.
         group: String,
-        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -104,7 +100,6 @@ impl Listener {
         }
     }
 
-    /// Where it listens.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
@@ -245,7 +240,6 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 type Duplex = Box<dyn Stream>;
 
-/// One connection of Terraform's.
 pub struct Connection(Duplex);
 
 impl Connected for Connection {

@@ -2,14 +2,11 @@
 
 use std::fmt;
 
-/// One step of an attribute path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     /// An attribute of the block or of a nested object.
     Attribute(String),
-    /// An element of a map.
     Key(String),
-    /// An element of a list.
     Index(i64),
 }
 
@@ -18,17 +15,14 @@ pub enum Step {
 pub struct Path(Vec<Step>);
 
 impl Path {
-    /// The block itself.
     pub fn root() -> Self {
         Self::default()
     }
 
-    /// The path of one top-level attribute.
     pub fn of(attribute: &str) -> Self {
         Self::root().attribute(attribute)
     }
 
-    /// This path, one attribute deeper.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Self {
         self.then(Step::Attribute(name.to_owned()))
@@ -46,7 +40,6 @@ impl Path {
         self.then(Step::Index(index))
     }
 
-    /// This path with one more step.
     #[must_use]
     pub fn then(&self, step: Step) -> Self {
         let mut steps = self.0.clone();

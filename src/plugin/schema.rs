@@ -6,22 +6,15 @@ use super::diagnostics::{Diagnostic, Diagnostics};
 use super::path::Path;
 use super::value::Value;
 
-/// A type constraint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Type {
-    /// A truth value.
     Bool,
-    /// A number.
     Number,
-    /// A text.
     String,
     /// Any type, told with each value.
     Dynamic,
-    /// Elements of one type, in order.
     List(Box<Type>),
-    /// Elements of one type, each once.
     Set(Box<Type>),
-    /// Elements of one type, by name.
     Map(Box<Type>),
     /// Named attributes, each of its type.
     Object(BTreeMap<String, Type>),
@@ -32,28 +25,20 @@ pub enum Type {
 /// The type of an attribute: plain or nested.
 #[derive(Clone, Debug)]
 pub enum Kind {
-    /// A value of a type.
     Plain(Type),
-    /// One nested object.
     Single(Vec<Attribute>),
-    /// A list of nested objects.
     List(Vec<Attribute>),
-    /// A set of nested objects.
     Set(Vec<Attribute>),
-    /// A map of nested objects.
     Map(Vec<Attribute>),
 }
 
 /// Whether the user or the provider sets an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// The configuration must.
     Required,
-    /// The configuration may.
     Optional,
     /// The configuration may, and else the provider does.
     OptionalComputed,
-    /// The provider does.
     Computed,
 }
 
@@ -74,15 +59,12 @@ pub type Check = fn(&Value) -> Option<Diagnostic>;
 /// One attribute of a block or nested object.
 #[derive(Clone, Debug)]
 pub struct Attribute {
-    /// Its name.
     pub name: &'static str,
-    /// Its type.
     pub kind: Kind,
     /// Whether the user or the provider sets it.
     pub presence: Presence,
     /// Its description, in Markdown.
     pub description: &'static str,
-    /// Terraform hides its value.
     pub sensitive: bool,
     /// Never in plan or state (Terraform 1.11 and later).
     pub write_only: bool,
@@ -92,7 +74,6 @@ pub struct Attribute {
     pub deprecation: Option<&'static str>,
     /// The value to use if the configuration has null.
     pub default: Option<Value>,
-    /// A change makes a new resource.
     pub requires_replace: bool,
     /// A computed value stays as it is when others change.
     pub use_state: bool,
@@ -119,52 +100,42 @@ impl Attribute {
         }
     }
 
-    /// An optional attribute of a type.
     pub fn plain(name: &'static str, r#type: Type) -> Self {
         Self::new(name, Kind::Plain(r#type))
     }
 
-    /// An optional text.
     pub fn string(name: &'static str) -> Self {
         Self::plain(name, Type::String)
     }
 
-    /// An optional number.
     pub fn number(name: &'static str) -> Self {
         Self::plain(name, Type::Number)
     }
 
-    /// An optional truth value.
     pub fn bool(name: &'static str) -> Self {
         Self::plain(name, Type::Bool)
     }
 
-    /// An optional list of a type.
     pub fn list(name: &'static str, of: Type) -> Self {
         Self::plain(name, Type::List(Box::new(of)))
     }
 
-    /// An optional map of a type.
     pub fn map(name: &'static str, of: Type) -> Self {
         Self::plain(name, Type::Map(Box::new(of)))
     }
 
-    /// An optional nested object.
     pub fn object(name: &'static str, attributes: Vec<Attribute>) -> Self {
         Self::new(name, Kind::Single(attributes))
     }
 
-    /// An optional map of nested objects.
     pub fn map_of(name: &'static str, attributes: Vec<Attribute>) -> Self {
         Self::new(name, Kind::Map(attributes))
     }
 
-    /// An optional list of nested objects.
     pub fn list_of(name: &'static str, attributes: Vec<Attribute>) -> Self {
         Self::new(name, Kind::List(attributes))
     }
 
-    /// An optional set of nested objects.
     pub fn set_of(name: &'static str, attributes: Vec<Attribute>) -> Self {
         Self::new(name, Kind::Set(attributes))
     }
@@ -190,7 +161,6 @@ impl Attribute {
         self
     }
 
-    /// The same, with a description.
     #[must_use]
     pub fn describe(mut self, description: &'static str) -> Self {
         self.description = description;
@@ -272,14 +242,12 @@ impl Attribute {
     }
 }
 
-/// The schema of a block.
 #[derive(Clone, Debug, Default)]
 pub struct Schema {
     /// Raised when older state needs an upgrade.
     pub version: i64,
     /// Its description, in Markdown.
     pub description: &'static str,
-    /// Its attributes.
     pub attributes: Vec<Attribute>,
 }
 

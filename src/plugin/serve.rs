@@ -16,12 +16,10 @@ use super::service::Service;
 use super::tls::ServerTls;
 use super::{log, server};
 
-/// The provider's source address and version.
 #[derive(Debug, Clone, Copy)]
 pub struct About {
     /// Source address as in `required_providers`: `namespace/name`.
     pub source: &'static str,
-    /// Version of this build.
     pub version: &'static str,
 }
 

@@ -23,10 +23,8 @@ pub enum TlsError {
     /// `PLUGIN_CLIENT_CERT` is not what it should be.
     #[error("PLUGIN_CLIENT_CERT holds no certificate in PEM")]
     ClientCertificate(#[source] rustls::pki_types::pem::Error),
-    /// The certificate of this run.
     #[error("making this run's server certificate")]
     ServerCertificate(#[from] rcgen::Error),
-    /// rustls refused the pieces.
     #[error("setting up TLS with Terraform")]
     Setup(#[from] rustls::Error),
 }
@@ -34,7 +32,6 @@ pub enum TlsError {
 /// The TLS configuration and certificate of the gRPC server.
 #[derive(Debug)]
 pub struct ServerTls {
-    /// Configuration for the acceptor.
     pub config: Arc<ServerConfig>,
     /// The server certificate in DER, for the handshake line.
     pub certificate: Vec<u8>,

@@ -9,9 +9,7 @@ use serde::de::DeserializeOwned;
 /// A number of Terraform's: whole, fractional, or too large for either.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Number {
-    /// A whole number.
     Int(i64),
-    /// A fraction.
     Float(f64),
     /// Decimal digits that fit in neither.
     Decimal(String),
@@ -20,16 +18,12 @@ pub enum Number {
 /// A value of Terraform's. Its `Debug` shows the shape only: values may be secrets.
 #[derive(Clone, Default, PartialEq)]
 pub enum Value {
-    /// Not set.
     #[default]
     Null,
     /// Known after apply.
     Unknown,
-    /// A truth value.
     Bool(bool),
-    /// A number.
     Number(Number),
-    /// A text.
     String(String),
     /// A list, set or tuple.
     List(Vec<Value>),
@@ -60,7 +54,6 @@ impl Value {
         }
     }
 
-    /// Whether it is null.
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
     }
@@ -96,7 +89,6 @@ impl Value {
         }
     }
 
-    /// The text, if it is one.
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Value::String(text) => Some(text),
@@ -136,7 +128,6 @@ impl Value {
         }
     }
 
-    /// An object of these attributes.
     pub fn object<const N: usize>(entries: [(&str, Value); N]) -> Value {
         Value::Map(
             entries

@@ -12,7 +12,6 @@ use super::proto::tfplugin6::schema::object::NestingMode;
 use super::schema::{Attribute, Kind, Presence, Schema, Type};
 use super::text;
 
-/// The message of a schema.
 #[must_use]
 pub fn schema(schema: &Schema) -> pb::Schema {
     pb::Schema {
@@ -80,7 +79,6 @@ pub fn identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceIdentityS
     })
 }
 
-/// The message of a function.
 #[must_use]
 pub fn function(function: &dyn Function) -> pb::Function {
     let parameter = |one: &Parameter| pb::function::Parameter {
@@ -107,7 +105,6 @@ fn type_bytes(r#type: &Type) -> Bytes {
     type_to_json(r#type).to_string().into()
 }
 
-/// The message of a path.
 #[must_use]
 pub fn path(path: &Path) -> pb::AttributePath {
     let step = |step: &Step| pb::attribute_path::Step {
@@ -142,7 +139,6 @@ pub fn diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
     all.into_iter().map(diagnostic).collect()
 }
 
-/// The message of a function's failure.
 #[must_use]
 pub fn function_error(text: &str, argument: Option<i64>) -> pb::FunctionError {
     pb::FunctionError {

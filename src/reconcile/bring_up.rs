@@ -40,13 +40,10 @@ pub const MOST_INSTALLS: u8 = 3;
 /// A member that is to be there.
 #[derive(Clone, Debug)]
 pub struct DesiredState {
-    /// Its server.
     pub server: String,
-    /// The member's desired state.
     pub member: Desired,
 }
 
-/// A member that is up.
 pub struct Up<B: Backend> {
     /// The last observed state of its server.
     pub seen: B::Seen,
@@ -56,7 +53,6 @@ pub struct Up<B: Backend> {
     pub verified: Option<B::Verified>,
 }
 
-/// Why a member is not up.
 #[derive(Debug)]
 pub enum Obstacle<E> {
     /// A rule forbids the next step. With what is wrong with the member's data, if that is the reason.
@@ -67,10 +63,8 @@ pub enum Obstacle<E> {
     Late(Late),
     /// Terraform asked to stop. `runs`: the member's process has been started.
     Stopped {
-        /// Whether the process has been started.
         runs: bool,
     },
-    /// A step failed.
     Step(E),
 }
 

@@ -18,7 +18,6 @@ pub trait Clear: Sync {
 /// Why a step failed on one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// How far it came.
     pub cause: Cause,
     /// The reason, for the user.
     pub why: String,
@@ -53,7 +52,6 @@ pub enum Members {
     Take,
 }
 
-/// The findings from clearing a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cleared {
     /// A member of the cluster runs, and was to be left as it is.
@@ -89,7 +87,6 @@ pub enum Left {
     Cleared(Cleared),
     /// It was not reached, and is left as it is.
     Behind(String),
-    /// Clearing failed there.
     Failed(String),
     /// The leftover member there was not touched.
     Untouched(Untouched),
@@ -115,13 +112,11 @@ pub fn remaining(left: &[(String, Left)]) -> BTreeSet<String> {
 /// Why what is left of a member was not touched.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Untouched {
-    /// The members stopped answering.
     #[error("no quorum of the cluster answers any more")]
     NoQuorum,
     /// The turn did not come.
     #[error(transparent)]
     Late(Late),
-    /// The cluster's lock can't be had.
     #[error("{0}")]
     Lock(String),
     /// The member list has the server again.

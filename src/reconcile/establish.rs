@@ -26,9 +26,7 @@ pub trait Backend: Clear {
     type Look: Send + Sync;
     /// A snapshot that a cluster is founded from.
     type Snapshot: Send + Sync;
-    /// The members' answers.
     type Survey: Send + Sync;
-    /// The cluster's lock.
     type Lock: Lock;
 
     /// Reads the snapshot that the cluster is to be founded from. `None` if it is to be founded empty. An error says why it can't be used.
@@ -80,14 +78,11 @@ impl<S> Clone for Permit<'_, S> {
 
 impl<S> Copy for Permit<'_, S> {}
 
-/// The observed state of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// For the decision on founding.
     pub holding: Holding,
-    /// Whether its member runs.
     pub runs: bool,
-    /// The machine that answered.
     pub machine: Machine,
     /// Where data of a former cluster of this name is, which was set aside.
     pub aside: Vec<String>,
@@ -107,7 +102,6 @@ impl Observed {
 /// The observed state of each server, or why it could not be observed.
 pub type Each = BTreeMap<String, Result<Observed, String>>;
 
-/// The observed state of all servers.
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
     /// The servers that the cluster is to have.
@@ -118,7 +112,6 @@ pub struct Fleet {
     pub k3s: BTreeMap<String, k3s::Seen>,
 }
 
-/// The kind of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// etcd as a service of its own. All servers found it together.
@@ -135,9 +128,7 @@ pub enum Kind {
 /// A cluster that is to be made or changed.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// Which rules of founding hold.
     pub kind: Kind,
-    /// The cluster's unique token.
     pub token: String,
     /// The servers that it is to have. Their machines are not known yet.
     pub servers: BTreeMap<String, Server>,
@@ -152,7 +143,6 @@ pub struct Change {
 /// A cluster as its state has it.
 #[derive(Clone, Debug)]
 pub struct Before {
-    /// Its servers.
     pub servers: BTreeSet<String>,
     /// The servers that found it, as far as its state knows.
     pub founders: BTreeSet<String>,
@@ -164,13 +154,11 @@ pub struct Before {
 #[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "change-")]
 pub enum Obstacle {
-    /// The snapshot can't be used.
     Snapshot(String),
     /// Servers are at the machines or addresses of others.
     Misplaced(BTreeMap<String, Vec<Misplaced>>),
     /// The cluster can't be founded.
     Founding(BTreeMap<String, Vec<founding::FoundingRefusal>>),
-    /// Servers may not leave.
     Vacating(BTreeMap<String, vacating::VacatingRefusal>),
     /// The preflight refuses: see [`Established::verdict`] and [`Backend::last_checks`].
     Preflight,
@@ -178,7 +166,6 @@ pub enum Obstacle {
 
 /// The outcome of creating or changing a cluster.
 pub struct Established<S> {
-    /// Why nothing was changed.
     pub obstacle: Option<Obstacle>,
     /// Whether anything was written on any server.
     pub wrote: bool,
@@ -188,9 +175,7 @@ pub struct Established<S> {
     pub founders: Option<BTreeSet<String>>,
     /// Data of a former cluster of this name, which the empty one that is founded now does not have.
     pub aside: BTreeMap<String, Vec<String>>,
-    /// The preflight's findings.
     pub findings: Findings,
-    /// The verdict on these findings.
     pub verdict: Verdict,
     /// The snapshot that it is founded from, if it was brought to the servers.
     pub restored: Option<S>,
@@ -198,7 +183,6 @@ pub struct Established<S> {
     pub not_brought: BTreeMap<String, String>,
     /// Servers that were not reached, and may not have their view yet.
     pub unwritten: BTreeMap<String, Failure>,
-    /// Servers on which writing failed.
     pub failed: BTreeMap<String, Failure>,
     /// The outcome for each server that leaves.
     pub left: Vec<(String, Left)>,
@@ -255,11 +239,9 @@ struct Establishing<'a, B> {
 /// The kind of change to make on the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DesiredState {
-    /// Found a new cluster.
     Found,
     /// Found a cluster that was not seen to be founded yet, if its servers have not done so.
     FoundAgain,
-    /// Write the views.
     Views,
 }
 

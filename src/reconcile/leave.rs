@@ -28,9 +28,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 pub trait Backend: Sync {
     /// The members' answers, with a client for further requests.
     type Survey: Send + Sync;
-    /// The cluster's lock.
     type Lock: Lock;
-    /// How the end looked.
     type Outcome: Send;
     /// Why a step could not be performed.
     type Error: Send;
@@ -41,7 +39,6 @@ pub trait Backend: Sync {
     async fn survey(&self) -> Option<Self::Survey>;
     /// The member list that a quorum confirms.
     fn list(&self, survey: &Self::Survey) -> MemberList;
-    /// Takes the cluster's lock.
     async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
     /// The member waits, as this may pass by itself.
     fn waits(&self, refusal: &LeavingRefusal);
@@ -65,7 +62,6 @@ pub trait Backend: Sync {
 /// Servers whose members nothing in the configuration needs.
 #[derive(Clone, Debug, Default)]
 pub struct WithoutMember {
-    /// Their names.
     pub servers: BTreeSet<String>,
     /// Whether a member rests on one of them.
     pub rests: bool,
@@ -74,29 +70,23 @@ pub struct WithoutMember {
 /// The member that leaves, and the plans for it and its cluster.
 #[derive(Clone, Debug)]
 pub struct DesiredState {
-    /// The member's server.
     pub server: String,
     /// The servers of its cluster, as its state has them.
     pub servers: BTreeSet<String>,
     /// Whether another member is to come in its place.
     pub fate: Fate,
-    /// The plan for the cluster.
     pub cluster: ClusterPlan,
 }
 
-/// Why a member did not leave.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "leaving-")]
 pub enum Obstacle<E> {
-    /// A rule forbids it.
     Refused(LeavingRefusal),
     /// Its turn did not come.
     Late(Late),
-    /// Terraform asked to stop.
     Stopped,
     /// The member belongs to another object of Terraform's, and stays as it is.
     Superseded,
-    /// A step failed.
     Step(E),
 }
 

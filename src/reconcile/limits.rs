@@ -12,7 +12,6 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// within two seconds.
 const MEND_AFTER: Duration = Duration::from_secs(10);
 
-/// Terraform asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("stopped on request")]
 pub struct Stopped;
@@ -39,12 +38,10 @@ impl Limits {
         }
     }
 
-    /// Whether Terraform asked to stop.
     pub fn stopped(&self) -> bool {
         self.stop.is_cancelled()
     }
 
-    /// The time that is left.
     pub fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
@@ -55,7 +52,6 @@ impl Limits {
 pub struct Waited(Instant);
 
 impl Waited {
-    /// The wait begins.
     pub fn from_now() -> Self {
         Self(Instant::now())
     }

@@ -10,7 +10,6 @@ const AGAIN: Duration = Duration::from_millis(500);
 /// Why the member list does not show a change.
 #[derive(Debug)]
 pub enum Unconfirmed<E> {
-    /// Terraform asked to stop.
     Stopped,
     /// The time is up. With the error of the last try, if it had one.
     Late(Option<E>),

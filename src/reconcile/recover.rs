@@ -25,7 +25,6 @@ pub trait Backend: Sync {
     async fn until_it_leads(&self, wanted: &Wanted) -> Result<(), String>;
 }
 
-/// Why the cluster is not recovered.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum Obstacle {

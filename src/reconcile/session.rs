@@ -36,7 +36,6 @@ impl Sessions {
     }
 }
 
-/// The session of one cluster.
 #[derive(Default)]
 pub struct Session {
     line: Arc<tokio::sync::Mutex<()>>,
@@ -308,7 +307,6 @@ impl Session {
     }
 }
 
-/// A member that is being removed.
 pub struct Removing<'a> {
     session: &'a Session,
     member: String,

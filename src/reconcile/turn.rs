@@ -11,7 +11,6 @@ use super::session::Session;
 pub trait Lock: Send + Sync {
     /// Whether another process may have it by now.
     fn is_lost(&self) -> bool;
-    /// Gives it back.
     async fn release(self);
 }
 

@@ -19,16 +19,13 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Performs the steps that all of these loops have. It decides nothing.
 #[async_trait]
 pub trait Backend: Sync {
-    /// The members' answers.
     type Survey: Send + Sync;
-    /// The cluster's lock.
     type Lock: Lock;
     /// Why a step could not be performed.
     type Error: Send;
 
     /// Asks all members, on behalf of the member on `own`. `None` if no member of a quorum answers.
     async fn survey(&self, own: Option<&str>) -> Option<Self::Survey>;
-    /// Takes the cluster's lock.
     async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
 }
 
@@ -40,7 +37,6 @@ pub enum Obstacle<E> {
     NoQuorum,
     /// The turn did not come.
     Late(Late),
-    /// Terraform asked to stop.
     Stopped,
     /// A rule forbids the restart of this server's member.
     Refused(String, MemberRefusal),
@@ -48,7 +44,6 @@ pub enum Obstacle<E> {
     Unfinished(String),
     /// A rule forbids the next defragmentation.
     Unsafe(Unsafe),
-    /// A step failed.
     Step(E),
 }
 

@@ -31,11 +31,9 @@ const MARK: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"
 pub struct Settings {
     /// Its URL, without a bucket.
     pub endpoint: Option<String>,
-    /// The region for signatures.
     pub region: Option<String>,
     /// The ID of the key.
     pub access_key: Option<String>,
-    /// The key itself.
     pub secret_key: Option<Secret>,
     /// The token of a temporary key.
     pub session_token: Option<Secret>,
@@ -43,7 +41,6 @@ pub struct Settings {
     pub ca_certificate: Option<String>,
 }
 
-/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum S3Error {
     /// The store refused, or was not reached.
@@ -60,7 +57,6 @@ pub enum S3Error {
         "the store lists more than {MOST_OBJECTS} objects there, or for too long. Name a folder with fewer objects"
     )]
     TooMany,
-    /// The local file failed.
     #[error("its temporary copy on this machine failed: {0}")]
     File(#[from] std::io::Error),
 }

@@ -29,7 +29,6 @@ const KEYS_DUE: &str = include_str!("linking/keys_due.sh");
 /// How long waiting for links may take, beside the connection to the server.
 const AWAITING: Duration = Duration::from_secs(30);
 
-/// The links of one cluster.
 pub(crate) struct Linking<'a> {
     pub connections: &'a Connections,
     pub cluster: &'a ClusterModel,

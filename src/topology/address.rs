@@ -76,12 +76,9 @@ impl fmt::Display for Address {
     }
 }
 
-/// An address with a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
-    /// The address.
     pub address: Address,
-    /// The TCP port.
     pub port: u16,
 }
 

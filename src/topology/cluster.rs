@@ -13,9 +13,7 @@ use super::server::{LINK_PORT, Server};
 /// The scheme of peer and client URLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Scheme {
-    /// Without TLS.
     Http,
-    /// With TLS.
     Https,
 }
 
@@ -99,7 +97,6 @@ impl Topology {
         })
     }
 
-    /// The cluster's name.
     #[must_use]
     pub fn cluster(&self) -> &ClusterName {
         &self.cluster
@@ -111,7 +108,6 @@ impl Topology {
         &self.domain
     }
 
-    /// The scheme of the URLs.
     #[must_use]
     pub fn scheme(&self) -> Scheme {
         self.scheme

@@ -4,7 +4,6 @@ use std::fmt;
 
 use super::measured::milliseconds;
 
-/// The result of one connection attempt.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Dialled {
     /// The connection was opened; how long each handshake took, in ms: a round trip and very little more.

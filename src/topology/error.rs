@@ -23,7 +23,6 @@ pub enum ViewError {
     /// There is no server of that name.
     #[error("there is no server named {name}; there are: {known}")]
     UnknownServer {
-        /// The name that was asked for.
         name: String,
         /// The names that there are, separated by commas.
         known: String,
@@ -33,9 +32,7 @@ pub enum ViewError {
 /// A field of a server that holds addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AddressField {
-    /// `private_address`.
     Private,
-    /// `public_address`.
     Public,
     /// `egress_addresses`, at this index.
     Egress(usize),
@@ -44,20 +41,14 @@ pub enum AddressField {
 /// The field of a server that a problem is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServerField {
-    /// `name`.
     Name,
-    /// One of the address fields.
     Address(AddressField),
-    /// `peer_port`.
     PeerPort,
-    /// `client_port`.
     ClientPort,
-    /// `outbound_only`.
     OutboundOnly,
 }
 
 impl ServerField {
-    /// The attribute's name.
     #[must_use]
     pub fn attribute(self) -> &'static str {
         match self {
@@ -75,55 +66,28 @@ impl ServerField {
 /// One problem of a set of servers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopologyError {
-    /// The set is empty.
     #[error("a cluster needs at least one server")]
     NoServers,
-    /// Two servers have one name.
     #[error("{count} servers are named {name}; every server needs a name of its own")]
-    DuplicateName {
-        /// The name.
-        name: ServerName,
-        /// How many servers have it.
-        count: usize,
-    },
+    DuplicateName { name: ServerName, count: usize },
     /// The address can't be connected to, or does not lead to the same machine from everywhere.
     #[error("{} of {server} is {address}: {why}", ServerField::Address(*.field).attribute())]
     UnusableAddress {
-        /// The server.
         server: ServerName,
-        /// Which of its addresses.
         field: AddressField,
-        /// The address.
         address: IpAddr,
-        /// The reason why it is invalid.
         why: &'static str,
     },
     /// A name whose address this cluster itself writes into hosts files.
     #[error(
         "public_address of {server} is {name}, a name that the cluster gives to its members. Use a name that DNS knows"
     )]
-    MemberName {
-        /// The server.
-        server: ServerName,
-        /// Its public address.
-        name: HostName,
-    },
-    /// A port is 0.
+    MemberName { server: ServerName, name: HostName },
     #[error("{} of {server} is 0; a port lies between 1 and 65535", .field.attribute())]
-    PortZero {
-        /// The server.
-        server: ServerName,
-        /// Which port.
-        field: ServerField,
-    },
+    PortZero { server: ServerName, field: ServerField },
     /// One server can't listen twice on one port.
     #[error("peer_port and client_port of {server} are both {port}; they must differ")]
-    SamePorts {
-        /// The server.
-        server: ServerName,
-        /// The port.
-        port: u16,
-    },
+    SamePorts { server: ServerName, port: u16 },
     /// A server has no public address, but a server in another network must connect to it.
     #[error(
         "{server} has no public address, but {viewer} is in another network and has to reach it. Give {server} a public_address. If they reach each \
@@ -155,7 +119,6 @@ pub enum TopologyError {
     LinkPort {
         /// The server that keeps links.
         server: ServerName,
-        /// Its port.
         port: u16,
         /// The other user of the port.
         other: String,
@@ -171,13 +134,11 @@ pub enum TopologyError {
     SameEndpoint {
         /// The server that would take one for the other; the first such.
         viewer: ServerName,
-        /// One of the two.
         first: ServerName,
         /// The field that its address comes from.
         first_field: ServerField,
         /// The port of it that clashes.
         first_port: ServerField,
-        /// The other.
         second: ServerName,
         /// The field that its address comes from.
         second_field: ServerField,

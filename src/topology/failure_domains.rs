@@ -14,7 +14,6 @@ pub fn quorum(voters: usize) -> usize {
 /// The cluster's networks, seen as things that fail as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailureDomains {
-    /// How many voting members there are.
     pub voters: usize,
     /// How many of them are a quorum.
     pub quorum: usize,
@@ -24,7 +23,6 @@ pub struct FailureDomains {
     pub expendable: Vec<NetworkName>,
     /// The networks without which there is no quorum.
     pub critical: Vec<NetworkName>,
-    /// The warnings for the user.
     pub warnings: Vec<FailureDomainWarning>,
 }
 
@@ -33,17 +31,12 @@ pub struct FailureDomains {
 #[strum(serialize_all = "kebab-case", prefix = "layout-")]
 pub enum FailureDomainWarning {
     /// An even number of voters tolerates no more failures than one fewer would.
-    EvenVoters {
-        /// How many.
-        voters: usize,
-    },
+    EvenVoters { voters: usize },
     /// Several networks, and the cluster stops with one of them.
     CriticalNetwork {
-        /// The network.
         network: NetworkName,
         /// How many voters are in it.
         holds: usize,
-        /// How many voters there are.
         voters: usize,
     },
     /// Members of different networks reach each other through so few servers that the quorum is lost with these.
@@ -83,7 +76,6 @@ impl fmt::Display for FailureDomainWarning {
 /// A voting member, as far as it matters here.
 #[derive(Debug, Clone)]
 pub struct Voter {
-    /// The network that it is in.
     pub network: NetworkName,
     /// Whether others reach it through links alone, which need a server that is not so.
     pub outbound_only: bool,

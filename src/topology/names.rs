@@ -3,15 +3,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A name that isn't one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{value:?} is not a {what}: {why}")]
 pub struct NameError {
     /// The kind of name, such as "server name".
     pub what: &'static str,
-    /// The invalid text.
     pub value: String,
-    /// The reason why it is invalid.
     pub why: &'static str,
 }
 

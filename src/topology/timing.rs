@@ -13,9 +13,7 @@ pub const HEARTBEATS_IN_ELECTION: u32 = 5;
 /// How often the leader says that it is there, and how long a follower waits for that. The same on all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// The heartbeat interval in ms.
     pub heartbeat_ms: u32,
-    /// The election timeout in ms.
     pub election_ms: u32,
 }
 

@@ -17,7 +17,6 @@ use super::server::Server;
 /// The ports of an embedded etcd: for clients and for peers. They can't be changed there.
 pub const ETCD_PORTS: [u16; 2] = [2379, 2380];
 
-/// The UDP port of flannel's `wireguard-native`.
 pub const WIREGUARD_PORT: u16 = 51_820;
 
 /// Ranges that k3s gives to pods and services unless told otherwise.
@@ -60,7 +59,6 @@ impl Pool {
         u32::MAX >> self.bits
     }
 
-    /// Whether the address is in it.
     #[must_use]
     pub fn contains(self, address: Ipv4Addr) -> bool {
         u32::from(address) & !self.rest() == self.first
@@ -81,70 +79,42 @@ impl Pool {
 pub enum TranslationError {
     /// The pool is no range.
     #[error("{text:?} can't be the pool: {why}. Write a range such as \"100.64.77.0/24\"")]
-    BadPool {
-        /// The invalid text.
-        text: String,
-        /// Why it is none.
-        why: &'static str,
-    },
+    BadPool { text: String, why: &'static str },
     /// Pods or services have these addresses.
     #[error(
         "the pool overlaps {range}, which k3s gives to pods and services. Choose one that nothing else in your networks uses"
     )]
-    OfKubernetes {
-        /// Their range.
-        range: &'static str,
-    },
-    /// There are no addresses left.
+    OfKubernetes { range: &'static str },
     #[error(
         "the pool has no address left for server {server}. Give the cluster a larger one: what was given from it before stays"
     )]
-    PoolFull {
-        /// The server.
-        server: ServerName,
-    },
-    /// Only IPv4 is translated.
+    PoolFull { server: ServerName },
     #[error("server {server}: {address} is no IPv4 address, and only those are translated")]
     NotIpv4 {
-        /// The server.
         server: ServerName,
-        /// Which of its addresses.
         field: AddressField,
-        /// The address.
         address: IpAddr,
     },
     /// A server's own address is in the pool.
     #[error("server {server}: {address} is in the pool of virtual addresses; choose another pool")]
     InPool {
-        /// The server.
         server: ServerName,
-        /// Which of its addresses.
         field: AddressField,
-        /// The address.
         address: IpAddr,
     },
     /// The near ends of a server's links would meet other ports.
     #[error("server {server} is outbound_only: give it a peer_port from {} to {}", K3S_NEAR_ENDS.start(), K3S_NEAR_ENDS.end())]
-    NearEnd {
-        /// The server.
-        server: ServerName,
-    },
+    NearEnd { server: ServerName },
     /// No server can take its links.
     #[error("server {server} is outbound_only: it needs a server in another network that is not outbound_only")]
-    NoRelay {
-        /// The server.
-        server: ServerName,
-    },
+    NoRelay { server: ServerName },
     /// The embedded etcd has its ports and no others.
     #[error(
         "server {server}: an embedded etcd has the ports 2379 for clients and 2380 for peers, and {port} can't be chosen"
     )]
     Port {
-        /// The server.
         server: ServerName,
-        /// Which port.
         field: ServerField,
-        /// The port.
         port: u16,
     },
 }
@@ -261,7 +231,6 @@ impl Translation {
         &self.members
     }
 
-    /// The traffic of its links.
     #[must_use]
     pub fn traffic(&self) -> Traffic<'_> {
         Traffic::K3s(&self.members)

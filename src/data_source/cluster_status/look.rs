@@ -50,7 +50,6 @@ pub(super) struct Look {
     pub confirmed: bool,
     /// The member list as it has it.
     pub members: Option<Vec<Member>>,
-    /// The member's metrics.
     pub metrics: Option<Metrics>,
     /// Its synchronous writes of the log: while it was looked at, or if those were too few, since it started.
     pub fsyncs: Option<Fsyncs>,
@@ -94,14 +93,10 @@ pub(super) struct ServerLook {
     pub snapshots: Option<ScheduledLook>,
 }
 
-/// Connections that etcd rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rejected {
-    /// How many.
     pub count: u64,
-    /// From which address.
     pub address: String,
-    /// etcd's reason.
     pub error: String,
 }
 

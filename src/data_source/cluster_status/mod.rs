@@ -28,7 +28,6 @@ use crate::shared::servers::connections::Connections;
 /// How long one server may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The block.
 pub struct ClusterStatus {
     connections: Arc<Connections>,
 }

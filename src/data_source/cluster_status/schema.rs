@@ -9,7 +9,6 @@ use crate::shared::model::timeouts;
 use crate::shared::schema::cluster::{AUTHORITY, CLUSTER, ClusterModel, inputs_with_authority};
 use crate::shared::schema::member::{Certificates, MEMBER};
 
-/// The schema.
 pub(super) fn schema() -> Schema {
     Schema {
         version: 0,

@@ -73,7 +73,6 @@ impl ScheduledLook {
         })
     }
 
-    /// The attribute.
     pub(super) fn value(&self) -> Value {
         let newest = self.newest.as_ref();
         object!(SNAPSHOTS_STATUS {

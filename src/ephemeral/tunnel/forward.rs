@@ -35,7 +35,6 @@ pub(super) struct Forward {
 }
 
 impl Forward {
-    /// To the members of a cluster.
     pub(super) fn new(
         connections: Arc<Connections>,
         cluster: ClusterModel,

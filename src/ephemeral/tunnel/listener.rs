@@ -23,7 +23,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The socket's name. etcd's clients check a member's certificate for the last part of the path, and every member's is good for this one.
 const SOCKET: &str = "localhost";
 
-/// A client's connection.
 pub(super) type Stream = Either<TcpStream, platform::Stream>;
 
 /// A place where clients connect. It ends with its value, and so does the socket's folder.
@@ -31,7 +30,6 @@ pub(super) type Stream = Either<TcpStream, platform::Stream>;
 pub(super) enum Listener {
     /// A port of 127.0.0.1.
     Port(TcpListener),
-    /// A socket.
     Socket(PrivateSocket),
 }
 

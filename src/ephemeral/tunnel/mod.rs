@@ -51,7 +51,6 @@ attributes! {
     }
 }
 
-/// The block.
 pub struct Tunnel {
     connections: Arc<Connections>,
     /// Those that are open, by what their private data say.

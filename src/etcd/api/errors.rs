@@ -17,7 +17,6 @@ pub enum ApiError {
     Unreachable {
         /// The member's name in its certificate.
         member: String,
-        /// Why.
         detail: String,
     },
     /// No answer in time. A change may have been made all the same.
@@ -25,9 +24,7 @@ pub enum ApiError {
     Timeout {
         /// The member's name in its certificate.
         member: String,
-        /// The name of the request.
         call: String,
-        /// How long.
         waited: Duration,
     },
     /// The member knows no leader: there is no quorum, or not yet.
@@ -44,9 +41,7 @@ pub enum ApiError {
     NotRoot {
         /// The member's name in its certificate.
         member: String,
-        /// The name of the request.
         call: String,
-        /// etcd's words.
         message: String,
     },
     /// One of the two sides does not trust the other.
@@ -54,7 +49,6 @@ pub enum ApiError {
     Tls {
         /// The member's name in its certificate.
         member: String,
-        /// Why.
         why: String,
     },
     /// The answer was longer than any of etcd's.
@@ -65,17 +59,14 @@ pub enum ApiError {
     TooMuch {
         /// The member's name in its certificate.
         member: String,
-        /// The name of the request.
         call: String,
         /// How many bytes are read at most, where that is one number for all.
         most: Option<usize>,
     },
-    /// The member answered, and refused.
     #[error("{member}: etcd refused \"{call}\": {message} ({code})")]
     Rejected {
         /// The member's name in its certificate.
         member: String,
-        /// The name of the request.
         call: String,
         /// The gRPC code, or the HTTP status.
         code: String,

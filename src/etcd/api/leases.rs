@@ -6,14 +6,11 @@ use etcd_client::{Compare, CompareOp, Error, PutOptions, Txn, TxnOp, TxnOpRespon
 
 use super::{Api, ApiError};
 
-/// The result of creating a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Created {
     /// It is there now, with the lease.
     Now,
-    /// It was there already.
     Exists {
-        /// The key's value.
         value: String,
         /// Its lease; 0 without one.
         lease: i64,

@@ -8,7 +8,6 @@ use super::{Api, ApiError};
 
 const CALL: &str = "snapshot";
 
-/// A snapshot that is being sent.
 pub struct SnapshotStream {
     api: Api,
     stream: SnapshotStreaming,

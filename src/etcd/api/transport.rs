@@ -43,7 +43,6 @@ pub struct TlsMaterial {
     pub ca_pem: String,
     /// Our certificate, with intermediates if any.
     pub cert_pem: String,
-    /// Its private key.
     pub key_pem: Secret,
 }
 

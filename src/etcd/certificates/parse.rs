@@ -13,16 +13,13 @@ use x509_parser::pem::Pem;
 
 use super::{CertificateError, Serial};
 
-/// The fields of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
-    /// Its serial number.
     pub serial: Serial,
     /// The subject as text, like "CN=a1".
     pub subject: String,
     /// The subject's common name; empty if there is none.
     pub common_name: String,
-    /// The issuer's subject as text.
     pub issuer: String,
     /// DNS names that it is valid for; sorted.
     pub dns_names: Vec<String>,
@@ -36,9 +33,7 @@ pub struct CertificateInfo {
     pub is_ca: bool,
     /// How many further authorities there may be between it and a certificate. `None`: any number.
     pub path_length: Option<u32>,
-    /// From when it is valid.
     pub not_before: OffsetDateTime,
-    /// Until when it is valid.
     pub not_after: OffsetDateTime,
     /// The identifier of its own key, if it tells.
     pub subject_key_id: Option<Vec<u8>>,

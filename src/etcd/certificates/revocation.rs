@@ -26,7 +26,6 @@ const ED25519: [u8; 16] = [
 pub struct Serial(String);
 
 impl Serial {
-    /// Takes the number's bytes.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         Self(HEXLOWER.encode(bytes).trim_start_matches('0').to_owned())

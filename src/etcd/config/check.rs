@@ -26,7 +26,6 @@ pub fn asked(configuration: &str) -> String {
     configuration.lines().map(line).collect()
 }
 
-/// Why the program can't be run.
 #[must_use]
 pub fn not_run(output: &Output) -> Option<String> {
     output.text("not-run").map(str::to_owned)

@@ -27,7 +27,6 @@ pub enum OptionError {
     Unknown {
         /// The option's name as the user wrote it.
         key: String,
-        /// The version.
         version: Version,
         /// A suggestion that begins with "; ", or empty.
         hint: String,

@@ -10,11 +10,9 @@ use OptionKind::{Bool, Duration, Integer, List, Section, Text};
 /// The type that an option has in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OptionKind {
-    /// `true` or `false`.
     Bool,
     /// A whole number that is not negative.
     Integer,
-    /// Any text.
     Text,
     /// Go's `time.Duration`. The file has it as a number of nanoseconds.
     Duration,
@@ -33,12 +31,10 @@ pub struct Owned {
     pub why: &'static str,
 }
 
-/// One option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EtcdOption {
     /// etcd's name of it: that of the flag, or of the key in the file where there is no flag.
     pub key: &'static str,
-    /// The type of its value.
     pub kind: OptionKind,
     /// The first minor version that has it.
     pub since: Minor,
@@ -54,7 +50,6 @@ pub struct EtcdOption {
 }
 
 impl EtcdOption {
-    /// Whether this minor version has it.
     #[must_use]
     pub fn is_in(&self, minor: Minor) -> bool {
         self.since <= minor && self.removed.is_none_or(|removed| minor < removed)

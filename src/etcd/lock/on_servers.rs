@@ -17,7 +17,6 @@ pub struct Servers {
     pub hosts: Vec<Host>,
     /// How many voters the member list has.
     pub voters: usize,
-    /// The cluster's name.
     pub cluster: String,
 }
 

@@ -24,9 +24,7 @@ pub(super) const NOTE_NEWEST: &str =
 pub struct Bucket {
     /// Where the store answers, such as `https://s3.eu-central-1.amazonaws.com`.
     pub endpoint: String,
-    /// Its region.
     pub region: String,
-    /// The bucket's name.
     pub name: String,
     /// The folder in it that is this server's alone.
     pub folder: String,
@@ -45,15 +43,10 @@ pub struct Bucket {
 /// A part of a [`Bucket`] that a user writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
-    /// [`Bucket::endpoint`]
     Endpoint,
-    /// [`Bucket::region`]
     Region,
-    /// [`Bucket::name`]
     Name,
-    /// [`Bucket::folder`]
     Folder,
-    /// [`Bucket::access_key`]
     AccessKey,
 }
 
@@ -116,7 +109,6 @@ pub fn service_name(cluster: &ClusterName) -> String {
     format!("etcd-snapshot-copy@{cluster}.service")
 }
 
-/// Its unit's file.
 #[must_use]
 pub fn service_file(cluster: &ClusterName) -> String {
     unit_path(&service_name(cluster))
@@ -164,7 +156,6 @@ impl Bucket {
         ]
     }
 
-    /// The text of the script.
     #[must_use]
     pub fn script(&self, layout: &Layout, what: &Scheduled) -> String {
         let settings = self

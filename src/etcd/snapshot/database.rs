@@ -53,7 +53,6 @@ enum Bucket {
 /// A page, or a run of them.
 struct Page(Vec<u8>);
 
-/// An element of a leaf.
 struct Leaf<'a> {
     flags: u32,
     key: &'a [u8],

@@ -12,24 +12,18 @@ const MAGIC: &[u8] = b"age-encryption.org/";
 /// In bytes: room for forty post-quantum recipients. The library would read a header of any length into memory.
 const LONGEST_HEADER: u64 = 64 * 1024;
 
-/// Why a file can't be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum DecryptionError {
-    /// The provider has no key.
     #[error("it is encrypted. Give the provider its key, in `age_identity` or in ETCD_AGE_IDENTITY")]
     NoKey,
-    /// The provider's key is malformed.
     #[error(
         "`age_identity` is no key of age. It needs lines that begin with AGE-SECRET-KEY-, as age-keygen writes them"
     )]
     InvalidKey,
-    /// No key fits.
     #[error("it is encrypted for other keys than those in `age_identity`")]
     OtherKey,
-    /// It was changed or cut off.
     #[error("it is damaged or cut off, so it can't be decrypted. Use an earlier snapshot")]
     Damaged,
-    /// A local file failed.
     #[error(transparent)]
     File(#[from] io::Error),
 }

@@ -19,7 +19,6 @@ pub struct Name {
     pub taken_at: OffsetDateTime,
     /// Of the newest change in it.
     pub revision: i64,
-    /// The cluster's name.
     pub cluster: String,
     /// With age.
     pub encrypted: bool,

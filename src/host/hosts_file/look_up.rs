@@ -15,7 +15,6 @@ pub fn timer_name(cluster: &ClusterName) -> String {
     format!("etcd-look-up@{cluster}.timer")
 }
 
-/// Where its units are.
 #[must_use]
 pub fn units(cluster: &ClusterName) -> [String; 2] {
     ["service", "timer"].map(|kind| unit_path(&format!("etcd-look-up@{cluster}.{kind}")))

@@ -24,7 +24,6 @@ pub fn path_name(cluster: &ClusterName) -> String {
     format!("etcd-hosts@{cluster}.path")
 }
 
-/// Where its units are.
 #[must_use]
 pub fn paths(cluster: &ClusterName) -> [String; 2] {
     ["service", "path"].map(|kind| unit_path(&format!("etcd-hosts@{cluster}.{kind}")))

@@ -61,7 +61,6 @@ pub enum Writes<'a> {
     Folders(&'a [&'a str]),
     /// All of `/run`.
     Runtime,
-    /// All folders.
     Everywhere,
 }
 

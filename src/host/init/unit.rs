@@ -8,7 +8,6 @@ use super::sandbox::Sandbox;
 
 /// The first comment of a unit, or of a script that stays on a server.
 pub const MANAGED: &str = "# Managed by Terraform (terraform-provider-etcd). Changes made here are overwritten.";
-/// The folder of unit files.
 pub const FOLDER: &str = "/etc/systemd/system";
 /// Reached once the network is configured.
 pub const NETWORK: &str = "network-online.target";
@@ -38,9 +37,7 @@ pub enum Started {
 /// The exits after which a service starts again.
 #[derive(Clone, Copy, Debug)]
 pub enum Restart {
-    /// All.
     Always,
-    /// Those with an error.
     OnFailure,
 }
 
@@ -83,7 +80,6 @@ impl Unit {
         self
     }
 
-    /// A service.
     pub fn service(description: impl Display, started: Started) -> Self {
         let unit = Self::new(description, "Service", "multi-user.target");
         match started {
@@ -124,17 +120,14 @@ impl Unit {
         self.relation("Documentation", url)
     }
 
-    /// Starts these units too.
     pub fn wants(self, units: &[&str]) -> Self {
         self.relation("Wants", units.join(" "))
     }
 
-    /// Starts after these units.
     pub fn after(self, units: &[&str]) -> Self {
         self.relation("After", units.join(" "))
     }
 
-    /// Starts before this unit.
     pub fn before(self, unit: &str) -> Self {
         self.relation("Before", unit)
     }
@@ -164,7 +157,6 @@ impl Unit {
         self.set("User", name)
     }
 
-    /// Runs with this group.
     pub fn group(self, name: impl Display) -> Self {
         self.set("Group", name)
     }
@@ -179,7 +171,6 @@ impl Unit {
         self.set("ExecStart", command)
     }
 
-    /// Runs a command for a reload.
     pub fn reload(self, command: impl Display) -> Self {
         self.set("ExecReload", command)
     }
@@ -218,12 +209,10 @@ impl Unit {
         self.set("TimeoutStartSec", time)
     }
 
-    /// Limits the time of a stop.
     pub fn stop_timeout(self, time: &str) -> Self {
         self.set("TimeoutStopSec", time)
     }
 
-    /// May have so many open files.
     pub fn open_files(self, most: u32) -> Self {
         self.set("LimitNOFILE", most)
     }
@@ -238,18 +227,15 @@ impl Unit {
         limits.iter().fold(unit, |unit, limit| unit.set(limit, "infinity"))
     }
 
-    /// Sets a variable of the environment.
     pub fn environment(self, name: &str, value: impl Display) -> Self {
         self.set("Environment", format_args!("{name}={value}"))
     }
 
-    /// Ignores the machine's proxy settings.
     pub fn without_proxies(self) -> Self {
         let names = "HTTP_PROXY HTTPS_PROXY ALL_PROXY NO_PROXY http_proxy https_proxy all_proxy no_proxy";
         self.set("UnsetEnvironment", names)
     }
 
-    /// Logs under this name.
     pub fn log_name(self, name: &str) -> Self {
         self.set("SyslogIdentifier", name)
     }
@@ -269,7 +255,6 @@ impl Unit {
         self.set("AmbientCapabilities", capabilities)
     }
 
-    /// Runs in this sandbox.
     pub fn sandbox(self, sandbox: &Sandbox<'_>) -> Self {
         self.text(sandbox)
     }

@@ -68,7 +68,6 @@ impl Fate {
         self.reason().filter(|_| self.ended.load(Ordering::Acquire))
     }
 
-    /// The login is through.
     pub(crate) fn logged_in(&self) {
         self.came.store(0, Ordering::Relaxed);
         self.logged_in.store(true, Ordering::Release);

@@ -25,7 +25,6 @@ use transport::Channels;
 pub(super) use transport::{Attempt, Fault, Methods, Transport};
 pub(super) use wire::Wire;
 
-/// The transport in use.
 pub(super) type Session = libssh2::Libssh2;
 
 /// An authenticated connection. Dropping it ends it.
@@ -57,7 +56,6 @@ struct Command {
 pub(super) struct RemoteCommand {
     /// Its standard input and output.
     pub stdio: Near,
-    /// Its standard error.
     pub stderr: Near,
     /// Whether it could be started; the error is the peer's or libssh2's.
     pub started: oneshot::Receiver<Result<(), String>>,
@@ -103,7 +101,6 @@ impl Link {
         self.forwards_none.load(Ordering::Relaxed)
     }
 
-    /// Notes that.
     pub(super) fn note_forwards_none(&self) {
         self.forwards_none.store(true, Ordering::Relaxed);
     }

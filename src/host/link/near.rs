@@ -9,7 +9,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::platform::{Socket, Stream, socket_pair};
 
-/// The caller's end.
 #[derive(Debug)]
 pub struct Near {
     /// Goes before the stream does: so the other end knows that one which ended is gone altogether.

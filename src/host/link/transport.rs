@@ -26,7 +26,6 @@ pub(crate) trait Transport: Sized + Send + 'static {
     fn carry(self, channels: Channels);
 }
 
-/// Why a session can't continue.
 pub(crate) enum Fault {
     TimedOut,
     /// Both sides have no method in common, or never came to compare them.

@@ -16,7 +16,6 @@ const PUMPED: usize = 128 * 1024;
 /// The longest packet of SSH's that libssh2 writes, with room to spare: 32 KiB of a channel and what is around them.
 const PACKET: usize = 40 * 1024;
 
-/// The session's end.
 #[derive(Debug)]
 pub(crate) struct Wire {
     /// For libssh2. It blocks.

@@ -5,13 +5,10 @@ use std::fmt;
 use crate::membership::k3s::K3sRefusal;
 use crate::membership::quorum;
 
-/// Why a server prevents founding.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "founding-")]
 pub enum FoundingRefusal {
-    /// A reason that only k3s has.
     K3s(K3sRefusal),
-    /// It was not reached.
     Unreached(String),
     /// It holds data of this cluster, and this run has not founded anything yet.
     HoldsData(String),

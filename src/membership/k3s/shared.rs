@@ -36,9 +36,7 @@ pub struct Shared(BTreeMap<&'static str, String>);
 /// An option in which two servers differ, or a server before and after.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// Its name in k3s.
     pub option: &'static str,
-    /// This server's value.
     pub own: String,
     /// The other server's value, or this server's previous one.
     pub other: String,
@@ -51,7 +49,6 @@ impl fmt::Display for Difference {
 }
 
 impl Shared {
-    /// Of these options of a server.
     #[must_use]
     pub fn of(options: &BTreeMap<String, Vec<String>>) -> Self {
         let given = |name: &str| {
@@ -134,7 +131,6 @@ fn tenth(range: &str) -> String {
 /// Whether a server may join now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// Yes.
     Open,
     /// Others are about to be restarted with the same options.
     Await(String, Vec<Difference>),

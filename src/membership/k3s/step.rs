@@ -12,7 +12,6 @@ use crate::membership::member::{
 /// How often to look again if no server has the permit. Another process may have taken it a moment ago, and start k3s with it.
 const LOOKS_FOR_PERMIT: u8 = 5;
 
-/// A step of a k3s server.
 pub type Step = member::Step<Operation>;
 
 /// The operations that only k3s knows.
@@ -59,7 +58,6 @@ pub enum Progress {
 /// The reason why a confirmed member list lacks a server that has data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Unlisted {
-    /// Its member was removed.
     #[default]
     Removed,
     /// A member has the server's name at another address.
@@ -71,7 +69,6 @@ pub enum Unlisted {
 /// The facts about a k3s server, beside those that every member has.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// The server's name.
     pub server: String,
     /// The number of servers with etcd in them. 0 with a `datastore`.
     pub members: usize,
@@ -95,7 +92,6 @@ pub struct Facts {
     pub yields: u8,
 }
 
-/// Decides on the next step.
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
     match (facts.progress, &facts.others) {
         (Progress::Untouched, _) => match (before_start(observed, memory, desired, facts), memory.cluster) {

@@ -22,7 +22,6 @@ impl Fingerprint {
     }
 }
 
-/// A server that has k3s.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
     /// The version of its program, if that runs.
@@ -31,7 +30,6 @@ pub struct Peer {
     pub given: Option<Fingerprint>,
     /// The token that the provider gave it before that one.
     pub previous: Option<Fingerprint>,
-    /// The token that k3s has stored.
     pub stored: Option<Fingerprint>,
     /// Whether k3s stored its token after the provider gave one.
     pub stored_later: bool,

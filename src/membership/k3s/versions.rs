@@ -13,10 +13,7 @@ pub enum Misstep {
     OldEtcd,
     /// Minor versions would be left out.
     #[error("k3s takes one minor version at a time. Install {next} on all servers first")]
-    TooFar {
-        /// The next minor version.
-        next: String,
-    },
+    TooFar { next: String },
 }
 
 fn minor(version: &str) -> Option<(u32, u32)> {

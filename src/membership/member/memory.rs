@@ -8,7 +8,6 @@ use crate::membership::damage::Damage;
 pub struct Memory {
     /// The cluster as its other members see it. It is forgotten with every change.
     pub cluster: Option<Cluster>,
-    /// The member's last answer.
     pub answers: Option<Answer>,
     /// How many founding members had started when they were counted, this one included.
     pub founders_started: Option<usize>,

@@ -5,11 +5,9 @@ use std::fmt;
 use crate::membership::k3s::NotNow;
 use crate::membership::quorum;
 
-/// Why a member is not touched.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum MemberRefusal {
-    /// A reason that only k3s has.
     K3s(NotNow),
     /// The data directory holds files that are not this member's.
     ForeignData,
@@ -25,16 +23,12 @@ pub enum MemberRefusal {
     NoCluster,
     /// Its data is lost, and without it too few of the others are healthy to take it out of the cluster.
     Quorum {
-        /// The other voters.
         others: usize,
-        /// How many of them are healthy.
         healthy: usize,
     },
     /// Too few of the voters are healthy for another member.
     NoRoom {
-        /// The voters that there are.
         voters: usize,
-        /// How many of them are healthy.
         healthy: usize,
     },
     /// A restart would leave too few healthy members.

@@ -2,7 +2,6 @@
 
 use super::MemberRefusal;
 
-/// How etcd is to be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// With the permit, as a founder.
@@ -33,7 +32,6 @@ pub enum Step<O = Operation> {
     LookAtCluster,
     /// Give up the turn until the other members of this process were restarted: the leader is the last.
     LetOthersFirst,
-    /// Move the leadership to another member.
     MoveLeader,
     /// Keep aside the data of a member that was taken out of the cluster: it can't come back with it.
     SetAside,
@@ -54,7 +52,6 @@ pub enum Step<O = Operation> {
     Verify,
     /// It answers; another call verifies when the last one has started.
     Done,
-    /// Not allowed.
     Refuse(MemberRefusal),
 }
 
@@ -77,6 +74,5 @@ pub enum Operation {
     SettleUrl,
     /// Dial the peers that moved at their new addresses.
     Redial,
-    /// See how many founders have started.
     CountFounders,
 }

@@ -26,12 +26,10 @@ const FREE_REFUSED_MIB: u64 = 256;
 /// The most synchronous writes that are looked at. The script makes some twenty.
 const MOST_WRITES: u16 = 1000;
 
-/// A disk.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     /// The directory that was looked at.
     pub place: String,
-    /// The free space there.
     pub free_mib: Option<u64>,
     /// How long each synchronous write took, in ms.
     pub writes_ms: Vec<f64>,

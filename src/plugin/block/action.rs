@@ -13,7 +13,6 @@ use crate::plugin::value::Value;
 pub struct Progress(UnboundedSender<String>);
 
 impl Progress {
-    /// One that sends to `events`.
     #[must_use]
     pub fn new(events: UnboundedSender<String>) -> Self {
         Self(events)

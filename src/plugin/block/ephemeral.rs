@@ -38,7 +38,6 @@ pub struct Renewed {
     pub private: Vec<u8>,
     /// When it is to be renewed again, if at all.
     pub renew_at: Option<SystemTime>,
-    /// Errors and warnings.
     pub diagnostics: Diagnostics,
 }
 
@@ -48,7 +47,6 @@ pub trait Ephemeral: Send + Sync {
     /// The full type name, such as `etcd_tunnel`.
     fn name(&self) -> &'static str;
 
-    /// Its schema.
     fn schema(&self) -> Schema;
 
     /// Checks a configuration as far as it is known, without I/O.
@@ -75,7 +73,6 @@ pub trait Ephemeral: Send + Sync {
         }
     }
 
-    /// Closes it.
     async fn close(&self, context: &Context, private: Vec<u8>) -> Diagnostics {
         let _ = (context, private);
         Diagnostics::new()

@@ -18,12 +18,10 @@ pub struct ListRequest {
     pub limit: Option<usize>,
 }
 
-/// One that was found.
 #[derive(Default)]
 pub struct Found {
     /// Its identity, as the managed resource has it.
     pub identity: Value,
-    /// How it is shown.
     pub display_name: String,
     /// The managed resource's state, as far as it is known, where it was asked for.
     pub resource: Option<Value>,
@@ -31,18 +29,15 @@ pub struct Found {
     pub diagnostics: Diagnostics,
 }
 
-/// Where what is found goes to.
 #[derive(Clone, Debug)]
 pub struct Findings(UnboundedSender<Found>);
 
 impl Findings {
-    /// One that sends to `events`.
     #[must_use]
     pub fn new(events: UnboundedSender<Found>) -> Self {
         Self(events)
     }
 
-    /// Adds one.
     pub fn add(&self, found: Found) {
         let _ = self.0.send(found);
     }

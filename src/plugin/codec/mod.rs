@@ -21,10 +21,8 @@ use super::value::Value;
 /// Why a value can't be read or written. Tells the form, never the value: it may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// The value is of another type.
     #[error("{path}: {expected} was expected, but there is {found}")]
     Mismatch {
-        /// Where it is.
         path: Place,
         /// The kind of value that the type requires.
         expected: &'static str,
@@ -36,7 +34,6 @@ pub enum CodecError {
     UnknownAttribute {
         /// The object that it is in.
         path: Place,
-        /// Its name.
         name: String,
     },
     /// A number that is none.

@@ -26,7 +26,6 @@ fn kind_type(kind: &Kind) -> Type {
     }
 }
 
-/// A type constraint as JSON.
 #[must_use]
 pub fn type_to_json(r#type: &Type) -> Json {
     match r#type {

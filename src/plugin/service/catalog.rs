@@ -15,7 +15,6 @@ use super::misfit;
 /// The blocks of a kind by their names.
 pub(super) type ByName<B> = HashMap<&'static str, Arc<Entry<B>>>;
 
-/// All blocks of a provider.
 pub(super) struct Catalog {
     pub(super) provider: Schema,
     pub(super) provider_type: Type,
@@ -27,7 +26,6 @@ pub(super) struct Catalog {
     pub(super) functions: HashMap<&'static str, FunctionEntry>,
 }
 
-/// A managed resource.
 pub(super) struct ResourceEntry {
     position: usize,
     pub(super) name: &'static str,
@@ -47,7 +45,6 @@ pub(super) struct Entry<B: ?Sized + 'static> {
     pub(super) r#type: Type,
 }
 
-/// A function.
 #[derive(Clone)]
 pub(super) struct FunctionEntry {
     position: usize,
@@ -164,14 +161,12 @@ impl ResourceEntry {
         }
     }
 
-    /// The resource itself.
     pub(super) fn block<'a>(&self, provider: &'a dyn Provider) -> &'a dyn Resource {
         &*provider.resources()[self.position]
     }
 }
 
 impl<B: ?Sized> Entry<B> {
-    /// The block itself.
     pub(super) fn block<'a>(&self, provider: &'a dyn Provider) -> &'a B {
         &(self.all)(provider)[self.position]
     }
@@ -191,7 +186,6 @@ impl FunctionEntry {
         }
     }
 
-    /// The function itself.
     pub(super) fn block<'a>(&self, provider: &'a dyn Provider) -> &'a dyn Function {
         &*provider.functions()[self.position]
     }

@@ -5,7 +5,6 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::Notify;
 
-/// The changes of a run.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     so_far: Mutex<SoFar>,
@@ -19,7 +18,6 @@ struct SoFar {
     were_made: bool,
 }
 
-/// A change that is under way.
 #[derive(Debug)]
 pub(super) struct Change<'a>(&'a Changes);
 

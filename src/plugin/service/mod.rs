@@ -31,7 +31,6 @@ use super::codec::CodecError;
 use super::diagnostics::{Diagnostic, Diagnostics};
 use super::proto::tfplugin6 as pb;
 
-/// A provider as Terraform's service.
 #[derive(Clone)]
 pub struct Service {
     provider: Arc<dyn Provider>,
@@ -43,7 +42,6 @@ pub struct Service {
 }
 
 impl Service {
-    /// The service of a provider.
     #[must_use]
     pub fn new(provider: Arc<dyn Provider>) -> Self {
         Self {

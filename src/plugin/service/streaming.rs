@@ -9,7 +9,6 @@ use tonic::Status;
 
 use crate::plugin::diagnostics::Diagnostics;
 
-/// A stream of an RPC.
 pub(super) type Events<E> = Pin<Box<dyn Stream<Item = Result<E, Status>> + Send>>;
 
 /// Sends what comes while `work` goes on, then how it ended. A client that hangs up drops the work, which tells

@@ -27,9 +27,7 @@ pub trait Backend: Sync {
     type Seen: Send + Sync;
     /// The members' answers, with a client for further requests.
     type Survey: Send + Sync;
-    /// The cluster's lock.
     type Lock: Lock;
-    /// The member's own status.
     type Status: Send + Sync;
     /// Why the member does not answer as one of a cluster with a leader.
     type NoAnswer: Send;
@@ -66,7 +64,6 @@ pub trait Backend: Sync {
     fn data_id(&self, seen: &Self::Seen) -> Option<u64>;
     /// Whether the member's data is another server's member's, or another server runs with it.
     fn copied(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Option<Damage>;
-    /// Takes the cluster's lock.
     async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
 
     /// The error for a server that still differs after the files were written again and again.
@@ -96,7 +93,6 @@ pub trait Backend: Sync {
     fn answer(&self, status: &Self::Status) -> Answer;
     /// Whether it answers as another server's member.
     async fn answers_as_another(&self, status: &Self::Status) -> Option<Damage>;
-    /// Whether the member's process still runs.
     async fn runs(&self) -> Result<bool, Self::Error>;
     /// The member's process has ended while the run waited for it.
     async fn has_ended(&self) -> Self::Error;

@@ -19,7 +19,6 @@ pub trait Backend: super::Backend {
     async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
     /// Whether the member's log holds entries that the wanted version can't read.
     async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
-    /// Replaces certificates that have expired.
     async fn renew(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
     /// Stops the member, and leaves everything of it where it is.
     async fn stop(&self) -> Result<(), Self::Error>;

@@ -32,7 +32,6 @@ pub trait Backend: super::Backend {
     async fn prepare(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
     /// Fails if the version is too far from that of a running server. Deletes the node password of a former machine with this name.
     async fn fit_in(&self, seen: &Self::Seen) -> Result<(), Self::Error>;
-    /// Observes all servers.
     async fn fleet(&self) -> Fleet;
     /// The other servers that were reached and have k3s.
     async fn others(&self) -> Vec<Other>;

@@ -9,7 +9,6 @@ use crate::membership::preflight::judge;
 use crate::membership::vacating::{Leaving, Listed, There, Vacating, decide};
 use crate::membership::whereabouts::{Misplaced, Server, misplaced, stays_as};
 
-/// The servers by their names.
 type Places = BTreeMap<String, Server>;
 
 impl<B: Backend> Establishing<'_, B> {

@@ -27,7 +27,6 @@ pub trait Backend: super::Backend {
     fn list(&self, survey: &Self::Survey) -> MemberList;
     /// Moves the leadership away from the member. A failure costs an election and nothing more.
     async fn hand_over(&self, survey: &Self::Survey);
-    /// Restarts the member's service.
     async fn restart(&self, server: &str, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Whether the member has caught up, and is connected both ways with all that answered `before`.
     async fn is_back(&self, server: &str, before: &Self::Survey) -> Result<(), Self::Missing>;

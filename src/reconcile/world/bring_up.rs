@@ -24,13 +24,11 @@ use crate::membership::member_list::MemberList;
 use crate::reconcile::bring_up::{self, Backend, DesiredState, Links, Obstacle};
 use crate::reconcile::limits::Limits;
 
-/// How long a call may take.
 const DEADLINE: Duration = Duration::from_secs(300);
 
 /// A member that is to be there, as its plan has it.
 pub(super) struct BringUp {
     pub server: Server,
-    /// The cluster.
     pub servers: Servers,
     pub ports: Ports,
     pub founders: Servers,
@@ -52,15 +50,12 @@ pub(super) struct Member<'a> {
     pub world: &'a Shared,
     pub process: &'a Process,
     pub plan: &'a BringUp,
-    /// Of the cluster.
     pub token: u32,
     pub k3s: bool,
     pub limits: Limits,
-    /// The members' last answers.
     pub last: Mutex<Option<Survey>>,
 }
 
-/// A member's answer about itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Says {
     id: Id,
@@ -68,7 +63,6 @@ pub(super) struct Says {
 }
 
 impl BringUp {
-    /// Brings it up.
     pub(super) async fn run(&self, world: &Shared, process: &Process, token: u32) -> Outcome {
         process.session.announce_coming(&name(self.server));
         let member = Member {

@@ -2,23 +2,20 @@
 
 use crate::membership::{founding, leaving, member, vacating};
 
-/// How a call came out.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// It is done.
     Done,
     /// Stopped on request. `runs`: the member's process has been started.
-    Stopped { runs: bool },
-    /// It failed.
+    Stopped {
+        runs: bool,
+    },
     Failed(Why),
 }
 
 /// Why a call failed, as a user would read it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Why {
-    /// A server can't be reached.
     Unreached,
-    /// Its time was up.
     Late,
     /// Terraform asked to stop in the middle of a step.
     Stopped,

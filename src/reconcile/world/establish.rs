@@ -27,8 +27,10 @@ const WITHIN: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub(super) enum Establish {
     /// Creates the cluster, after clearing the leftovers of a failed create.
-    Create { ports: Ports, cleared: Option<Previous> },
-    /// It is changed.
+    Create {
+        ports: Ports,
+        cleared: Option<Previous>,
+    },
     Update {
         ports: Ports,
         before: Previous,
@@ -36,7 +38,6 @@ pub(super) enum Establish {
         /// Servers whose members are to have another port for peers.
         moved: Servers,
     },
-    /// It is destroyed.
     Delete(Previous),
 }
 
@@ -135,13 +136,11 @@ pub(super) fn is_known(world: &World, token: u32, founders: &Servers, servers: &
     )
 }
 
-/// The names of servers.
 pub(super) fn names(servers: &Servers) -> BTreeSet<String> {
     servers.iter().copied().map(name).collect()
 }
 
 impl Establish {
-    /// Makes the call.
     pub(super) async fn run(&self, world: &Shared, process: &Process, token: u32) -> (Made, Outcome) {
         let on = |previous| Cluster::of(previous, world, process);
         match self {
@@ -173,7 +172,6 @@ impl Establish {
     }
 }
 
-/// The cluster in one call.
 struct Cluster<'a> {
     world: &'a Shared,
     process: &'a Process,

@@ -14,7 +14,6 @@ use super::machine::{Log, Machine, Process, Server, Wanted};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::quorum;
 
-/// The description of a broken invariant.
 pub(super) type Violation = String;
 
 /// All servers, and all clusters that were ever founded on them.
@@ -22,7 +21,6 @@ pub(super) struct World {
     pub machines: Vec<Machine>,
     pub histories: Vec<History>,
     pub chance: Chance,
-    /// The number of faults so far.
     pub faults: usize,
     /// Whether something happened that not everybody has noticed.
     pub unsettled: bool,
@@ -36,7 +34,6 @@ pub(super) struct World {
     pub unfit: BTreeSet<u32>,
     /// Whether the cluster is to be founded from a snapshot.
     pub restores: bool,
-    /// Whether etcd runs in k3s.
     pub k3s: bool,
     /// Objects that had no quorum to record their claim. While their server is down, no delete can know of them.
     pub unrecorded: Vec<Incarnation>,
@@ -123,7 +120,6 @@ impl World {
         }
     }
 
-    /// Notes that something was seen.
     pub(super) fn note(&mut self, what: &'static str) {
         *self.seen.entry(what).or_default() += 1;
     }

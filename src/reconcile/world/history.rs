@@ -7,17 +7,14 @@ use super::machine::{Ports, Server};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::quorum;
 
-/// A member's ID.
 pub(super) type Id = u32;
 
-/// A member in the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Listed {
     /// The server of its peer URL.
     pub server: Server,
     /// Its peer URLs, by their ports: one bit each.
     pub urls: u16,
-    /// Whether it votes.
     pub voter: bool,
     /// Whether it has said its name.
     pub started: bool,
@@ -37,15 +34,12 @@ impl Listed {
     }
 }
 
-/// A member list.
 pub(super) type List = BTreeMap<Id, Listed>;
 
-/// Its voters.
 pub(super) fn voters(list: &List) -> impl Iterator<Item = (Id, &Listed)> {
     list.iter().filter(|(_, one)| one.voter).map(|(id, one)| (*id, one))
 }
 
-/// One cluster.
 #[derive(Debug)]
 pub(super) struct History {
     /// The token that it was founded with, and the peer URLs: both make its ID.
@@ -99,7 +93,6 @@ impl History {
         &known.unwrap_or(&self.lists[0]).1
     }
 
-    /// The member list.
     pub(super) fn list(&self) -> &List {
         &self.lists[self.lists.len() - 1].1
     }
@@ -109,7 +102,6 @@ impl History {
         quorum(voters(self.list()).count())
     }
 
-    /// One entry more.
     pub(super) fn append(&mut self, change: impl FnOnce(&mut List)) {
         self.length += 1;
         let mut list = self.list().clone();

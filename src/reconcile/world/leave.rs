@@ -22,7 +22,6 @@ use crate::reconcile::turn::Lock;
 
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// A member that leaves.
 pub(super) struct Leave<'a> {
     pub world: &'a Shared,
     pub process: &'a Process,
@@ -55,7 +54,6 @@ impl Leave<'_> {
 }
 
 impl Process {
-    /// The limits of a call.
     pub(super) fn limits(&self, within: Duration) -> Limits {
         Limits {
             deadline: Instant::now() + within,
@@ -90,7 +88,6 @@ impl Survey {
     }
 }
 
-/// The lock of one cluster.
 pub(super) struct HeldLock {
     world: Shared,
     history: usize,

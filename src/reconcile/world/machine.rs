@@ -7,10 +7,8 @@ use crate::membership::incarnation::Incarnation;
 
 /// A server, by its number.
 pub(super) type Server = usize;
-/// Servers.
 pub(super) type Servers = BTreeSet<Server>;
 
-/// The address of each server.
 pub(super) type Addresses = BTreeMap<Server, u8>;
 
 /// The ports at which the members of servers listen for peers.
@@ -27,12 +25,10 @@ pub(super) struct Wanted {
     pub port: u8,
 }
 
-/// A member's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Log {
     /// The cluster that it is of, as a place in `World::histories`.
     pub history: usize,
-    /// The member's own ID.
     pub id: Id,
     /// How much of the history it holds.
     pub length: usize,
@@ -42,10 +38,8 @@ pub(super) struct Log {
     pub old_entries: bool,
 }
 
-/// The state of the member's service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Process {
-    /// Nothing.
     Stopped,
     /// It ended with an error, and is not started again.
     Failed,
@@ -55,7 +49,6 @@ pub(super) enum Process {
     Running(Wanted),
 }
 
-/// A server.
 #[derive(Clone, Debug)]
 pub(super) struct Machine {
     /// Whether it runs and can be reached over SSH.
@@ -113,7 +106,6 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// A server without anything.
     pub(super) fn new() -> Self {
         Self {
             up: true,
@@ -154,7 +146,6 @@ impl Machine {
         self.log.is_none() && self.files.is_none() && self.process == Process::Stopped
     }
 
-    /// Whether its etcd runs.
     pub(super) fn runs(&self) -> bool {
         matches!(self.process, Process::Running(_))
     }
@@ -193,13 +184,11 @@ impl Machine {
         self.resting = self.log.is_some();
     }
 
-    /// Its etcd ends.
     pub(super) fn end(&mut self, process: Process) {
         self.process = process;
         self.knows_leader = false;
     }
 
-    /// The machine goes down.
     pub(super) fn go_down(&mut self) {
         self.up = false;
         self.cut = false;

@@ -14,7 +14,6 @@ use crate::membership::recovery::{Holding, Seen, Wanted};
 use crate::reconcile::clear::{Cause, Failure};
 use crate::reconcile::recover::Backend;
 
-/// One recovery.
 pub(super) struct Recovering<'a> {
     pub world: &'a Shared,
     pub servers: Servers,
@@ -22,7 +21,6 @@ pub(super) struct Recovering<'a> {
     pub survivor: Server,
     /// The cluster that lost its quorum.
     pub history: usize,
-    /// The token of the new cluster.
     pub token: u32,
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::etcd::World;
 use super::machine::Servers;
 
-/// The world.
 #[derive(Clone)]
 pub(super) struct Shared(Arc<Mutex<World>>);
 

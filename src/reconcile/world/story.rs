@@ -77,7 +77,6 @@ pub(super) struct Act {
     pub faults: Vec<(usize, Fault)>,
 }
 
-/// A story.
 #[derive(Clone, Debug)]
 pub(super) struct Story {
     /// Of the order in which things go on.
@@ -101,7 +100,6 @@ fn bits(mask: u16) -> Servers {
     (0..SERVERS).filter(|server| mask & (1 << server) != 0).collect()
 }
 
-/// How a story ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum End {
     /// Everything is as configured, and a second run finds nothing to do.
@@ -110,7 +108,6 @@ pub(super) enum End {
     ConvergedAfter(Box<End>),
     /// It was refused, for these reasons, and is so again.
     Refused(Vec<(Option<Server>, Why)>),
-    /// The plan was refused.
     PlanRefused(PlanRefused),
 }
 

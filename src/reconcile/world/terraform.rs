@@ -19,7 +19,6 @@ use crate::membership::leaving::Fate;
 pub(super) use state::State;
 use state::{ClusterState, MemberState, Phase};
 
-/// The user's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Config {
     /// `servers` of the cluster.
@@ -42,7 +41,6 @@ impl Config {
         }
     }
 
-    /// The ports of its servers.
     fn ports(&self) -> Ports {
         let ports = self
             .servers
@@ -52,7 +50,6 @@ impl Config {
     }
 }
 
-/// Members that are replaced.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replace {
     pub members: Servers,
@@ -69,7 +66,6 @@ enum Planned {
     Up(Server, Box<BringUp>, MemberState),
 }
 
-/// A delete of a member's object.
 #[derive(Clone, Debug)]
 struct Delete {
     server: Server,
@@ -89,7 +85,6 @@ enum Made {
     Up(Server, Box<BringUp>, MemberState),
 }
 
-/// Which call goes on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Going {
     /// Whether its object is an orphan.
@@ -98,7 +93,6 @@ enum Going {
     Up,
 }
 
-/// One run of Terraform.
 pub(super) struct Run {
     pub state: State,
     /// Whether the cluster is known to be founded.
@@ -117,7 +111,6 @@ pub(super) struct Run {
     pub failed: Vec<(Option<Server>, Why)>,
 }
 
-/// Why a plan is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PlanRefused {
     NobodyStays,
@@ -321,7 +314,6 @@ impl Run {
         });
     }
 
-    /// Whether nothing is to be done.
     pub(super) fn is_nothing(&self) -> bool {
         self.todo.is_empty() && self.active.is_empty()
     }

@@ -9,7 +9,6 @@ use super::machine::{Server, Servers};
 use crate::membership::incarnation::Incarnation;
 use crate::reconcile::session::Session;
 
-/// One process of the provider.
 #[derive(Clone)]
 pub(super) struct Process {
     /// Its number, which the lock in a cluster is held by.
@@ -22,17 +21,14 @@ pub(super) struct Process {
     pub stop: CancellationToken,
 }
 
-/// The name of a server.
 pub(super) fn name(server: Server) -> String {
     format!("s{server}")
 }
 
-/// The server of a name.
 pub(super) fn server(name: &str) -> Option<Server> {
     name.strip_prefix('s')?.parse().ok()
 }
 
-/// The servers of names.
 pub(super) fn servers<'n>(names: impl IntoIterator<Item = &'n String>) -> Servers {
     names.into_iter().filter_map(|name| server(name)).collect()
 }

@@ -25,7 +25,6 @@ use crate::shared::servers::connections::Connections;
 
 const KIND: &str = "auth";
 
-/// The block.
 pub struct AuthResource {
     connections: Arc<Connections>,
 }

@@ -30,7 +30,6 @@ const ISSUED: [Field<String>; 4] = [
     CERTIFICATE.expires_at(),
 ];
 
-/// The block.
 pub struct ClientCertificateResource {
     connections: Arc<Connections>,
 }

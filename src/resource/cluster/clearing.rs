@@ -21,7 +21,6 @@ use crate::topology::links::Traffic;
 pub(super) struct Before {
     /// The cluster, with its authorities.
     pub cluster: ClusterModel,
-    /// Its servers.
     pub topology: Topology,
 }
 
@@ -50,7 +49,6 @@ impl Before {
 pub(super) struct Previous<'a> {
     /// The block, which asks whether the cluster was founded.
     pub block: &'a ClusterResource,
-    /// The state.
     pub prior: &'a Value,
     /// The same, read.
     pub before: &'a Before,

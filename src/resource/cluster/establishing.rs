@@ -48,7 +48,6 @@ pub(super) struct Establishing<'a> {
     within: Duration,
 }
 
-/// The observed state of all servers.
 pub(super) struct Look {
     staying: Each<Observation>,
     leaving: Each<Observation>,

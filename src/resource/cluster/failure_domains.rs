@@ -5,7 +5,6 @@ use crate::plugin::value::Value;
 use crate::shared::schema::cluster::FAILURE_DOMAINS;
 use crate::topology::{NetworkName, Topology};
 
-/// Its value.
 pub(super) fn value(topology: &Topology) -> Value {
     let domains = topology.failure_domains();
     let number = |count: usize| Value::from(i64::try_from(count).unwrap_or(i64::MAX));

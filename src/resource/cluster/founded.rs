@@ -48,7 +48,6 @@ impl ClusterResource {
         founded
     }
 
-    /// Observes all servers of a cluster.
     pub(super) async fn observed(&self, cluster: &ClusterModel, topology: &Topology) -> Each<Observation> {
         let observed = on_each(
             &self.connections,

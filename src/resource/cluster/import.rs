@@ -16,7 +16,6 @@ use crate::shared::model::founding::FOUNDED;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::identity::IDENTITY;
 
-/// The attributes of a cluster's identity.
 pub(super) fn identity() -> Vec<Attribute> {
     vec![
         IDENTITY.name().attribute(),

@@ -72,7 +72,6 @@ pub(super) fn refine(
     }
 }
 
-/// The timing of the state.
 fn before(prior: &Value) -> Option<Timing> {
     let number = |name: Field<i64>| u32::try_from(prior.known(name)?).ok();
     Some(Timing {

@@ -64,7 +64,6 @@ use servers::seen;
 const CREATE: Duration = Duration::from_secs(60);
 const READ: Duration = Duration::from_secs(20);
 
-/// The block.
 pub struct ClusterResource {
     connections: Arc<Connections>,
 }

@@ -24,7 +24,6 @@ pub struct Observation {
     pub listening: Option<Result<String, String>>,
     /// The facts that the scripts of the preflight's checks found.
     pub checked: Server,
-    /// The machine that answered.
     pub machine: Machine,
     /// A certificate to talk to the members with, if it was asked for one.
     pub lent: Option<Lent>,

@@ -36,7 +36,6 @@ const ENDING: Duration = Duration::from_secs(15);
 /// How long everything that is done on one server may take.
 const ON_ONE: Duration = Duration::from_secs(60);
 
-/// One preflight.
 pub struct Preflight<'a> {
     connections: &'a Connections,
     cluster: &'a ClusterModel,

@@ -39,7 +39,6 @@ fn model_of(block: &Value) -> Option<RecoveryModel> {
     from_value(recovery).ok()
 }
 
-/// Checks what the configuration alone tells.
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let lost = CLUSTER.recovery().lost();
     if config.known(lost).is_some_and(|names| names.iter().any(Value::is_null)) {
@@ -85,7 +84,6 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     None
 }
 
-/// A recovery that a plan has.
 pub(super) struct Planned {
     wanted: Wanted,
 }

@@ -9,7 +9,6 @@ use crate::shared::schema::cluster::{CLUSTER, TLS};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
 
-/// Checks what the configuration alone tells.
 pub(super) fn validate(config: &Value) -> Diagnostics {
     let tls = config.get(CLUSTER.tls());
     let at = CLUSTER.tls().revoked().to_path();

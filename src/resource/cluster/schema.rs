@@ -3,7 +3,6 @@
 use crate::plugin::schema::Schema;
 use crate::shared::schema::cluster::CLUSTER;
 
-/// The schema.
 pub(super) fn schema() -> Schema {
     Schema {
         version: 1,

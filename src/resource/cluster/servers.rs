@@ -155,7 +155,6 @@ pub fn seen(observations: &Each<Observation>) -> BTreeMap<String, Seen> {
         .collect()
 }
 
-/// The names in an `initial-cluster`.
 fn names_in(initial_cluster: &str) -> BTreeSet<String> {
     let entries = initial_cluster.split(',').filter_map(|entry| entry.split_once('='));
     entries.map(|(name, _)| name.to_owned()).collect()

@@ -31,13 +31,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// How long a member may take to answer: without a quorum it may not answer at all.
 pub(super) const QUESTION: Duration = Duration::from_secs(5);
 
-/// The context of one recovery.
 pub(super) struct Recovering<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
     /// The cluster as it was.
     pub before: &'a ClusterModel,
-    /// Its topology.
     pub topology: &'a Topology,
     /// How long a server may take to be reached.
     pub within: Duration,

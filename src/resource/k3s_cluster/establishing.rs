@@ -27,7 +27,6 @@ use crate::shared::members::turn::take_lock;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, on_each};
 
-/// One create or update.
 pub(super) struct Establishing<'a> {
     pub previous: Clearing<'a>,
     pub before: Option<&'a Before>,
@@ -37,7 +36,6 @@ pub(super) struct Establishing<'a> {
     pub refused: OnceLock<Diagnostics>,
 }
 
-/// The answers of the servers.
 pub(super) struct Look {
     staying: Each<Observation>,
     leaving: Each<Observation>,

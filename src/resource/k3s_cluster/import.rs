@@ -11,7 +11,6 @@ use crate::shared::k3s::import::find;
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 
-/// The attributes of a cluster's identity.
 pub(super) fn identity() -> Vec<Attribute> {
     vec![IDENTITY.name().attribute(), IDENTITY.servers().attribute()]
 }

@@ -61,7 +61,6 @@ const PREPARED: &str = "prepared";
 /// The permit is gone, and no server holds data.
 const STRANDED: &str = "stranded";
 
-/// The block.
 pub struct K3sClusterResource {
     connections: Arc<Connections>,
 }

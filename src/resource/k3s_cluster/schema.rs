@@ -3,7 +3,6 @@
 use crate::plugin::schema::Schema;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 
-/// The schema.
 pub(super) fn schema() -> Schema {
     Schema {
         version: 1,

@@ -37,7 +37,6 @@ use crate::shared::servers::each::on_each;
 /// The pause after a survey in which the server's member did not answer. Each survey connects to all members.
 const AGAIN: Duration = Duration::from_millis(400);
 
-/// A server that was reached.
 struct Reached<'a, 'b> {
     up: &'a BringUp<'b>,
     host: &'a Host,

@@ -23,23 +23,16 @@ use crate::shared::ownership::claim::Claim;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::topology::{Topology, Translation};
 
-/// A server that is to run.
 pub(super) struct BringUp<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
-    /// The server.
     pub server: &'a K3sServerModel,
-    /// Its cluster's topology.
     pub topology: &'a Topology,
     /// None where k3s has no etcd of its own.
     pub translation: Option<&'a Translation>,
     /// The same cluster as those see it that talk to etcd.
     pub etcd: &'a ClusterModel,
-    /// Its options.
     pub configuration: &'a str,
-    /// The cluster's token.
     pub token: Option<&'a Secret>,
-    /// It must be up by then.
     pub deadline: Instant,
     /// The object that is to have it.
     pub claim: &'a Claim,
@@ -51,9 +44,7 @@ pub(super) struct BringUp<'a> {
 
 /// One that runs.
 pub(super) struct Up {
-    /// The observed state of the server.
     pub installed: Installed,
-    /// The program there.
     pub program: Program,
 }
 

@@ -14,36 +14,26 @@ use crate::shared::members::turn::TurnError;
 use crate::shared::schema::k3s::K3S_SERVER;
 use crate::shared::servers::connections::ConnectionError;
 
-/// Why a server is not up.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BringUpError {
-    /// It was not reached.
     #[error(transparent)]
     Connections(#[from] ConnectionError),
     /// Its own server was not reached, so nothing was changed.
     #[error(transparent)]
     Unreached(ConnectionError),
-    /// A script failed.
     #[error(transparent)]
     Run(#[from] RunError),
     /// The program is not there.
     #[error("k3s is not on server {server}: {why}")]
-    Binary {
-        /// The server.
-        server: String,
-        /// Why.
-        why: String,
-    },
+    Binary { server: String, why: String },
     /// This version can't follow the one that was there.
     #[error("server {server} has run k3s {from}, and the program is k3s {to}. {misstep}")]
     Version {
-        /// The server.
         server: String,
         /// The version that it has run.
         from: String,
         /// The version of the program.
         to: String,
-        /// Why.
         misstep: Misstep,
     },
     /// Another server runs a version that is too far away.
@@ -59,28 +49,22 @@ pub(super) enum BringUpError {
     /// The token is not the cluster's.
     #[error("{0}.")]
     Token(#[from] Mismatch),
-    /// The decision was no.
     #[error("server {server} {refusal}.")]
     Refused {
         /// The server that is in the way.
         server: String,
-        /// Why.
         refusal: K3sRefusal,
     },
     /// Its data is another server's, or another server has its data.
     #[error("server {server}: {advice}")]
     Copied {
-        /// The server.
         server: String,
         /// The explanation, the repair, and whether that is safe now.
         advice: String,
     },
-    /// Not now.
     #[error("server {server} was not changed: {why}.{}", not_well(.down))]
     NotNow {
-        /// The server.
         server: String,
-        /// Why.
         why: String,
         /// The members that it waits for.
         down: Vec<Down>,
@@ -93,27 +77,19 @@ pub(super) enum BringUpError {
          are to get the same options, apply again. They were not restarted in time", said(.differences)
     )]
     Differs {
-        /// The server.
         server: String,
         /// One that is in.
         other: String,
-        /// In what.
         differences: Vec<Difference>,
         /// Where the first of them is.
         at: Path,
     },
     /// It was not its turn.
     #[error("server {server} was not changed: {source}. Apply again, or raise timeouts")]
-    Turn {
-        /// The server.
-        server: String,
-        /// Why.
-        source: TurnError,
-    },
+    Turn { server: String, source: TurnError },
     /// The service failed, or did not become ready.
     #[error("k3s on server {server} {what}. The last lines of its log:\n{log}")]
     NotReady {
-        /// The server.
         server: String,
         /// How it failed, as the end of a sentence.
         what: String,
@@ -123,11 +99,9 @@ pub(super) enum BringUpError {
     /// The cluster's etcd did not do what was asked.
     #[error("{what} did not succeed for server {server}: {last}")]
     Membership {
-        /// The server.
         server: String,
         /// The operation that was tried.
         what: &'static str,
-        /// The error of the last attempt.
         last: Box<EtcdClientError>,
     },
     /// Some directed pairs are not connected.
@@ -152,7 +126,6 @@ impl BringUpError {
         Warning::MemberNotChanged { server, error }.into()
     }
 
-    /// For the user.
     pub(super) fn diagnostic(&self, server: &str) -> Diagnostic {
         let path = match self {
             Self::Binary { .. } | Self::Version { .. } | Self::Skew { .. } => K3S_SERVER.install().to_path(),

@@ -22,7 +22,6 @@ const PLACE_OF: &str = include_str!("place.sh");
 /// The program that a server is to run.
 #[derive(Clone)]
 pub(super) struct Program {
-    /// Where it is on the server.
     pub path: String,
     /// The version that it reports.
     pub version: String,
@@ -30,14 +29,11 @@ pub(super) struct Program {
     pub sum: Option<String>,
 }
 
-/// The observed state of the server.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Installed {
-    /// The options.
     pub configuration: Option<String>,
     /// The unit and what it starts.
     pub files: (Option<String>, Option<String>),
-    /// The program.
     pub binary: Option<String>,
     /// The version that the requested program reports.
     pub version: Option<String>,
@@ -75,7 +71,6 @@ impl Installed {
         matches!(self.active.as_deref(), Some("active" | "activating" | "reloading"))
     }
 
-    /// Whether nothing of it is there.
     pub(super) fn is_nothing(&self) -> bool {
         self.binary.is_none() && self.configuration.is_none()
     }
@@ -298,7 +293,6 @@ pub(super) fn version_text(text: &str) -> String {
 pub(super) enum Permit {
     /// None: it has data, or needs none.
     None,
-    /// To found the cluster.
     Found,
     /// To join through this address.
     Join(String),

@@ -41,7 +41,6 @@ use crate::topology::{Topology, Translation};
 
 const QUESTION: Duration = Duration::from_secs(5);
 
-/// A server that is to leave.
 pub(super) struct Leave<'a> {
     connections: &'a Connections,
     server: &'a K3sServerModel,

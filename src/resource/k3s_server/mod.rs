@@ -66,7 +66,6 @@ const READ: Duration = Duration::from_secs(20);
 /// How long a refresh waits for an answer of etcd's.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// The block.
 pub struct K3sServerResource {
     connections: Arc<Connections>,
 }

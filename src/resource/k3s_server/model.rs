@@ -17,12 +17,10 @@ pub use crate::shared::schema::k3s::{Install, K3sServerModel};
 use crate::topology::{Server, ServerName, Topology, Translation};
 
 impl K3sServerModel {
-    /// Whether k3s runs etcd.
     pub fn has_etcd(&self) -> bool {
         self.cluster.datastore.is_none()
     }
 
-    /// Whether it runs pods.
     pub fn has_agent(&self) -> bool {
         let off = self.config.as_ref().and_then(|config| config.get("disable-agent"));
         off.is_none_or(|off| off != "true")
@@ -176,9 +174,7 @@ pub fn configuration(
     Some(text)
 }
 
-/// Where the token is.
 pub const TOKEN: &str = "/etc/rancher/k3s/etcd-k3s.token";
-/// Where the options are.
 pub const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml";
 
 /// The shared options in a configuration file.
@@ -240,7 +236,6 @@ fn yaml(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// The schema.
 pub fn schema() -> Schema {
     Schema {
         version: 0,

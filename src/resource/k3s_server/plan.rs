@@ -6,7 +6,6 @@ use crate::plugin::value::Value;
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::k3s::K3S_SERVER;
 
-/// Refines a plan.
 pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     ServiceState::Running.set(&mut planned);

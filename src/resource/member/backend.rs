@@ -37,7 +37,6 @@ pub(super) struct Sight {
     plan: Plan,
 }
 
-/// A member whose server was reached.
 struct Reached<'a, 'b> {
     member: &'a BringUp<'b>,
     host: &'a Host,

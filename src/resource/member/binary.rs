@@ -18,69 +18,46 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::schema::member::{BINARY, MEMBER};
 
-/// Why the binaries are not there.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BinaryError {
     /// The path on the server can't be used.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// A script failed.
     #[error(transparent)]
     Run(#[from] RunError),
-    /// An upload failed.
     #[error(transparent)]
     Upload(#[from] UploadError),
-    /// A local file can't be read.
     #[error("{path} can't be read: {source}")]
-    Local {
-        /// The file.
-        path: String,
-        /// Why.
-        source: std::io::Error,
-    },
+    Local { path: String, source: std::io::Error },
     /// The checksum is none.
     #[error(transparent)]
     Release(#[from] ReleaseError),
     /// etcd is not built for the server's processor.
     #[error("server {server} has a processor that etcd is not built for: {machine}")]
     Arch {
-        /// The server.
         server: String,
         /// The output of `uname -m`.
         machine: String,
     },
     /// There is no etcd at the path on the server.
     #[error("server {server} has no etcd at {path}: binary.host_path has to be a file etcd, or a folder with it")]
-    NotThere {
-        /// The server.
-        server: String,
-        /// The path.
-        path: String,
-    },
-    /// It is another version.
+    NotThere { server: String, path: String },
     #[error("the binary at {path} on server {server} is etcd {found}, and version is {wanted}")]
     OtherVersion {
-        /// The server.
         server: String,
-        /// The path.
         path: String,
         /// The version that it reports; empty if it reports none.
         found: String,
-        /// The desired version.
         wanted: Version,
     },
-    /// It is another program.
     #[error(
         "{path} has the SHA-256 sum {found}, and binary.sha256 is {wanted}. Nothing was changed on server {server}"
     )]
     OtherSum {
-        /// The server.
         server: String,
         /// The program, here or on the server.
         path: String,
-        /// The actual checksum.
         found: String,
-        /// The expected checksum.
         wanted: String,
     },
     /// Nothing says what the archive is to be.
@@ -89,11 +66,8 @@ pub(crate) enum BinaryError {
          archive. Nothing was changed on this server"
     )]
     NoSum {
-        /// The server.
         server: String,
-        /// The version.
         version: Version,
-        /// The processor.
         arch: Arch,
     },
     /// It takes another program to run.
@@ -102,7 +76,6 @@ pub(crate) enum BinaryError {
          changed on this server"
     )]
     IsScript {
-        /// The server.
         server: String,
         /// Where the binaries are to be.
         path: String,
@@ -113,13 +86,9 @@ pub(crate) enum BinaryError {
          Its file system must not be mounted with noexec (`findmnt -T {path}`). Correct that, or use another place (`binary`), and apply again"
     )]
     NotRun {
-        /// The server.
         server: String,
-        /// The user.
         user: String,
-        /// The program.
         path: String,
-        /// The operating system's error.
         why: String,
     },
     /// Others can change it.
@@ -128,7 +97,6 @@ pub(crate) enum BinaryError {
          `chmod go-w`), the folders above it too, or use another place. Nothing was changed on this server"
     )]
     Loose {
-        /// The server.
         server: String,
         /// Where the binaries are to be.
         path: String,

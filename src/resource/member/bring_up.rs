@@ -22,17 +22,11 @@ use crate::topology::Topology;
 
 /// The inputs for bringing a member up.
 pub(super) struct BringUp<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
-    /// The member.
     pub member: &'a MemberModel,
-    /// Its cluster's topology.
     pub topology: &'a Topology,
-    /// Where its files are.
     pub layout: &'a Layout,
-    /// The version that is wanted.
     pub version: &'a Version,
-    /// The private keys of the authorities.
     pub keys: &'a Keys,
     /// Whether to see that every directed pair is connected.
     pub verify: bool,

@@ -26,21 +26,15 @@ const STARTING: Duration = Duration::from_secs(5);
 
 /// The outcome of waiting for a process that did not answer at first.
 pub(super) enum Settled {
-    /// It answers.
     Answers(Box<(Api, Status)>),
     /// It has ended, and systemd starts another one.
     Ended,
-    /// It does not answer.
     Silent,
 }
 
-/// The member to check for warnings.
 pub(super) struct Complaints<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
-    /// The member.
     pub decoded: &'a Decoded,
-    /// The client for the members.
     pub etcd_client: &'a EtcdClient<'a>,
 }
 
@@ -55,7 +49,6 @@ impl Complaints<'_> {
         self.of_cluster().quorum().await.into_iter().collect()
     }
 
-    /// Of a member that answers.
     pub(super) async fn of_status(&self, api: &Api, status: &Status) -> Diagnostics {
         self.of_cluster().of_status(api, status).await
     }

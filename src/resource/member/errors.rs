@@ -15,22 +15,17 @@ use crate::shared::members::turn::TurnError;
 use crate::shared::servers::connections::ConnectionError;
 use crate::topology::ViewError;
 
-/// Why a member is not up.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BringUpError {
-    /// Its server was not reached.
     #[error(transparent)]
     Connections(#[from] ConnectionError),
-    /// A script failed.
     #[error(transparent)]
     Run(#[from] RunError),
-    /// The binaries are not there.
     #[error(transparent)]
     Binary(#[from] BinaryError),
     /// It can't be said what is to be there.
     #[error(transparent)]
     Wanted(#[from] WantedError),
-    /// A path can't be used.
     #[error(transparent)]
     Path(#[from] PathError),
     /// The server is not part of the cluster.
@@ -46,12 +41,9 @@ pub(crate) enum BringUpError {
         if .files.is_empty() { String::new() } else { format!(" in {}", .files.join(", ")) }
     )]
     StillDiffers { server: String, files: Vec<String> },
-    /// The decision was no.
     #[error("server {server}: {refusal}.{}", not_well(.down))]
     Refused {
-        /// Its server.
         server: String,
-        /// Why.
         refusal: MemberRefusal,
         /// The members that take no part, where the refusal hangs on them.
         down: Vec<Down>,
@@ -59,7 +51,6 @@ pub(crate) enum BringUpError {
     /// Its data is not its own.
     #[error("server {server}: {advice}")]
     Copied {
-        /// Its server.
         server: String,
         /// The explanation, the repair, and whether that is safe now.
         advice: String,
@@ -70,9 +61,7 @@ pub(crate) enum BringUpError {
          started. The member and its configuration are as before. Change the option in `config` that this names, and apply again"
     )]
     Configuration {
-        /// Its server.
         server: String,
-        /// The version of etcd.
         version: String,
         /// The cause that it reports.
         cause: String,
@@ -80,7 +69,6 @@ pub(crate) enum BringUpError {
     /// The same was said of another member of the cluster a moment ago.
     #[error("the member of {server} was not changed, for the same reason as that of {first}: see the error of {first}")]
     AsAnother {
-        /// Its server.
         server: String,
         /// The server of which it was said.
         first: String,
@@ -88,23 +76,18 @@ pub(crate) enum BringUpError {
     /// The service failed while it was waited for.
     #[error("the member's service on server {server} failed. The last lines of its log:\n{log}")]
     Failed {
-        /// Its server.
         server: String,
         /// From the journal.
         log: String,
     },
-    /// No answer in time.
     #[error(
         "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last}\n\
          The last lines of its log:\n{log}",
         humantime::format_duration(Duration::from_secs(.waited.as_secs()))
     )]
     NoHealth {
-        /// Its server.
         server: String,
-        /// How long it was waited for.
         waited: Duration,
-        /// The error of the last attempt.
         last: Box<EtcdClientError>,
         /// From the journal.
         log: String,
@@ -112,28 +95,20 @@ pub(crate) enum BringUpError {
     /// The member list can't be changed.
     #[error("{what} did not succeed for the member of server {server}: {last}")]
     Membership {
-        /// Its server.
         server: String,
         /// The operation that was tried.
         what: &'static str,
-        /// The error of the last attempt.
         last: Box<EtcdClientError>,
     },
     /// It was not its turn.
     #[error("the member of server {server} was not changed: {source}. Apply again, or raise timeouts")]
-    Turn {
-        /// Its server.
-        server: String,
-        /// Why.
-        source: TurnError,
-    },
+    Turn { server: String, source: TurnError },
     /// Another member did not come back from its restart.
     #[error(
         "the member of server {server} was not restarted. That of {failed} came first, and was not restarted, or is not healthy since. Members \
          restart one at a time. See the error of {failed}, and apply again"
     )]
     Halted {
-        /// Its server.
         server: String,
         /// The server of the member that failed.
         failed: String,
@@ -144,19 +119,14 @@ pub(crate) enum BringUpError {
          A member may be slow, or another run may change the list. If Terraform does not reach a server, mend that first. Then apply again. \
          If a plan says that the cluster is split, follow its advice"
     )]
-    InDoubt {
-        /// Its server.
-        server: String,
-    },
+    InDoubt { server: String },
     /// The snapshot that it is to start with is of a newer etcd.
     #[error(
         "the member of server {server} is to start with a snapshot of etcd 3.{needs}, which etcd {version} can't read. Use etcd 3.{needs} or \
          later. Nothing was changed on this server"
     )]
     OldForSnapshot {
-        /// Its server.
         server: String,
-        /// The version that is wanted.
         version: String,
         /// The minor version that it takes.
         needs: u64,
@@ -166,35 +136,18 @@ pub(crate) enum BringUpError {
         "the member can't be taken over from {service} on server {server}: {why}. Nothing was changed on this server"
     )]
     Adoption {
-        /// Its server.
         server: String,
-        /// The service.
         service: String,
-        /// Why.
         why: String,
     },
     /// Others can't dial it by its name.
     #[error(
         "the member of server {server} was taken over, and its peer URL stays {url} for now: {why}. Correct that, and apply again"
     )]
-    Rename {
-        /// Its server.
-        server: String,
-        /// The peer URL that it has.
-        url: String,
-        /// Why.
-        why: String,
-    },
+    Rename { server: String, url: String, why: String },
     /// Something on the server is in the way of snapshots by a timer.
     #[error("server {server} can't take snapshots by itself: {why}. Nothing was changed on this server")]
-    Scheduled {
-        /// Its server.
-        server: String,
-        /// The attribute that it is about.
-        at: Path,
-        /// The reason.
-        why: String,
-    },
+    Scheduled { server: String, at: Path, why: String },
     /// No certificate to talk to the members with.
     #[error(transparent)]
     EtcdClient(Box<EtcdClientError>),
@@ -203,10 +156,7 @@ pub(crate) enum BringUpError {
     Links(Vec<String>),
     /// Terraform asked to stop. `runs`: the member's process has been started.
     #[error("stopped on request. The next apply continues from here")]
-    Stopped {
-        /// Whether the process has been started.
-        runs: bool,
-    },
+    Stopped { runs: bool },
 }
 
 impl BringUpError {

@@ -10,11 +10,8 @@ use crate::host::{FileSpec, Script};
 /// A file that is to be on the server, owned by root and readable by the member.
 #[derive(Clone)]
 pub struct WantedFile {
-    /// Absolute path.
     pub path: String,
-    /// Permission bits.
     pub mode: u32,
-    /// The bytes of the file.
     pub contents: Vec<u8>,
 }
 
@@ -26,7 +23,6 @@ impl WantedFile {
             .is_some_and(|sum| *sum == sha256(&self.contents))
     }
 
-    /// How the server's file differs.
     pub fn difference(&self, seen: &Seen) -> Option<Kind> {
         let kind = if seen.files.contains_key(&self.path) {
             Kind::Differs

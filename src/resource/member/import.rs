@@ -17,14 +17,12 @@ use crate::shared::import::{FoundMember, find, given, refused, response};
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::schema::member::{BINARY, MEMBER};
 
-/// The attributes of a member's identity.
 pub(super) fn identity() -> Vec<Attribute> {
     let mut identity = given::on_server_identity();
     identity.push(IDENTITY.adopted_from().attribute());
     identity
 }
 
-/// The identity of a state.
 pub(super) fn identity_of(state: &Value) -> Value {
     let mut identity = given::on_server_identity_of(state);
     identity.set(IDENTITY.adopted_from(), Value::Null);

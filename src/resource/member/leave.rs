@@ -45,19 +45,14 @@ use crate::topology::Topology;
 
 const QUESTION: Duration = Duration::from_secs(5);
 
-/// A member that is to leave.
 pub(super) struct Leave<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
-    /// The member.
     pub member: &'a MemberModel,
     /// Its cluster's topology, as its state has it.
     pub topology: &'a Topology,
-    /// Where its files are.
     pub layout: &'a Layout,
     /// Whether another one is to come in its place.
     pub fate: Fate,
-    /// The plan for the cluster.
     pub plan: ClusterPlan,
     /// The object of Terraform's that is deleted.
     pub object: Option<Incarnation>,

@@ -47,7 +47,6 @@ impl BringUp<'_> {
             .await
     }
 
-    /// Gives a member other peer URLs.
     pub(super) async fn update_urls(
         &self,
         what: &'static str,

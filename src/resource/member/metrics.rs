@@ -9,7 +9,6 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::schema::member::{Listen, MEMBER, METRICS, MetricsModel, SCRAPE_TARGET};
 use crate::topology::{LINK_PORT, Server, Topology};
 
-/// etcd's name for it.
 pub(super) const OPTION: &str = "listen-metrics-urls";
 attributes! {
     /// The keys of `scrape_target.labels`.
@@ -21,7 +20,6 @@ attributes! {
 }
 
 impl MetricsModel {
-    /// Where the member listens.
     pub fn address(self, server: &Server) -> SocketAddr {
         match self.listen {
             Listen::Loopback => (server.loopback(), self.port).into(),
@@ -34,7 +32,6 @@ fn wrong<T>(name: Field<T>, text: impl Into<String>) -> Diagnostic {
     Diagnostic::error("Invalid metrics", text).at(MEMBER.metrics().to_path().join(name))
 }
 
-/// Checks what the configuration alone tells.
 pub(super) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     let metrics = config.get(MEMBER.metrics());
 

@@ -83,7 +83,6 @@ const READ: Duration = Duration::from_secs(20);
 /// How long a refresh waits for an answer of etcd's.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// The block.
 pub struct MemberResource {
     connections: Arc<Connections>,
 }
@@ -257,7 +256,6 @@ fn unreached(
     }
 }
 
-/// Reads a plan or state.
 fn decoded(block: &Value) -> Result<Decoded, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let unreadable = |what: String| Diagnostics::from(Diagnostic::error("The member can't be read", what));

@@ -30,7 +30,6 @@ impl MemberModel {
         survey_as(etcd_client, &self.server, self.id(), topology).await
     }
 
-    /// Its server.
     pub fn server(&self) -> Option<&ServerModel> {
         self.cluster.servers.get(&self.server)
     }
@@ -41,7 +40,6 @@ impl MemberModel {
         u64::from_str_radix(self.member_id.as_deref()?, 16).ok()
     }
 
-    /// Its data directory.
     pub fn data_dir(&self) -> String {
         self.data_dir
             .clone()
@@ -53,12 +51,10 @@ impl MemberModel {
         self.renew_before.as_deref().and_then(window).unwrap_or(RENEW_BEFORE)
     }
 
-    /// Whether it founds the cluster.
     pub fn is_founder(&self) -> bool {
         self.founders().contains(&self.server)
     }
 
-    /// The servers that found the cluster.
     pub fn founders(&self) -> BTreeSet<String> {
         self.cluster.founders()
     }
@@ -94,7 +90,6 @@ pub fn default_data_dir(cluster: &str) -> String {
     format!("/var/lib/etcd/{cluster}")
 }
 
-/// The schema.
 pub fn schema() -> Schema {
     Schema {
         version: 0,
@@ -103,7 +98,6 @@ pub fn schema() -> Schema {
     }
 }
 
-/// Checks what the configuration alone tells.
 pub fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let version = match config.known(MEMBER.version()).map(Version::parse) {

@@ -24,7 +24,6 @@ pub(super) struct Moved {
 }
 
 impl Moved {
-    /// Whether there is anything to dial.
     pub(super) fn is_nothing(&self) -> bool {
         self.peers.is_empty() && !self.itself
     }

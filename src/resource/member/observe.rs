@@ -23,10 +23,8 @@ use crate::shared::servers::ports;
 /// After several restarts, a process may end once more until it is so many seconds old.
 const YOUNG: f64 = 60.0;
 
-/// The observed state of the server.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// The token of the founding permit.
     pub permit: Option<String>,
     /// The peer URLs that it was issued for, in the form of `initial-cluster`.
     pub permit_peers: Option<String>,
@@ -38,9 +36,7 @@ pub struct Seen {
     pub token: Option<String>,
     /// The object of Terraform's that it belongs to.
     pub object: Option<Incarnation>,
-    /// The data directory.
     pub data: Data,
-    /// The service.
     pub service: Service,
     /// Whether its process ends again and again.
     pub ends_again: bool,
@@ -52,7 +48,6 @@ pub struct Seen {
     pub restart_pending: bool,
     /// `net.ipv4.tcp_retries2`, where an apply has set it.
     pub tcp_retries2: Option<i64>,
-    /// The state of its scheduled snapshots.
     pub scheduled: SeenScheduled,
     /// Whether it was to be taken over from its former service, and that has not come to its end yet.
     pub adopting: bool,
@@ -98,7 +93,6 @@ pub struct Seen {
     pub closed: Option<String>,
     /// Whether the binary is a script.
     pub script: bool,
-    /// The configuration file.
     pub configuration: Option<String>,
     /// Certificates in PEM, by file name without ending.
     pub certificates: BTreeMap<String, String>,
@@ -126,7 +120,6 @@ impl Process {
 /// The service that ran the member before this provider did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForeignService {
-    /// Whether it has a process.
     pub runs: bool,
 }
 
@@ -253,7 +246,6 @@ pub struct SeenScheduled {
     pub active: bool,
     /// Whether it starts at boot.
     pub enabled: bool,
-    /// Whether the folder is there.
     pub directory: bool,
     /// An obstacle on this server: its attribute, and the reason.
     pub wrong: Option<(Path, String)>,

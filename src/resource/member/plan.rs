@@ -28,7 +28,6 @@ use crate::shared::schema::member::{BINARY, CERTIFICATES, MEMBER};
 use crate::shared::schema::server::SERVER;
 use crate::topology::{ClusterName, ServerName, Topology};
 
-/// Refines the plan of a member.
 pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     let cluster_name = planned.known(MEMBER.cluster().name()).map(str::to_owned);

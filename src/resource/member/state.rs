@@ -15,13 +15,11 @@ use crate::plugin::value::Value;
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::member::{CERTIFICATES, MEMBER};
 
-/// A member that is up.
 pub(super) struct Up {
     /// Its ID, as far as it can be known.
     pub member_id: Option<MemberId>,
     /// The ID of its cluster, as far as it can be known.
     pub cluster_id: Option<ClusterId>,
-    /// Its configuration file.
     pub configuration: String,
     /// The SHA-256 of its program.
     pub binary_sum: Option<String>,
@@ -29,15 +27,12 @@ pub(super) struct Up {
     pub arch: Option<Arch>,
     /// Its certificates in PEM, by file.
     pub certificates: BTreeMap<String, String>,
-    /// When its certificates end.
     pub expiry: BTreeMap<&'static str, OffsetDateTime>,
-    /// The result of its verification.
     pub verified: Verified,
     /// Messages about the moved peers that it could not connect to again.
     pub left: Vec<String>,
 }
 
-/// The state after an apply.
 pub(super) fn state_of(planned: Value, up: &Up) -> Value {
     let mut state = planned;
     for (name, id) in [

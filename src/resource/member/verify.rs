@@ -32,7 +32,6 @@ const HEALTH: Duration = Duration::from_secs(5);
 /// How long a server may take to say whether its founder has started: ten seconds of it to wait for that. One that is cut off says nothing.
 const STARTS: Duration = Duration::from_secs(15);
 
-/// The result of a successful verification.
 #[derive(Default)]
 pub(super) struct Verified {
     /// Listed members whose connections were not verified, as they did not answer before either.

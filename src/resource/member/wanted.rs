@@ -163,7 +163,6 @@ fn client_listeners(server: &Server, tls: bool) -> Vec<IpAddr> {
 /// The certificate files of a member: those that are good stay, the others are issued.
 #[derive(Default)]
 pub struct Certificates {
-    /// Files to write.
     pub files: Vec<WantedFile>,
     /// When each of them ends.
     pub expiry: BTreeMap<&'static str, OffsetDateTime>,
@@ -276,7 +275,6 @@ fn authority_files(authorities: &Authorities) -> [(&'static str, &str); 2] {
     ]
 }
 
-/// One of a member's certificates.
 struct WantedLeaf {
     /// Its name in `certificate_expiry`.
     kind: Field<String>,

@@ -27,7 +27,6 @@ use crate::shared::servers::connections::Connections;
 
 const KIND: &str = "role";
 
-/// The block.
 pub struct RoleResource {
     connections: Arc<Connections>,
 }

@@ -8,7 +8,6 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::import::{given, refused};
 use crate::shared::schema::server::SERVER;
 
-/// The attributes of a server's identity.
 pub(super) fn identity() -> Vec<Attribute> {
     vec![
         SERVER.name().input("Its name.").required(),

@@ -64,7 +64,6 @@ attributes! {
     }
 }
 
-/// The block.
 pub struct ServerResource {
     connections: Arc<Connections>,
 }
@@ -277,7 +276,6 @@ fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
     Diagnostic::error(format!("Server {} can't be reached", server.name), error_chain(error)).at(path)
 }
 
-/// An error with all its causes.
 fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

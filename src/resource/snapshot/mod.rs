@@ -28,7 +28,6 @@ use warnings::Warning;
 /// How long a snapshot may take.
 const TAKE: Duration = Duration::from_secs(3600);
 
-/// The block.
 pub struct SnapshotResource {
     connections: Arc<Connections>,
 }

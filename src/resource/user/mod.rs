@@ -27,7 +27,6 @@ use crate::shared::servers::connections::Connections;
 
 const KIND: &str = "user";
 
-/// The block.
 pub struct UserResource {
     connections: Arc<Connections>,
 }

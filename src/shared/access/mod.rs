@@ -47,13 +47,10 @@ pub enum AccessError {
          [etcd_member.<name>]"
     )]
     Nobody(String),
-    /// The change is refused.
     #[error(transparent)]
     Refused(#[from] AccessRefusal),
-    /// etcd refused.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// Terraform asked to stop.
     #[error("stopped on request; apply again")]
     Stopped,
 }

@@ -12,7 +12,6 @@ use crate::shared::model::keys::Keys;
 use crate::shared::schema::certificate::CERTIFICATE;
 use crate::shared::servers::connections::Connections;
 
-/// An issued certificate with its key.
 pub struct Issued {
     certificate: String,
     private_key: PrivateKeyPem,

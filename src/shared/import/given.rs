@@ -16,7 +16,6 @@ use crate::shared::schema::server::{SERVER, arguments};
 /// The cluster and the member that the user wants to import.
 #[derive(Debug)]
 pub struct Given {
-    /// The cluster's name.
     pub cluster: String,
     /// The server of the member; empty for the cluster itself.
     pub server: String,

@@ -34,7 +34,6 @@ const READ: Duration = Duration::from_secs(20);
 pub(crate) struct Found {
     /// The attributes that `etcd_cluster` has and `etcd_member.cluster` takes from it.
     pub cluster: Value,
-    /// The member of each server.
     pub members: BTreeMap<String, FoundMember>,
 }
 
@@ -46,7 +45,6 @@ pub(crate) struct FoundMember {
     token: Option<String>,
     /// The object of Terraform's that it belongs to.
     pub object: Option<Incarnation>,
-    /// The standing configuration.
     pub configuration: Option<String>,
     founding: Option<String>,
     authorities: BTreeMap<&'static str, String>,
@@ -56,7 +54,6 @@ pub(crate) struct FoundMember {
     pub version: Option<String>,
     /// Where its data is to be, of a member that was made by other means; and the rest, which its configuration does not tell then.
     pub data_dir: Option<String>,
-    /// Its further options.
     pub config: BTreeMap<String, String>,
     /// etcd's IDs, in hexadecimal.
     pub member_id: Option<String>,
@@ -69,7 +66,6 @@ pub(crate) struct FoundMember {
     /// The names in the member's old certificate for clients that the new one will lack.
     pub lost_names: Vec<String>,
     adopted_from: Option<String>,
-    /// The member's `snapshots`.
     pub snapshots: Value,
 }
 

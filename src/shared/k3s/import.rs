@@ -24,7 +24,6 @@ use crate::topology::Pool;
 pub struct Found {
     /// The attributes that `etcd_k3s_cluster` has and `etcd_k3s_server.cluster` takes from it.
     pub cluster: Value,
-    /// The k3s of each server.
     pub servers: BTreeMap<String, FoundServer>,
 }
 

@@ -7,7 +7,6 @@ pub mod observe;
 pub mod peers;
 pub mod unit;
 
-/// Where k3s keeps its data.
 pub const DATA: &str = "/var/lib/rancher/k3s";
 /// Where k3s listens for other servers, agents and `kubectl`.
 pub const API_PORT: u16 = 6443;

@@ -13,7 +13,6 @@ use crate::shared::servers::each::Each;
 use crate::shared::servers::whereabouts;
 use crate::topology::{ClusterName, translation};
 
-/// The observed state of one server.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     /// For the decisions.
@@ -34,11 +33,9 @@ pub struct Observation {
     pub stopped: Vec<String>,
     /// Whether its keys for links are to be replaced.
     pub keys_due: bool,
-    /// The machine that answered.
     pub machine: Machine,
 }
 
-/// The script that observes.
 pub fn script(cluster: &K3sClusterModel) -> Script {
     let table = ClusterName::parse(&cluster.name).map(|name| translation::table_name(&name));
     Script::new("observing the server")

@@ -12,7 +12,6 @@ use crate::topology::{Server, ServerName};
 /// The folder with the keys and the settings of links.
 pub(super) const FOLDER: &str = "/etc/etcd-links";
 
-/// The keys of one server.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     /// The one in use, and the next one while it is replaced.

@@ -22,24 +22,19 @@ use crate::shared::warnings::Warning;
 
 const QUESTION: Duration = Duration::from_secs(5);
 
-/// The cluster to check for warnings.
 pub struct ClusterComplaints<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
     /// The cluster, as those see it that talk to etcd.
     pub cluster: &'a ClusterModel,
     /// Its name, as its user wrote it.
     pub name: &'a str,
-    /// The client for the members.
     pub etcd_client: &'a EtcdClient<'a>,
     /// The service that runs the member on each server.
     pub unit: String,
-    /// The program that runs the members.
     pub kind: Kind,
 }
 
 impl ClusterComplaints<'_> {
-    /// How the members are.
     pub async fn standing(&self) -> Standing {
         who_is_down(Some(self.etcd_client), self.connections, self.cluster, &self.unit).await
     }

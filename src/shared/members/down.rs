@@ -19,9 +19,7 @@ const QUESTION: Duration = Duration::from_secs(5);
 /// A member that takes no part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Down {
-    /// Its server.
     pub server: String,
-    /// Why.
     pub why: Why,
 }
 
@@ -148,7 +146,6 @@ enum Part {
     Yes(String, Box<Api>, u64),
     /// It runs, and could not be asked.
     Runs,
-    /// It does not.
     No(Down),
 }
 

@@ -24,10 +24,8 @@ const EARLY: Duration = Duration::from_secs(30);
 /// From one dial to the next where nothing listens yet.
 const REDIAL: Duration = Duration::from_millis(50);
 
-/// Why a member did not answer.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdClientError {
-    /// Its server was not reached.
     #[error(transparent)]
     Connections(#[from] ConnectionError),
     /// It did not answer, or refused.
@@ -42,9 +40,7 @@ pub enum EtcdClientError {
 /// is the member's own, which works only without access control.
 #[derive(Clone, Debug)]
 pub struct Lent {
-    /// The certificate in PEM.
     pub certificate: String,
-    /// Its key.
     pub key: Secret,
 }
 

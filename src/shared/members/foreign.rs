@@ -19,9 +19,7 @@ pub struct Sight {
     pub token: Option<String>,
     /// Whether there is a service of that name.
     pub loaded: bool,
-    /// The process that runs.
     pub process: Option<String>,
-    /// The executable that runs.
     pub executable: Option<String>,
     /// The version that this says it is; empty where it is no etcd.
     pub version: String,

@@ -24,7 +24,6 @@ use crate::shared::warnings::Warning;
 
 const REACH: Duration = Duration::from_secs(15);
 
-/// Why a step failed.
 #[derive(Debug)]
 pub enum StepError {
     /// The server can't be asked for.
@@ -37,7 +36,6 @@ pub enum StepError {
     Unlisted(Unlisted),
     /// The cluster does not say to which object the member belongs.
     Owner(ApiError),
-    /// A script failed.
     Run(RunError),
 }
 

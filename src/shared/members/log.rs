@@ -3,7 +3,6 @@
 use crate::host::{Host, Script};
 use crate::membership::damage::Damage;
 
-/// The findings from the log.
 pub(crate) struct Found {
     /// The lines that say most.
     pub lines: String,

@@ -32,13 +32,10 @@ pub type Lost = BTreeMap<String, Vec<Endpoint>>;
 
 /// The servers of a cluster, and whose connections are looked at there.
 pub struct StaleConnections<'a> {
-    /// The connections to them.
     pub connections: &'a Connections,
-    /// The servers.
     pub servers: &'a BTreeMap<String, ServerModel>,
     /// The unit that runs etcd.
     pub unit: &'a str,
-    /// The ports for peers.
     pub ports: &'a BTreeSet<u16>,
 }
 

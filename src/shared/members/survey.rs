@@ -19,17 +19,14 @@ use crate::topology::Topology;
 /// How long a member or its server may take to answer.
 pub const QUESTION: Duration = Duration::from_secs(5);
 
-/// The members' answers.
 pub struct Survey {
     /// One that answers, not this member's own if another one does.
     pub api: Api,
-    /// The member list.
     pub members: Vec<Member>,
     /// The names of the servers by the IDs of their members.
     pub names: BTreeMap<u64, String>,
     /// The same for the decisions.
     pub list: MemberList,
-    /// The ID of the leader.
     pub leader: u64,
     /// The leader, if it answers.
     pub leading: Option<Api>,
@@ -231,7 +228,6 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// How often all are asked if no list has a majority.
 const TRIES: usize = 3;
 
-/// The answer of one voter.
 #[derive(Debug)]
 struct Answer {
     leader: u64,

@@ -38,7 +38,6 @@ impl ClusterModel {
         named.unwrap_or_else(|| self.servers.keys().cloned().collect())
     }
 
-    /// Whether connections are secured.
     pub fn tls_enabled(&self) -> bool {
         self.tls.as_ref().and_then(|tls| tls.enabled).unwrap_or(true)
     }

@@ -14,7 +14,6 @@ use crate::topology::links::K3S_LINK_PORT;
 use crate::topology::translation::{ETCD_PORTS, WIREGUARD_PORT};
 use crate::topology::{Address, LINK_PORT};
 
-/// SSH's own port.
 const SSH_PORT: i64 = 22;
 /// The kubelet's port, and that of flannel's WireGuard. Source: <https://docs.k3s.io/installation/requirements>.
 const KUBELET_PORT: i64 = 10250;
@@ -27,7 +26,6 @@ pub(crate) struct Service {
     port: Port,
 }
 
-/// Where it listens.
 enum Port {
     /// The same port on every server.
     Fixed(i64),

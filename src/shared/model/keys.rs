@@ -8,7 +8,6 @@ use crate::host::Secret;
 use crate::shared::schema::member::MEMBER;
 use time::Duration;
 
-/// Why an authority issues no certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// Its key or its certificate is wrong.
@@ -25,9 +24,7 @@ pub enum KeyError {
 /// The private keys of the authorities, as far as they are known.
 #[derive(Clone, Default)]
 pub struct Keys {
-    /// Of the authority for peers.
     pub peer: Option<PrivateKeyPem>,
-    /// Of the authority for clients.
     pub client: Option<PrivateKeyPem>,
 }
 

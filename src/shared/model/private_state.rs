@@ -141,12 +141,10 @@ impl PrivateState {
         serde_json::to_vec(&written).unwrap_or_default()
     }
 
-    /// Whether the note is there.
     pub fn has(&self, note: Note) -> bool {
         self.notes.contains(&note)
     }
 
-    /// The same with this note.
     pub fn with(mut self, note: Note) -> Self {
         self.notes.insert(note);
         self
@@ -157,7 +155,6 @@ impl PrivateState {
         if add { self.with(note) } else { self }
     }
 
-    /// The same without this note.
     pub fn without(mut self, note: Note) -> Self {
         self.notes.remove(&note);
         self
@@ -180,7 +177,6 @@ impl PrivateState {
     }
 }
 
-/// The private state of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterPrivateState {
@@ -190,7 +186,6 @@ pub struct ClusterPrivateState {
 }
 
 impl ClusterPrivateState {
-    /// With these servers.
     pub fn of(unwritten: BTreeSet<String>) -> Self {
         Self {
             version: VERSION,

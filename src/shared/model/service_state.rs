@@ -3,16 +3,12 @@
 use crate::plugin::value::Value;
 use crate::shared::schema::member::MEMBER;
 
-/// The state of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceState {
-    /// It runs.
     Running,
     /// systemd starts it.
     Starting,
-    /// It does not run.
     Stopped,
-    /// It has ended with an error.
     Failed,
     /// It ends again and again.
     Restarting,

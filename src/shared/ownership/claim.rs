@@ -21,7 +21,6 @@ const READ: Duration = Duration::from_secs(20);
 /// The object that is to have it.
 pub struct Claim {
     object: Incarnation,
-    /// It is being created.
     creates: bool,
     /// Written down also if nothing says to which object it belongs.
     always: bool,
@@ -43,7 +42,6 @@ impl Claim {
         })
     }
 
-    /// The object.
     pub fn object(&self) -> &Incarnation {
         &self.object
     }
@@ -118,9 +116,7 @@ async fn write(host: &Host, folder: &str, object: &Incarnation) -> Result<(), Ru
 
 /// Which object a member belongs to, as its cluster knows it. The server of a member says it too, unless it is down.
 pub struct InCluster<'a> {
-    /// The name of its cluster.
     pub cluster: &'a str,
-    /// Its server.
     pub server: &'a str,
 }
 
@@ -133,7 +129,6 @@ impl InCluster<'_> {
         )
     }
 
-    /// Writes it down.
     pub async fn tell(&self, api: &Api, id: u64, object: &Incarnation) {
         // An election may be under way.
         for _ in 0..3 {
@@ -180,7 +175,6 @@ impl InCluster<'_> {
 pub struct OnServer<'a> {
     /// Its key in this process.
     pub thing: String,
-    /// Its server.
     pub server: &'a ServerModel,
     /// The folder with its configuration.
     pub folder: &'a str,

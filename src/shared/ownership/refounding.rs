@@ -26,7 +26,6 @@ pub fn done(kind: Kind, block: &Value) {
     elsewhere(kind, Event::Done, &planned(block));
 }
 
-/// A kind of cluster.
 #[derive(Clone, Copy)]
 pub struct Kind {
     /// The block of the cluster.
@@ -37,13 +36,11 @@ pub struct Kind {
     pub token: Field<String>,
 }
 
-/// Clusters of etcd.
 pub const ETCD: Kind = Kind {
     cluster: "etcd_cluster",
     member: "etcd_member",
     token: CLUSTER.token(),
 };
-/// Clusters of k3s.
 pub const K3S: Kind = Kind {
     cluster: "etcd_k3s_cluster",
     member: "etcd_k3s_server",

@@ -38,7 +38,6 @@ pub fn resource_attributes() -> Vec<Attribute> {
     CERTIFICATE.attributes_without(&[CERTIFICATE.client_ca_private_key().any()])
 }
 
-/// The attributes of the ephemeral resource.
 pub fn ephemeral_attributes() -> Vec<Attribute> {
     let lifetime = "How long it is valid, such as `2h`, from `1m` to `3650d`. Default: `24h`.";
     vec![

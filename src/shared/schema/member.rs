@@ -193,7 +193,6 @@ attributes! {
 pub enum Listen {
     /// For a collector on the server itself.
     Loopback,
-    /// The server's private address.
     Private,
 }
 

@@ -20,7 +20,6 @@ const QUESTION: Duration = Duration::from_secs(5);
 
 /// A cluster whose members are looked for.
 pub struct Answering<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
     /// The servers as they are to be.
     pub servers: &'a BTreeMap<String, ServerModel>,

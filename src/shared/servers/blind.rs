@@ -17,11 +17,8 @@ use crate::shared::warnings::Warning;
 
 /// A server that a refresh could not observe.
 pub struct Unseen<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
-    /// The server.
     pub name: &'a str,
-    /// How it is reached.
     pub server: Option<&'a ServerModel>,
     /// One sentence that names the missing information.
     pub what: String,
@@ -141,7 +138,6 @@ pub fn refuse(
     })
 }
 
-/// The servers of a cluster's block.
 pub fn servers_of(block: &Value) -> BTreeMap<String, &Value> {
     let servers = block.known(CLUSTER.servers()).into_iter().flatten();
     servers.map(|(name, server)| (name.clone(), server)).collect()

@@ -78,7 +78,6 @@ impl fmt::Debug for AuthorityKeys {
     }
 }
 
-/// Why a server can't be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
     /// The provider has no configuration, or one that is not known yet.
@@ -87,16 +86,13 @@ pub enum ConnectionError {
     /// The SSH configuration is of no use.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// No connection.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// Terraform asked to stop.
     #[error("{Stopped}")]
     Stopped,
 }
 
 impl Connections {
-    /// Takes the provider's configuration.
     pub fn configure(
         &self,
         ssh: SshConfig,
@@ -128,7 +124,6 @@ impl Connections {
         *self.stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
     }
 
-    /// The places for snapshots.
     pub fn stores(&self) -> Stores {
         self.stores.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -317,7 +312,6 @@ impl Connections {
         }
     }
 
-    /// Whether Terraform asked to stop.
     pub fn stopped(&self) -> bool {
         self.configured().is_ok_and(|configured| configured.stop.is_cancelled())
     }

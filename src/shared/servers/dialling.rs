@@ -6,14 +6,10 @@ use std::collections::BTreeMap;
 use crate::host::{Output, Script};
 use crate::topology::{Address, Dialled};
 
-/// A server to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// The name of the server.
     pub name: String,
-    /// Where it is dialled.
     pub address: Address,
-    /// The port that is dialled.
     pub port: u16,
 }
 

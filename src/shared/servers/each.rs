@@ -14,10 +14,8 @@ use std::time::Duration;
 /// Why a step on one server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
-    /// It was not reached.
     #[error(transparent)]
     Connections(#[from] ConnectionError),
-    /// The script failed.
     #[error(transparent)]
     Run(#[from] RunError),
 }

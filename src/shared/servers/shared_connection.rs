@@ -10,7 +10,6 @@ use crate::etcd::api::Api;
 /// Identifies a cluster and its trusted authorities. After an authority is replaced, older certificates no longer work.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClusterKey {
-    /// The cluster's token.
     pub token: String,
     /// The authorities for clients, in PEM. None without TLS.
     pub trusted: Option<String>,
@@ -25,7 +24,6 @@ pub struct SharedConnection {
     pub failed: Option<(Instant, String)>,
 }
 
-/// The shared connections of a process.
 #[derive(Default)]
 pub struct SharedConnections {
     clusters: Mutex<HashMap<ClusterKey, Arc<tokio::sync::Mutex<SharedConnection>>>>,

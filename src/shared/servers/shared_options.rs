@@ -6,7 +6,6 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::membership::k3s::shared::Shared;
 
-/// Of all clusters.
 #[derive(Default)]
 pub struct SharedOptions {
     clusters: Mutex<HashMap<String, BTreeMap<String, Shared>>>,

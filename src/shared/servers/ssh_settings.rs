@@ -63,7 +63,6 @@ pub enum ConfigError {
     KeyFile {
         /// The path, with the home folder put in.
         path: String,
-        /// Why.
         source: std::io::Error,
     },
     /// An attribute or environment variable has a value that it can't have.
@@ -71,25 +70,17 @@ pub enum ConfigError {
     Value {
         /// Attribute or variable.
         name: &'static str,
-        /// The invalid value.
         value: String,
-        /// Why that is wrong.
         problem: &'static str,
     },
     /// OpenSSH's client can't say how it would connect to a machine.
     #[error("ssh.config_file: `ssh -G {host}` failed: {detail}")]
-    OpenSsh {
-        /// The machine's name.
-        host: String,
-        /// The error message of ssh.
-        detail: String,
-    },
+    OpenSsh { host: String, detail: String },
     /// An attribute has a duration that it can't have.
     #[error("ssh.{name}: {problem}")]
     Duration {
         /// The attribute of `ssh`.
         name: Box<Field<String>>,
-        /// Why that is wrong.
         problem: String,
     },
 }

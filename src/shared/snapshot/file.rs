@@ -65,7 +65,6 @@ impl Draft {
         Ok(made)
     }
 
-    /// To write to.
     pub fn writer(&self) -> io::Result<File> {
         self.file.try_clone()
     }

@@ -15,7 +15,6 @@ use crate::shared::schema::snapshot::SNAPSHOT;
 pub use crate::shared::schema::snapshot::SnapshotModel;
 
 impl SnapshotModel {
-    /// Which earlier snapshots stay.
     pub fn retention(&self) -> Retention {
         Retention {
             keep: self.keep,
@@ -23,7 +22,6 @@ impl SnapshotModel {
         }
     }
 
-    /// Where it goes.
     pub fn place(&self) -> Option<Place> {
         match (&self.path, &self.directory) {
             (Some(path), None) => Some(Place::File(path.into())),
@@ -33,7 +31,6 @@ impl SnapshotModel {
     }
 }
 
-/// The schema of the resource.
 pub fn schema() -> Schema {
     Schema {
         version: 0,
@@ -55,7 +52,6 @@ pub const TAKEN: [Field; 8] = [
     SNAPSHOT.taken_at().any(),
 ];
 
-/// Checks where it is to go.
 pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     let (path, directory, keep) = (
         config.get(SNAPSHOT.path()),
@@ -103,7 +99,6 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// Checks what the configuration alone tells.
 pub fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let named = without_mocked_ports(config.get(SNAPSHOT.cluster()));

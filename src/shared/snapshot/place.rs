@@ -1,9 +1,7 @@
 //! The file or the folder that a snapshot goes to.
 
-/// Where snapshots go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// To this file.
     File(String),
     /// Into this folder, each under a name of its own.
     Folder(String),

@@ -16,7 +16,6 @@ use crate::membership::snapshot::Retention;
 /// How far the clock of a snapshot's writer may be ahead. S3 refuses requests beyond that.
 const AHEAD: Duration = Duration::from_secs(15 * 60);
 
-/// A file in a store.
 pub struct Stored {
     /// In bytes.
     pub size: u64,
@@ -27,7 +26,6 @@ pub struct Stored {
 /// A snapshot in a folder.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
-    /// The facts in its name.
     pub name: Name,
     /// Its whole path.
     pub file: String,
@@ -73,7 +71,6 @@ pub trait Store: Send + Sync {
     /// Protects the last snapshot of a resource from the retention of others, or no longer.
     async fn protect(&self, file: &str, protected: bool) -> io::Result<()>;
 
-    /// See [`Self::protect`].
     async fn is_protected(&self, file: &str) -> io::Result<bool>;
 }
 

@@ -33,7 +33,6 @@ pub struct Stores {
 pub struct Fetched {
     /// It may be a temporary file, which is deleted with this value.
     pub file: PathBuf,
-    /// Size, checksum and revision.
     pub facts: Facts,
     _temporary: Option<Draft>,
 }

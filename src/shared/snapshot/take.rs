@@ -26,20 +26,14 @@ use crate::topology::Topology;
 const QUESTION: Duration = Duration::from_secs(10);
 /// How long a member may take for one piece. The first one comes when it has opened its database.
 const PIECE: Duration = Duration::from_secs(60);
-/// The size of the write buffer.
 const BUFFER: usize = 1024 * 1024;
 
-/// The inputs for taking a snapshot.
 pub struct Taking<'a> {
-    /// The connections to the servers.
     pub connections: &'a Connections,
-    /// The cluster.
     pub cluster: &'a ClusterModel,
-    /// Its topology.
     pub topology: &'a Topology,
     /// The server whose member is wanted; any if there is none.
     pub member: Option<&'a str>,
-    /// Where it goes.
     pub place: &'a Place,
     /// The public keys that it is encrypted for.
     pub recipients: Option<Vec<String>>,
@@ -58,14 +52,11 @@ pub enum Progress<'a> {
     Written(u64, u64),
 }
 
-/// A snapshot that was taken.
 #[derive(Debug)]
 pub struct Taken {
-    /// Its file.
     pub file: String,
     /// Tells it from other snapshots of the same path.
     pub written: Option<Incarnation>,
-    /// Its size, checksum and revision.
     pub facts: Facts,
     /// The server whose member sent it.
     pub member: String,
@@ -79,7 +70,6 @@ pub struct Taken {
     pub without_leader: bool,
 }
 
-/// Why there is no snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
     /// No member could be asked.
@@ -90,51 +80,31 @@ pub enum TakeError {
     Refused(SnapshotRefusal),
     /// The member did not send all of it.
     #[error("the member on {member} did not send all of it: {source}")]
-    Api {
-        /// The server.
-        member: String,
-        /// Why.
-        source: ApiError,
-    },
-    /// It can't be written.
+    Api { member: String, source: ApiError },
     #[error("{path} can't be written: {source}")]
-    File {
-        /// The file or folder.
-        path: String,
-        /// Why.
-        source: std::io::Error,
-    },
+    File { path: String, source: std::io::Error },
     /// It would not fit on the disk.
     #[error(
         "the member on {member} announces {announced} bytes, and only {free} are free where {path} is to be. Nothing was written"
     )]
     NoRoom {
-        /// The server.
         member: String,
         /// How many bytes it announces.
         announced: u64,
         /// How many bytes are free.
         free: u64,
-        /// The file.
         path: String,
     },
     /// More came than was announced.
     #[error("the member on {member} announced {announced} bytes and sent more. What came was deleted")]
     Endless {
-        /// The server.
         member: String,
         /// How many bytes it announced.
         announced: u64,
     },
     /// The received data is not a snapshot.
     #[error("what the member on {member} sent is of no use: {source}")]
-    Useless {
-        /// The server.
-        member: String,
-        /// Why.
-        source: SnapshotError,
-    },
-    /// Terraform asked to stop.
+    Useless { member: String, source: SnapshotError },
     #[error("stopped on request")]
     Stopped,
 }

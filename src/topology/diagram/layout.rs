@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use super::{Diagram, Place};
 
-/// Height of a server's card.
 pub(super) const CARD_HEIGHT: f64 = 74.0;
 /// Between two cards.
 const GAP: f64 = 26.0;
@@ -19,7 +18,6 @@ pub(super) const BORDER: f64 = 24.0;
 /// Above everything, for the title.
 pub(super) const TITLE: f64 = 44.0;
 
-/// A side of the picture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     Left,
@@ -28,7 +26,6 @@ pub(super) enum Side {
     Top,
 }
 
-/// A rectangle.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Area {
     pub(super) x: f64,
@@ -46,7 +43,6 @@ pub(super) struct NetworkBox<'a> {
     pub(super) cards: Vec<(&'a Place, Area)>,
 }
 
-/// Everything in its place.
 #[derive(Debug)]
 pub(super) struct Layout<'a> {
     pub(super) width: f64,

@@ -14,10 +14,8 @@ use super::cluster::Topology;
 use super::links::relays;
 use super::names::ServerName;
 
-/// The contents of a diagram.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Diagram {
-    /// The heading.
     pub title: String,
     /// The servers by network, both sorted by name.
     pub networks: BTreeMap<String, Vec<Place>>,
@@ -28,7 +26,6 @@ pub struct Diagram {
 /// A server in the picture.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Place {
-    /// Its name.
     pub name: String,
     /// The address for its own network.
     pub private: IpAddr,
@@ -38,12 +35,10 @@ pub struct Place {
     pub condition: Option<Condition>,
 }
 
-/// How a member is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
     /// It takes part, and leads.
     Leader,
-    /// It takes part.
     Healthy,
     /// It takes part, and doesn't vote.
     Learner,
@@ -54,9 +49,7 @@ pub enum Condition {
 /// Two servers that dial each other.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Link {
-    /// The one.
     pub one: String,
-    /// The other.
     pub other: String,
     /// The longer of both round trips, in ms, where it is known.
     pub rtt_ms: Option<f64>,
@@ -67,13 +60,11 @@ pub struct Link {
 /// The observed state of one directed pair.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SeenPair {
-    /// The server that connects.
     pub from: String,
     /// The server that it connects to.
     pub to: String,
     /// The round trip in ms, where it is known.
     pub rtt_ms: Option<f64>,
-    /// Whether the direction is dead.
     pub dead: bool,
 }
 
@@ -113,7 +104,6 @@ impl Diagram {
         }
     }
 
-    /// The same with what was seen.
     #[must_use]
     pub fn with_seen(mut self, conditions: &BTreeMap<String, Condition>, pairs: &[SeenPair]) -> Self {
         for place in self.networks.values_mut().flatten() {
@@ -132,7 +122,6 @@ impl Diagram {
         self
     }
 
-    /// As a Mermaid flowchart.
     #[must_use]
     pub fn mermaid(&self) -> String {
         mermaid::draw(self)

@@ -9,14 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-/// A program's output and exit code.
 #[derive(Clone, Debug)]
 pub struct Output {
     /// The exit code; 128 + n when signal n ended it.
     pub code: i32,
-    /// Standard output.
     pub stdout: String,
-    /// Standard error.
     pub stderr: String,
 }
 

@@ -32,7 +32,6 @@ fn ip(namespace: &str, lines: &str) -> Result<()> {
     must(Command::new("ip").args(["-n", namespace, "-batch", "-"]), lines).map(drop)
 }
 
-/// The same for IPv6.
 fn ip6(namespace: &str, lines: &str) -> Result<()> {
     must(Command::new("ip").args(["-6", "-n", namespace, "-batch", "-"]), lines).map(drop)
 }

@@ -200,7 +200,6 @@ impl Lab {
         self.machine(host)?.cgroup.set_frozen(true)
     }
 
-    /// Lets them go on.
     pub fn thaw(&self, host: &str) -> Result<()> {
         self.machine(host)?.cgroup.set_frozen(false)
     }
@@ -228,7 +227,6 @@ impl Lab {
         Ok(command)
     }
 
-    /// The file's text.
     pub fn read_file(&self, host: &str, path: &str) -> Result<String> {
         let mut command = self.command_on(host, "cat")?;
         run(command.args(["--", path]), b"")?
@@ -251,7 +249,6 @@ impl Lab {
         self.exec(host, "systemctl stop ssh")?.ok().map(drop)
     }
 
-    /// Starts sshd again.
     pub fn start_sshd(&self, host: &str) -> Result<()> {
         self.exec(host, "systemctl start ssh")?.ok().map(drop)
     }
@@ -276,7 +273,6 @@ impl Lab {
 
 /// The way in from outside.
 impl Lab {
-    /// The lab's description.
     pub fn spec(&self) -> &Builder {
         &self.spec
     }
@@ -297,7 +293,6 @@ impl Lab {
             .context("entering the controller's network")
     }
 
-    /// The names of the hosts.
     pub fn hosts(&self) -> Vec<&str> {
         self.spec.hosts.iter().map(|host| host.name.as_str()).collect()
     }

@@ -35,7 +35,6 @@ impl Site {
 /// How a host is reached from outside its site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Public {
-    /// Not at all.
     None,
     /// By an address of its own that the router translates one to one.
     OneToOne(Ipv4Addr),
@@ -46,7 +45,6 @@ pub enum Public {
 /// The program that runs as process 1 of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Init {
-    /// A full systemd.
     Systemd,
     /// System V's init, which starts OpenRC.
     OpenRc,
@@ -84,22 +82,17 @@ pub enum Hairpin {
     Dropped,
 }
 
-/// One host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HostSpec {
     /// Its name, also its hostname.
     pub name: String,
-    /// The name of its site.
     pub site: String,
-    /// Its private address.
     pub private: Ipv4Addr,
     /// How it is reached from outside.
     pub public: Public,
-    /// Its process 1.
     pub init: Init,
     /// The address that it goes out by, where that is not the one it is reached at.
     pub egress: Option<Ipv4Addr>,
-    /// Its Linux release.
     #[serde(default)]
     pub system: System,
 }
@@ -137,14 +130,12 @@ impl HostSpec {
     }
 }
 
-/// A whole lab.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Builder {
     pub(crate) prefix: String,
     pub(crate) sites: Vec<Site>,
     pub(crate) hosts: Vec<HostSpec>,
     pub(crate) hairpin: Hairpin,
-    /// Whether everything has IPv6 addresses too.
     #[serde(default)]
     pub(crate) dual_stack: bool,
 }
@@ -189,13 +180,11 @@ impl Builder {
             ]))
     }
 
-    /// Adds a site.
     pub fn site(mut self, site: Site) -> Self {
         self.sites.push(site);
         self
     }
 
-    /// Adds a host.
     pub fn host(mut self, host: HostSpec) -> Self {
         self.hosts.push(host);
         self
@@ -207,7 +196,6 @@ impl Builder {
         self
     }
 
-    /// Installs another system on this host.
     pub fn system(mut self, name: &str, system: System) -> Self {
         for host in self.hosts.iter_mut().filter(|host| host.name == name) {
             host.system = system;
@@ -218,7 +206,6 @@ impl Builder {
         self
     }
 
-    /// Installs another system on all hosts.
     pub fn all_with(self, system: System) -> Self {
         let hosts = self.hosts.clone();
         hosts.iter().fold(self, |lab, host| lab.system(&host.name, system))

@@ -4,7 +4,6 @@ use anyhow::Result;
 
 use crate::Lab;
 
-/// One such change.
 #[derive(Clone, Copy, Debug)]
 pub enum Trait {
     /// As CIS has it: SSH forwards nothing, shells log out, `/tmp` runs no programs, and bash is `sh`.

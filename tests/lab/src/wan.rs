@@ -30,7 +30,6 @@ pub struct Delay {
 }
 
 impl Delay {
-    /// Nothing gets through.
     pub const CUT: Self = Self {
         ms: 0.0,
         jitter_ms: 0.0,

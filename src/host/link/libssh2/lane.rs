@@ -12,7 +12,6 @@ use crate::host::link::near::Far;
 /// Bytes are moved in pieces of this size: two of SSH's largest packets.
 const PIECE: usize = 64 * 1024;
 
-/// A channel in use.
 pub(super) struct Lane {
     channel: ssh2::Channel,
     /// The command that is being started; `None` once it runs (a tunnel needs none).

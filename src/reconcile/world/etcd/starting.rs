@@ -79,7 +79,6 @@ impl World {
         Err(Why::Unreached)
     }
 
-    /// A restart of the service.
     pub(crate) fn restart(&mut self, server: Server) -> Result<(), Violation> {
         if let Some(log) = self.machines[server].running_log().copied()
             && self.histories[log.history].leader == Some(log.id)

@@ -93,7 +93,6 @@ impl Delete {
     }
 }
 
-/// Makes one call.
 async fn make(planned: Planned, process: &Process, world: &Shared, plan: ClusterPlan, token: u32) -> (Made, Outcome) {
     world.moment().await;
     match planned {

@@ -65,7 +65,6 @@ impl ClusterState {
     }
 }
 
-/// Terraform's state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct State {
     pub(super) cluster: Option<ClusterState>,
@@ -85,7 +84,6 @@ impl State {
         !self.deposed.is_empty()
     }
 
-    /// The members that it knows.
     pub(crate) fn members(&self) -> Servers {
         let deposed = self.deposed.iter().map(|(server, _)| *server);
         self.members.keys().copied().chain(deposed).collect()
@@ -136,7 +134,6 @@ impl State {
         }
     }
 
-    /// The ports that its cluster has.
     pub(crate) fn ports(&self) -> Ports {
         let ports = self.cluster.as_ref().map(|cluster| cluster.ports.clone());
         ports.unwrap_or_default()

@@ -16,9 +16,7 @@ pub enum Kind {
     Differs,
     /// A file is there that is to be gone.
     NotWanted,
-    /// The program is not there.
     ProgramMissing,
-    /// The program is another one.
     ProgramDiffers,
     /// The program can be changed by another user than root.
     ProgramWritable,
@@ -163,7 +161,6 @@ fn of_legacy_text(part: &str, text: &str) -> Option<Kind> {
     })
 }
 
-/// One difference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     kind: Kind,
@@ -172,7 +169,6 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// With what was seen.
     pub fn with(kind: Kind, detail: impl Into<String>) -> Self {
         Self {
             kind,
@@ -202,17 +198,14 @@ impl fmt::Display for Difference {
 pub struct Drift(BTreeMap<String, Difference>);
 
 impl Drift {
-    /// Notes one.
     pub fn note(&mut self, part: impl Into<String>, difference: impl Into<Difference>) {
         self.0.insert(part.into(), difference.into());
     }
 
-    /// Notes all of these.
     pub fn extend(&mut self, others: Self) {
         self.0.extend(others.0);
     }
 
-    /// Whether nothing is different.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

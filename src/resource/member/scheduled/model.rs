@@ -9,7 +9,6 @@ use crate::plugin::value::Value;
 use crate::shared::schema::member::{MEMBER, SCHEDULED, ScheduledModel};
 use crate::topology::ClusterName;
 
-/// Checks what the configuration alone tells.
 pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     let snapshots = config.get(MEMBER.snapshots());
 
@@ -59,7 +58,6 @@ pub(crate) fn paths(layout: &Layout) -> [String; 7] {
 }
 
 impl ScheduledModel {
-    /// Where they go.
     pub fn directory(&self, layout: &Layout) -> String {
         let default = || scheduled::default_directory(layout.cluster());
         self.directory.clone().unwrap_or_else(default)
