@@ -152,8 +152,8 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
         for entry in std::fs::read_dir(src.join(room)).unwrap() {
             let block = entry.unwrap().path().with_extension("");
             let name = block.file_name().unwrap().to_string_lossy();
-            // `site` is no block: it has the code that all actions share.
-            if name == "mod" || name == "site" {
+            // `invocation` is no block: it has the code that all actions share.
+            if name == "mod" || name == "invocation" {
                 continue;
             }
             for file in files.iter().filter(|file| !file.with_extension("").starts_with(&block)) {

@@ -71,7 +71,7 @@ impl KeyRange {
 
     /// As a configuration would say it: key, prefix, `range_end`. Bytes that are no text are shown as such.
     #[must_use]
-    pub fn words(&self) -> [Option<String>; 3] {
+    pub fn to_attributes(&self) -> [Option<String>; 3] {
         let text = |bytes: &[u8]| Some(String::from_utf8_lossy(bytes).into_owned());
         if self.end.is_empty() {
             [text(&self.key), None, None]

@@ -14,7 +14,7 @@ fn prefix(text: &str) -> KeyRange {
 fn a_prefix_ends_where_etcd_has_it_end() {
     assert_eq!(prefix("/app/").end(), b"/app0");
     assert_eq!(
-        KeyRange::of(b"a\xff\xff", b"b").words(),
+        KeyRange::of(b"a\xff\xff", b"b").to_attributes(),
         [None, Some("a\u{fffd}\u{fffd}".into()), None]
     );
     assert_eq!((prefix("").key(), prefix("").end()), (&b"\0"[..], &b"\0"[..]));
@@ -22,14 +22,14 @@ fn a_prefix_ends_where_etcd_has_it_end() {
 
 #[test]
 fn a_range_is_said_as_it_would_be_configured() {
-    let said = |key, prefix, end| KeyRange::new(key, prefix, end).map(|range| range.words());
+    let said = |key, prefix, end| KeyRange::new(key, prefix, end).map(|range| range.to_attributes());
     assert_eq!(said(Some("a"), None, None), Ok([Some("a".into()), None, None]));
     assert_eq!(said(None, Some(""), None), Ok([None, Some(String::new()), None]));
     assert_eq!(
         said(Some("a"), None, Some("c")),
         Ok([Some("a".into()), None, Some("c".into())])
     );
-    // The same range, in other words.
+    // The same range, written differently.
     assert_eq!(said(Some("a"), None, Some("b")), Ok([None, Some("a".into()), None]));
     assert_eq!(said(Some("b"), None, Some("a")), Err(RangeError::Empty("b".into())));
     assert_eq!(said(Some("b"), Some("b"), None), Err(RangeError::OneOfBoth));
@@ -164,12 +164,12 @@ proptest! {
         }
         let observed = |etcd: &Etcd| etcd.roles.get("app").cloned();
         let ours = before.is_some();
-        let kept: Permissions = before.iter().flatten().filter(|(range, access)| wanted.get(range) == Some(access))
+        let unchanged: Permissions = before.iter().flatten().filter(|(range, access)| wanted.get(range) == Some(access))
             .map(|(range, access)| (range.clone(), *access)).collect();
         for call in role("app", &wanted, observed(&etcd).as_ref(), ours).unwrap().iter().take(cut) {
             etcd.perform(call);
             let now = observed(&etcd).unwrap();
-            prop_assert!(kept.iter().all(|(range, access)| now.get(range) == Some(access)));
+            prop_assert!(unchanged.iter().all(|(range, access)| now.get(range) == Some(access)));
         }
         for call in role("app", &wanted, observed(&etcd).as_ref(), ours).unwrap() {
             etcd.perform(&call);

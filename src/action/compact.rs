@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::site::{self, Members, Site};
+use super::invocation::{self, Invocation, Members};
 use crate::membership::upkeep::{History, compaction};
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -39,12 +39,12 @@ impl Compact {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let site = Site::of(&self.connections, config)?;
+        let invocation = Invocation::of(&self.connections, config)?;
         let history = history_of(config)?;
         let physical = config.known(COMPACT.physical()) == Some(true);
-        let backend = site.members(progress).await?;
+        let backend = invocation.members(progress).await?;
         let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| site.explain(obstacle))?;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
         let outcome = compact(&backend, &seen, history, physical).await;
         turn.end().await;
         Ok(outcome?)
@@ -52,9 +52,9 @@ impl Compact {
 }
 
 async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physical: bool) -> Result<(), Diagnostic> {
-    let (site, progress) = (backend.site, backend.progress);
+    let (invocation, progress) = (backend.invocation, backend.progress);
     let current = seen.api.revision(QUESTION).await;
-    let current = current.map_err(|error| site.trouble("can't be asked", format!("{error}.")))?;
+    let current = current.map_err(|error| invocation.trouble("can't be asked", format!("{error}.")))?;
     let refused = |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(attribute(history));
     let Some(revision) = compaction(current, history).map_err(refused)? else {
         progress.say(format!(
@@ -62,7 +62,7 @@ async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physica
         ));
         return Ok(());
     };
-    match seen.api.compact(revision, physical, site.remaining()).await {
+    match seen.api.compact(revision, physical, invocation.remaining()).await {
         Ok(()) => progress.say(format!(
             "values that were replaced before revision {revision} are removed. The cluster is at {current}"
         )),
@@ -70,7 +70,7 @@ async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physica
         Err(error) if error.is_compacted() => {
             progress.say(format!("revision {revision} was compacted already"));
         }
-        Err(error) => return Err(site.trouble("was not compacted", format!("{error}."))),
+        Err(error) => return Err(invocation.trouble("was not compacted", format!("{error}."))),
     }
     Ok(())
 }
@@ -107,12 +107,12 @@ impl Action for Compact {
         Schema {
             version: 0,
             description: "Removes values that were replaced or deleted before a revision.",
-            attributes: site::attributes_with(COMPACT.attributes()),
+            attributes: invocation::attributes_with(COMPACT.attributes()),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        let mut diagnostics = site::validate(config);
+        let mut diagnostics = invocation::validate(config);
         if !config.get(COMPACT.revision()).is_unknown() && !config.get(COMPACT.keep()).is_unknown() {
             diagnostics.append(history_of(config).err().into_iter().collect());
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::site::{self, Members, SITE, Site, members, name_of, size};
+use super::invocation::{self, COMMON, Invocation, Members, members, name_of, size};
 use crate::etcd::api::Status;
 use crate::membership::upkeep::Member;
 use crate::plugin::block::{Action, Context, Progress};
@@ -27,10 +27,10 @@ impl Defragment {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let site = Site::of(&self.connections, config)?;
-        let backend = site.members(progress).await?;
-        let freed = defragment(&backend, &backend.session, &site.wanted(config), &backend.limits).await;
-        let freed = freed.map_err(|obstacle| site.explain(obstacle))?;
+        let invocation = Invocation::of(&self.connections, config)?;
+        let backend = invocation.members(progress).await?;
+        let freed = defragment(&backend, &backend.session, &invocation.wanted(config), &backend.limits).await;
+        let freed = freed.map_err(|obstacle| invocation.explain(obstacle))?;
         let bytes = freed.iter().copied().fold(0, u64::saturating_add);
         progress.say(format!("{} freed on {} members", size(bytes), freed.len()));
         Ok(())
@@ -51,9 +51,9 @@ impl Backend for Members<'_> {
     }
 
     async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {
-        let (site, etcd_client, progress) = (self.site, &self.etcd_client, self.progress);
+        let (invocation, etcd_client, progress) = (self.invocation, &self.etcd_client, self.progress);
         let name = name_of(seen, id);
-        let failed = |why: String| site.trouble("was not defragmented", format!("The member on {name}: {why}."));
+        let failed = |why: String| invocation.trouble("was not defragmented", format!("The member on {name}: {why}."));
         let api = etcd_client
             .to(&name, QUESTION)
             .await
@@ -64,10 +64,10 @@ impl Backend for Members<'_> {
             size(before.db_size.unwrap_or(0)),
             size(before.db_size_in_use.unwrap_or(0))
         ));
-        api.defragment(site.remaining())
+        api.defragment(invocation.remaining())
             .await
             .map_err(|error| failed(error.to_string()))?;
-        let after = serves_again(site, &api, &before).await.map_err(failed)?;
+        let after = serves_again(invocation, &api, &before).await.map_err(failed)?;
         let now = after.db_size.unwrap_or(0);
         let won = before.db_size.unwrap_or(0).saturating_sub(now);
         progress.say(format!("{name}: {} now, {} freed", size(now), size(won)));
@@ -76,7 +76,11 @@ impl Backend for Members<'_> {
 }
 
 /// Waits until the member takes part in its quorum again, and has applied what was committed before.
-async fn serves_again(site: &Site<'_>, api: &crate::etcd::api::Api, before: &Status) -> Result<Status, String> {
+async fn serves_again(
+    invocation: &Invocation<'_>,
+    api: &crate::etcd::api::Api,
+    before: &Status,
+) -> Result<Status, String> {
     loop {
         let (status, quorum) = tokio::join!(api.status(QUESTION), async {
             match before.is_learner {
@@ -89,10 +93,10 @@ async fn serves_again(site: &Site<'_>, api: &crate::etcd::api::Api, before: &Sta
             (Ok(_), Ok(())) => "it has not caught up".to_owned(),
             (Err(error), _) | (_, Err(error)) => error.to_string(),
         };
-        if site.remaining().is_zero() {
+        if invocation.remaining().is_zero() {
             return Err(format!("it was defragmented, and does not serve again: {last}"));
         }
-        let waited = site.connections.pause(Duration::from_millis(100)).await;
+        let waited = invocation.connections.pause(Duration::from_millis(100)).await;
         waited.map_err(|error| error.to_string())?;
     }
 }
@@ -104,18 +108,18 @@ impl Action for Defragment {
     }
 
     fn schema(&self) -> Schema {
-        let servers = SITE
+        let servers = COMMON
             .servers()
             .input("The servers whose members are defragmented. Default: all.");
         Schema {
             version: 0,
             description: "Rewrites the members' databases without their free space, one after the other, the leader last.",
-            attributes: site::attributes_with(vec![servers]),
+            attributes: invocation::attributes_with(vec![servers]),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        site::validate(config)
+        invocation::validate(config)
     }
 
     async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {

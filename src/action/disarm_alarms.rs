@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::site::{self, Members, SITE, Site, name_of};
+use super::invocation::{self, COMMON, Invocation, Members, name_of};
 use crate::etcd::api::Alarm;
 use crate::membership::upkeep::{NOBODY_KNOWS_WHOSE, has_room};
 use crate::plugin::block::{Action, Context, Progress};
@@ -37,19 +37,19 @@ impl DisarmAlarms {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let site = Site::of(&self.connections, config)?;
+        let invocation = Invocation::of(&self.connections, config)?;
         let corrupt = config.known(DISARM.corrupt()) == Some(true);
-        let backend = site.members(progress).await?;
-        let seen = site.survey(&backend.etcd_client).await?;
-        let alarms = raised(&site, &seen).await?;
+        let backend = invocation.members(progress).await?;
+        let seen = invocation.survey(&backend.etcd_client).await?;
+        let alarms = raised(&invocation, &seen).await?;
         // Under CORRUPT the lock is refused, and etcd ends no lease: the lock of a dead run would keep the alarm for ever.
         if alarms.is_empty() || alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
             return disarm(&backend, &seen, &alarms, corrupt).await;
         }
         let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| site.explain(obstacle))?;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
         // Another run may have disarmed them while this one waited.
-        let outcome = match raised(&site, &seen).await {
+        let outcome = match raised(&invocation, &seen).await {
             Ok(alarms) => disarm(&backend, &seen, &alarms, corrupt).await,
             Err(error) => Err(error.into()),
         };
@@ -58,9 +58,9 @@ impl DisarmAlarms {
     }
 }
 
-async fn raised(site: &Site<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
+async fn raised(invocation: &Invocation<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
     let alarms = seen.api.alarms(QUESTION).await;
-    alarms.map_err(|error| site.trouble("can't be asked", format!("{error}.")))
+    alarms.map_err(|error| invocation.trouble("can't be asked", format!("{error}.")))
 }
 
 async fn disarm(
@@ -69,7 +69,7 @@ async fn disarm(
     alarms: &BTreeSet<(u64, Alarm)>,
     corrupt: bool,
 ) -> Result<(), Diagnostics> {
-    let (site, progress) = (backend.site, backend.progress);
+    let (invocation, progress) = (backend.invocation, backend.progress);
     if alarms.is_empty() {
         progress.say("no alarm is raised");
     }
@@ -97,14 +97,14 @@ async fn disarm(
                 let at = if *alarm == Alarm::Corrupt {
                     DISARM.corrupt().any()
                 } else {
-                    SITE.cluster().any()
+                    COMMON.cluster().any()
                 };
                 let summary = format!("The alarm of {name} stays");
                 refused.push(Diagnostic::error(summary, format!("{why}.")).at(at));
             }
             Ok(()) => {
                 let disarmed = seen.api.disarm(*id, *alarm, QUESTION).await;
-                disarmed.map_err(|error| site.trouble("has its alarm still", format!("{error}.")))?;
+                disarmed.map_err(|error| invocation.trouble("has its alarm still", format!("{error}.")))?;
                 progress.say(format!("{name}: {alarm} is disarmed"));
             }
         }
@@ -141,12 +141,12 @@ impl Action for DisarmAlarms {
         Schema {
             version: 0,
             description: "Disarms alarms whose reason is gone, so that the cluster accepts writes again.",
-            attributes: site::attributes_with(DISARM.attributes()),
+            attributes: invocation::attributes_with(DISARM.attributes()),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        site::validate(config)
+        invocation::validate(config)
     }
 
     async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {

@@ -3,7 +3,7 @@
 pub mod compact;
 pub mod defragment;
 pub mod disarm_alarms;
+mod invocation;
 pub mod move_leader;
 pub mod restart;
-mod site;
 pub mod snapshot;

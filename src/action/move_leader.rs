@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::site::{self, Members, SITE, Site, members, name_of};
+use super::invocation::{self, COMMON, Invocation, Members, members, name_of};
 use crate::membership::upkeep::successor;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -34,10 +34,10 @@ impl MoveLeader {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let site = Site::of(&self.connections, config)?;
-        let backend = site.members(progress).await?;
+        let invocation = Invocation::of(&self.connections, config)?;
+        let backend = invocation.members(progress).await?;
         let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
-        let (turn, seen) = turn.map_err(|obstacle| site.explain(obstacle))?;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
         let outcome = to(&backend, &seen, config.known(MOVE.server())).await;
         turn.end().await;
         Ok(outcome?)
@@ -50,7 +50,7 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
         let at = if wanted.is_some() {
             MOVE.server().any()
         } else {
-            SITE.cluster().any()
+            COMMON.cluster().any()
         };
         Diagnostic::error(
             "The leadership stays where it is",
@@ -79,13 +79,13 @@ impl Action for MoveLeader {
         Schema {
             version: 0,
             description: "Moves the leadership to another member.",
-            attributes: site::attributes_with(MOVE.attributes()),
+            attributes: invocation::attributes_with(MOVE.attributes()),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        let mut diagnostics = site::validate(config);
-        let servers = config.get(SITE.cluster().servers());
+        let mut diagnostics = invocation::validate(config);
+        let servers = config.get(COMMON.cluster().servers());
         if let (Some(known), Some(name)) = (servers.as_map(), config.known(MOVE.server()))
             && !known.contains_key(name)
         {

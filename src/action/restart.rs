@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::site::{self, Members, SITE, Site};
+use super::invocation::{self, COMMON, Invocation, Members};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::metrics::active_peers;
 use crate::etcd::wal::HAS_LOG;
@@ -34,15 +34,15 @@ impl Restart {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let site = Site::of(&self.connections, config)?;
-        let backend = site.members(progress).await?;
-        let restarted = restart(&backend, &backend.session, site.wanted(config), &backend.limits).await;
-        Ok(restarted.map_err(|obstacle| site.explain(obstacle))?)
+        let invocation = Invocation::of(&self.connections, config)?;
+        let backend = invocation.members(progress).await?;
+        let restarted = restart(&backend, &backend.session, invocation.wanted(config), &backend.limits).await;
+        Ok(restarted.map_err(|obstacle| invocation.explain(obstacle))?)
     }
 }
 
-fn failed(site: &Site<'_>, name: &str, why: &dyn Display) -> Diagnostic {
-    site.trouble("has a member that does not come back", format!("{name}: {why}."))
+fn failed(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnostic {
+    invocation.trouble("has a member that does not come back", format!("{name}: {why}."))
 }
 
 #[async_trait]
@@ -60,21 +60,24 @@ impl Backend for Members<'_> {
     }
 
     async fn restart(&self, name: &str, _: &Survey) -> Result<(), Diagnostic> {
-        let site = self.site;
+        let invocation = self.invocation;
         self.progress.say(format!("{name} is being restarted"));
-        let server = site.model.server(name).map_err(|error| failed(site, name, &error))?;
-        let host = site.connections.connect(server, QUESTION * 3, false).await;
-        let host = host.map_err(|error| failed(site, name, &error))?;
+        let server = invocation
+            .model
+            .server(name)
+            .map_err(|error| failed(invocation, name, &error))?;
+        let host = invocation.connections.connect(server, QUESTION * 3, false).await;
+        let host = host.map_err(|error| failed(invocation, name, &error))?;
         let script = Script::new("restarting the member")
-            .timeout(site.remaining().min(Duration::from_secs(90)))
-            .set("cluster", &site.model.name)
-            .set("token", site.model.token())
+            .timeout(invocation.remaining().min(Duration::from_secs(90)))
+            .set("cluster", &invocation.model.name)
+            .set("token", invocation.model.token())
             .line(CONFIG_VALUE)
             .line(include_str!("restart.sh"))
             .line(HAS_LOG)
             .line(include_str!("../shared/scripts/start.sh"));
         let ran = host.run_checked(&script).await;
-        ran.map(drop).map_err(|error| failed(site, name, &error))
+        ran.map(drop).map_err(|error| failed(invocation, name, &error))
     }
 
     async fn is_back(&self, name: &str, before: &Survey) -> Result<(), String> {
@@ -107,12 +110,18 @@ impl Backend for Members<'_> {
     }
 
     fn stays_away(&self, name: &str, last: String) -> Diagnostic {
-        failed(self.site, name, &format!("it was restarted, and then: {last}"))
+        failed(self.invocation, name, &format!("it was restarted, and then: {last}"))
     }
 
     async fn mend(&self) {
-        let site = self.site;
-        stale_connections::end(site.connections, &site.model, &site.topology, Some(&self.etcd_client)).await;
+        let invocation = self.invocation;
+        stale_connections::end(
+            invocation.connections,
+            &invocation.model,
+            &invocation.topology,
+            Some(&self.etcd_client),
+        )
+        .await;
     }
 }
 
@@ -123,18 +132,18 @@ impl Action for Restart {
     }
 
     fn schema(&self) -> Schema {
-        let servers = SITE
+        let servers = COMMON
             .servers()
             .input("The servers whose members are restarted. Default: all.");
         Schema {
             version: 0,
             description: "Restarts the members one at a time, the leader last, and only if a quorum stays.",
-            attributes: site::attributes_with(vec![servers]),
+            attributes: invocation::attributes_with(vec![servers]),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        site::validate(config)
+        invocation::validate(config)
     }
 
     async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {

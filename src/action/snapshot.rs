@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 
-use super::site::{self, SITE, Site, size};
+use super::invocation::{self, COMMON, Invocation, size};
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -35,33 +35,33 @@ impl Snapshot {
         config: &Value,
         progress: &Progress,
     ) -> Result<Diagnostics, Diagnostics> {
-        let site = Site::of(&self.connections, config)?;
+        let invocation = Invocation::of(&self.connections, config)?;
         let unread = |text: String| Diagnostic::error("The snapshot can't be read", text);
         let wanted = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
         let place = wanted.place().ok_or_else(|| unread("it has no place".to_owned()))?;
         let said = AtomicU64::new(0);
         let taking = Taking {
             connections: &self.connections,
-            cluster: &site.model,
-            topology: &site.topology,
+            cluster: &invocation.model,
+            topology: &invocation.topology,
             member: config.known(SNAPSHOT.member()),
             place: &place,
             recipients: wanted.age_recipients.clone(),
             stop: &context.stop,
             progress: &|step| match step {
                 Step::From(member) => progress.say(format!("taking it from the member on {member}")),
-                Step::Written(written, whole) => {
+                Step::Written(written, total) => {
                     let lines = written / LINE_EVERY;
                     if said.swap(lines, Ordering::Relaxed) < lines {
-                        progress.say(format!("{} of {}", size(written), size(whole)));
+                        progress.say(format!("{} of {}", size(written), size(total)));
                     }
                 }
             },
         };
-        let taken = tokio::time::timeout(site.remaining(), taking.take()).await;
+        let taken = tokio::time::timeout(invocation.remaining(), taking.take()).await;
         let taken =
-            taken.map_err(|_| site.trouble("has no snapshot", "It was not complete in time. Raise timeout."))?;
-        let taken = taken.map_err(|error| explain(&error, &site.model.name, &place))?;
+            taken.map_err(|_| invocation.trouble("has no snapshot", "It was not complete in time. Raise timeout."))?;
+        let taken = taken.map_err(|error| explain(&error, &invocation.model.name, &place))?;
         progress.say(format!(
             "{}: {}, revision {}, sha256 {}",
             taken.file,
@@ -71,7 +71,7 @@ impl Snapshot {
         ));
         let store = self.connections.stores().of(&taken.file);
         let pruned = store
-            .prune(&place, &site.model.name, wanted.retention(), &taken.file)
+            .prune(&place, &invocation.model.name, wanted.retention(), &taken.file)
             .await;
         for file in pruned.iter().flatten() {
             progress.say(format!("{file} is old and is deleted"));
@@ -87,7 +87,7 @@ impl Action for Snapshot {
     }
 
     fn schema(&self) -> Schema {
-        let attributes = site::attributes_with(vec![
+        let attributes = invocation::attributes_with(vec![
             SNAPSHOT.path().attribute(),
             SNAPSHOT.directory().attribute(),
             SNAPSHOT.keep().attribute(),
@@ -103,10 +103,12 @@ impl Action for Snapshot {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        let mut diagnostics = site::validate(config);
+        let mut diagnostics = invocation::validate(config);
         model::validate_place(config, &mut diagnostics);
-        if let (Some(servers), Some(member)) = (config.known(SITE.cluster().servers()), config.known(SNAPSHOT.member()))
-            && !servers.contains_key(member)
+        if let (Some(servers), Some(member)) = (
+            config.known(COMMON.cluster().servers()),
+            config.known(SNAPSHOT.member()),
+        ) && !servers.contains_key(member)
         {
             let text = format!("The cluster has no server {member:?}.");
             diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(SNAPSHOT.member()));

@@ -29,7 +29,7 @@ pub enum LockError {
         humantime::format_duration(OUTLIVES)
     )]
     Held {
-        /// The lock holder, by its own word.
+        /// The lock holder, as it describes itself.
         holder: String,
     },
     /// No member took it.

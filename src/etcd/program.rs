@@ -129,8 +129,8 @@ mod tests {
         };
         fs::write(&run, "").expect("written");
         fs::set_permissions(&run, fs::Permissions::from_mode(0o666)).expect("set");
-        let kept = folder.0.join("kept");
-        let ask = format!("known_program \"$1\" {}; echo \"$version $sum\"", kept.display());
+        let cache = folder.0.join("kept");
+        let ask = format!("known_program \"$1\" {}; echo \"$version $sum\"", cache.display());
         write("3.6.1");
         let first = said(&ask, &program);
         assert!(

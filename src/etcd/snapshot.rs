@@ -82,7 +82,7 @@ impl SnapshotError {
 
 /// Computes the checksums of a streamed snapshot, in constant memory.
 pub struct Checking {
-    whole: Context,
+    file_hash: Context,
     database: Context,
     tail: Vec<u8>,
     size: u64,
@@ -91,7 +91,7 @@ pub struct Checking {
 impl Default for Checking {
     fn default() -> Self {
         Self {
-            whole: Context::new(&SHA256),
+            file_hash: Context::new(&SHA256),
             database: Context::new(&SHA256),
             tail: Vec::new(),
             size: 0,
@@ -101,7 +101,7 @@ impl Default for Checking {
 
 impl Checking {
     pub fn update(&mut self, bytes: &[u8]) {
-        self.whole.update(bytes);
+        self.file_hash.update(bytes);
         self.size += bytes.len() as u64;
         // The last bytes may be the checksum itself, so they are held back.
         if bytes.len() >= CHECKSUM {
@@ -137,7 +137,7 @@ impl Checking {
                 found: HEXLOWER.encode(found.as_ref()),
             });
         }
-        Ok((size, HEXLOWER.encode(self.whole.finish().as_ref())))
+        Ok((size, HEXLOWER.encode(self.file_hash.finish().as_ref())))
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn is_possible(link: &Link) -> bool {
     futures::future::join_all(sessions).await.iter().all(Result::is_ok)
 }
 
-/// Whether the machine starts no bash. Silence or a lost connection proves nothing.
+/// Whether the machine starts no bash. A timeout or a lost connection proves nothing.
 pub(super) async fn has_no_shell(link: &Link) -> bool {
     matches!(timeout(DIAL / 2, start(link, IDLE.to_owned())).await, Ok(Err(_))) && link.fate().reason().is_none()
 }

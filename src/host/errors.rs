@@ -421,5 +421,5 @@ fn describe(gap: &Gap) -> String {
     )
 }
 
-// Scripts say it in their own words.
+// Scripts have their own messages for it.
 pub(super) use super::said::last_lines;

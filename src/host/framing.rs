@@ -92,7 +92,7 @@ pub enum Input {
 }
 
 /// Command substitution drops newlines at the end, so there must be none.
-fn whole(script: &str) -> String {
+fn terminated(script: &str) -> String {
     format!("{}\n:", script.trim_end_matches('\n'))
 }
 
@@ -114,13 +114,13 @@ impl Frame {
             Input::Nothing => "quiet",
             Input::Follows => "input",
         };
-        let script = whole(script);
+        let script = terminated(script);
         self.with_header(script.len(), mode, script.as_bytes())
     }
 
     /// The same, compressed; `None` if the script is short.
     pub fn pack(&self, script: &str) -> Option<Vec<u8>> {
-        let script = whole(script);
+        let script = terminated(script);
         if script.len() < LONG {
             return None;
         }
@@ -338,9 +338,9 @@ mod tests {
         if !am_root() {
             return;
         }
-        let whole = Frame::new(9).encode("echo ran; echo ran; echo ran", Input::Nothing);
-        for cut in [whole.len() - 1, whole.len() - 9, 40, 10] {
-            let (out, _) = converse(&["sh"], &[b"\n", &whole[..cut]].concat());
+        let complete = Frame::new(9).encode("echo ran; echo ran; echo ran", Input::Nothing);
+        for cut in [complete.len() - 1, complete.len() - 9, 40, 10] {
+            let (out, _) = converse(&["sh"], &[b"\n", &complete[..cut]].concat());
             assert_eq!(String::from_utf8_lossy(&out), "", "cut at {cut}");
         }
         let frame = Frame::new(9);

@@ -251,8 +251,8 @@ mod tests {
     proptest! {
         #[test]
         fn pieces_come_to_what_the_whole_comes_to(stream in streams(), cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..12)) {
-            let whole = outcome(&[&stream]);
-            prop_assert_eq!(&whole, &expected(&stream));
+            let unsplit = outcome(&[&stream]);
+            prop_assert_eq!(&unsplit, &expected(&stream));
             let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(stream.len() + 1)).collect();
             cuts.sort_unstable();
             let mut from = 0;
@@ -262,9 +262,9 @@ mod tests {
                 from = cut;
             }
             pieces.push(&stream[from..]);
-            prop_assert_eq!(outcome(&pieces), whole.clone());
+            prop_assert_eq!(outcome(&pieces), unsplit.clone());
             let bytes: Vec<&[u8]> = stream.chunks(1).collect();
-            prop_assert_eq!(outcome(&bytes), whole);
+            prop_assert_eq!(outcome(&bytes), unsplit);
         }
     }
 

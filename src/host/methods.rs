@@ -253,19 +253,19 @@ mod tests {
 
     #[test]
     fn an_offer_is_read_as_it_comes() {
-        let whole = sent(["a,b", "c", "d", "e", "f", "g\u{1b}[2J,h"]);
-        for length in 0..whole.len() - 4 {
-            assert_eq!(Offer::read(&whole[..length]), Reading::Incomplete, "{length}");
+        let greeting = sent(["a,b", "c", "d", "e", "f", "g\u{1b}[2J,h"]);
+        for length in 0..greeting.len() - 4 {
+            assert_eq!(Offer::read(&greeting[..length]), Reading::Incomplete, "{length}");
         }
-        let Reading::Complete(offer) = Offer::read(&whole) else {
+        let Reading::Complete(offer) = Offer::read(&greeting) else {
             panic!("it is whole")
         };
         assert_eq!(offer.key_exchanges, ["a", "b"]);
         assert_eq!(offer.macs[1], ["h"], "a name that would reach the terminal raw");
         let mut later = b"SSH-2.0-test\r\n".to_vec();
         later.extend(packet(&[4, 0, 0]));
-        let start = whole.iter().position(|byte| *byte == 0).expect("a length");
-        later.extend(&whole[start..]);
+        let start = greeting.iter().position(|byte| *byte == 0).expect("a length");
+        later.extend(&greeting[start..]);
         assert_eq!(Offer::read(&later), Reading::Complete(offer));
         assert_eq!(
             Offer::read(b"SSH-2.0-test\r\n\0\0\0\x05\x04\x01\0\0\0"),

@@ -89,10 +89,10 @@ fn is_installed(program: &Path) -> bool {
 async fn listen(mut stream: ChildStderr, errors: Arc<Mutex<Vec<u8>>>) {
     let mut piece = [0; 1024];
     while let Ok(count @ 1..) = stream.read(&mut piece).await {
-        let mut kept = errors.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.extend(&piece[..count]);
-        let excess = kept.len().saturating_sub(MOST_BUFFERED);
-        kept.drain(..excess);
+        let mut buffered = errors.lock().unwrap_or_else(PoisonError::into_inner);
+        buffered.extend(&piece[..count]);
+        let excess = buffered.len().saturating_sub(MOST_BUFFERED);
+        buffered.drain(..excess);
     }
 }
 

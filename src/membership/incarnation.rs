@@ -14,8 +14,8 @@ impl Incarnation {
     /// One as it was written down; none where the text is not one word.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
-        let word = !text.is_empty() && text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric());
-        word.then(|| Self(text.to_owned()))
+        let is_valid = !text.is_empty() && text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric());
+        is_valid.then(|| Self(text.to_owned()))
     }
 }
 

@@ -303,7 +303,7 @@ pub enum NotNow {
         "another server was added, has no vote yet, and does not answer. etcd takes no second one meanwhile. Repair that server, or remove \
          it from the configuration"
     )]
-    SilentLearner,
+    UnresponsiveLearner,
     /// It is to be restarted, and is listed only by its name.
     #[error(
         "the member list has its name at another address, and its etcd does not answer as that member. Run `systemctl stop k3s` there, and \

@@ -23,9 +23,9 @@ impl Planned {
 /// The clusters of one plan. Each cluster is checked against those that were planned before it.
 #[derive(Debug, Default)]
 pub struct Clusters {
-    going: Vec<(String, Planned)>,
-    staying: Vec<(String, Planned)>,
-    coming: Vec<Planned>,
+    destroyed: Vec<(String, Planned)>,
+    retained: Vec<(String, Planned)>,
+    created: Vec<Planned>,
 }
 
 impl Clusters {
@@ -33,24 +33,25 @@ impl Clusters {
     pub fn goes(&mut self, token: &str, cluster: Planned) -> Option<Planned> {
         self.is_of_this_plan(token);
         let in_place = |new: &&Planned| new.name == cluster.name || new.shares_servers(&cluster);
-        let found = self.coming.iter().find(in_place).cloned();
-        self.going.push((token.to_owned(), cluster));
+        let found = self.created.iter().find(in_place).cloned();
+        self.destroyed.push((token.to_owned(), cluster));
         found
     }
 
     /// A founded cluster is to stay, or is to be replaced: then the plan of the new one follows.
     pub fn stays(&mut self, token: &str, cluster: Planned) {
         self.is_of_this_plan(token);
-        self.staying.push((token.to_owned(), cluster));
+        self.retained.push((token.to_owned(), cluster));
     }
 
     /// A cluster is to be made; says in which founded one's place.
     pub fn comes(&mut self, cluster: Planned) -> Option<Planned> {
-        let going = { self.going.iter() }.filter(|(_, old)| old.name == cluster.name || old.shares_servers(&cluster));
-        let staying =
-            { self.staying.iter() }.filter(|(_, old)| old.name == cluster.name && old.shares_servers(&cluster));
-        let found = going.chain(staying).map(|(_, old)| old.clone()).next();
-        self.coming.push(cluster);
+        let destroyed =
+            { self.destroyed.iter() }.filter(|(_, old)| old.name == cluster.name || old.shares_servers(&cluster));
+        let retained =
+            { self.retained.iter() }.filter(|(_, old)| old.name == cluster.name && old.shares_servers(&cluster));
+        let found = destroyed.chain(retained).map(|(_, old)| old.clone()).next();
+        self.created.push(cluster);
         found
     }
 
@@ -61,7 +62,7 @@ impl Clusters {
 
     /// A cluster is planned once in a plan. The second time it is another one's.
     fn is_of_this_plan(&mut self, token: &str) {
-        let mut before = self.going.iter().chain(&self.staying);
+        let mut before = self.destroyed.iter().chain(&self.retained);
         if before.any(|(known, _)| known == token) {
             self.forget();
         }
@@ -113,7 +114,7 @@ mod tests {
         plans.stays("t", main.clone());
         plans.comes(cluster("other", &["2"]));
         plans.stays("t", main.clone());
-        assert_eq!(plans.coming, []);
+        assert_eq!(plans.created, []);
         assert_eq!(plans.goes("t", main), None);
     }
 }

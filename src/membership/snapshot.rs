@@ -27,7 +27,7 @@ pub enum SnapshotRefusal {
     /// All that answer have corrupt data.
     Corrupt(Vec<String>),
     /// The one that was asked for does not answer.
-    Silent(String),
+    Unresponsive(String),
 }
 
 impl fmt::Display for SnapshotRefusal {
@@ -49,7 +49,7 @@ impl fmt::Display for SnapshotRefusal {
                  with `member`",
                 names.join(", ")
             ),
-            SnapshotRefusal::Silent(name) => write!(
+            SnapshotRefusal::Unresponsive(name) => write!(
                 f,
                 "the member on {name}, which `member` names, does not answer. Name another one, or take `member` out"
             ),
@@ -65,7 +65,7 @@ impl fmt::Display for SnapshotRefusal {
 pub fn choose<'c>(candidates: &'c [Candidate], wanted: Option<&str>) -> Result<&'c Candidate, SnapshotRefusal> {
     if let Some(wanted) = wanted {
         let found = candidates.iter().find(|one| one.name == wanted);
-        return found.ok_or_else(|| SnapshotRefusal::Silent(wanted.to_owned()));
+        return found.ok_or_else(|| SnapshotRefusal::Unresponsive(wanted.to_owned()));
     }
     let names = || candidates.iter().map(|one| one.name.clone()).collect();
     if candidates.is_empty() {
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(choose(std::slice::from_ref(&alone), Some("a")).unwrap().name, "a");
         assert_eq!(
             choose(&[alone], Some("b")),
-            Err(SnapshotRefusal::Silent("b".to_owned()))
+            Err(SnapshotRefusal::Unresponsive("b".to_owned()))
         );
     }
 

@@ -42,7 +42,7 @@ pub enum Next {
 /// Why a member is left alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unsafe {
-    Silent(String),
+    Unresponsive(String),
     /// Without it there would be no quorum.
     Quorum {
         name: String,
@@ -62,7 +62,7 @@ pub enum Unsafe {
 impl fmt::Display for Unsafe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Silent(name) => write!(f, "the member on {name} does not answer, or knows no leader"),
+            Self::Unresponsive(name) => write!(f, "the member on {name} does not answer, or knows no leader"),
             Self::Quorum { name, voters, healthy } => write!(
                 f,
                 "defragmenting the member on {name} would leave {healthy} of {voters} voting members healthy, and {} are needed. Bring the others \
@@ -106,7 +106,7 @@ pub fn defragment(
     left.sort_by_key(|one| (one.id == leader, one.name.clone()));
     let Some(next) = left.first() else { return Next::Done };
     let Some(says) = &next.says else {
-        return Next::Refuse(Unsafe::Silent(next.name.clone()));
+        return Next::Refuse(Unsafe::Unresponsive(next.name.clone()));
     };
     let others = || members.iter().filter(|one| one.voter && one.id != next.id);
     let healthy = others().filter(|one| one.says.is_some()).count();
@@ -149,7 +149,7 @@ pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Resul
             one if !one.voter => Err(format!(
                 "the member on {name} is a learner: it has no vote, so it can't lead"
             )),
-            one if one.says.is_none() => Err(Unsafe::Silent(name.to_owned()).to_string()),
+            one if one.says.is_none() => Err(Unsafe::Unresponsive(name.to_owned()).to_string()),
             one => Ok(Some(one.id)),
         };
     }

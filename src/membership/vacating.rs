@@ -135,7 +135,7 @@ mod tests {
             if stays {
                 prop_assert!(matches!(decision, Vacating::Stays(_) | Vacating::Refuse(_)), "{decision:?}");
             }
-            // One that has left, by the word of a quorum, is never in the way.
+            // One that has left, as a quorum confirms, is never in the way.
             if leaving.listed == Listed::No {
                 prop_assert!(!matches!(decision, Vacating::Refuse(_)), "{decision:?}");
             }

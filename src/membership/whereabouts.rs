@@ -188,8 +188,8 @@ mod tests {
     #[test]
     fn every_server_at_its_own_machine_is_right() {
         // Two networks with the same private addresses, public ones that a NAT has, and one that does not answer.
-        let mut silent = server("A", "10.0.0.12", "203.0.113.12", "", "", &[]);
-        silent.machine = None;
+        let mut unidentified = server("A", "10.0.0.12", "203.0.113.12", "", "", &[]);
+        unidentified.machine = None;
         let right = [
             (
                 "a1",
@@ -202,7 +202,7 @@ mod tests {
                     &["10.0.0.11", "172.17.0.1"],
                 ),
             ),
-            ("a2", silent),
+            ("a2", unidentified),
             (
                 "b1",
                 server("B", "10.0.0.11", "203.0.113.21", "m3", "", &["10.0.0.11", "172.17.0.1"]),
@@ -319,19 +319,19 @@ mod tests {
     proptest! {
         /// Names moved around among machines that hold members: each that is at another one's machine is named, and no other.
         #[test]
-        fn each_name_that_moved_is_named(places in Just((0usize..6).collect::<Vec<_>>()).prop_shuffle(), silent in 0usize..7) {
+        fn each_name_that_moved_is_named(places in Just((0usize..6).collect::<Vec<_>>()).prop_shuffle(), unidentified in 0usize..7) {
             let servers: BTreeMap<String, Server> = places
                 .iter()
                 .enumerate()
                 .map(|(name, place)| {
                     let address = format!("10.0.0.{place}");
                     let mut server = server("A", &address, &address, &format!("m{place}"), &format!("s{place}"), &[&address]);
-                    server.machine = server.machine.filter(|_| name != silent);
+                    server.machine = server.machine.filter(|_| name != unidentified);
                     (format!("s{name}"), server)
                 })
                 .collect();
             let wrong: BTreeSet<String> = misplaced(&servers).into_keys().collect();
-            let expected = places.iter().enumerate().filter(|(name, place)| name != *place && *name != silent);
+            let expected = places.iter().enumerate().filter(|(name, place)| name != *place && *name != unidentified);
             prop_assert_eq!(wrong, expected.map(|(name, _)| format!("s{name}")).collect::<BTreeSet<_>>());
         }
     }

@@ -43,14 +43,14 @@ const BUFFER: usize = 256 * 1024;
 /// what waits is counted.
 #[cfg(target_os = "linux")]
 #[must_use]
-pub fn takes_whole(_other: &Stream, _bytes: usize) -> bool {
+pub fn has_room_for(_other: &Stream, _bytes: usize) -> bool {
     true
 }
 
 /// Whether a socket that polls as writable takes `bytes` at once. `other` is the other end of its pair, where the bytes wait.
 #[cfg(not(target_os = "linux"))]
 #[must_use]
-pub fn takes_whole(other: &Stream, bytes: usize) -> bool {
+pub fn has_room_for(other: &Stream, bytes: usize) -> bool {
     let waiting =
         rustix::io::ioctl_fionread(other).map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX));
     waiting.saturating_add(bytes) <= BUFFER

@@ -45,7 +45,7 @@ pub fn socket_pair() -> io::Result<(Socket, Socket)> {
 
 /// Whether a socket that polls as writable takes `bytes` at once. Windows takes all of a write if any room is left.
 #[must_use]
-pub fn takes_whole(_other: &Stream, _bytes: usize) -> bool {
+pub fn has_room_for(_other: &Stream, _bytes: usize) -> bool {
     true
 }
 

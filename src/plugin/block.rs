@@ -41,7 +41,7 @@ pub struct ReadRequest {
 pub struct ReadResponse {
     /// The current state; null if the resource is gone.
     pub state: Value,
-    /// To be kept beside it.
+    /// The private state to store with it.
     pub private: Vec<u8>,
     pub diagnostics: Diagnostics,
 }
@@ -82,7 +82,7 @@ pub struct ApplyRequest {
 pub struct ApplyResponse {
     /// The state reached; null if the resource does not exist (any more).
     pub state: Value,
-    /// To be kept beside it.
+    /// The private state to store with it.
     pub private: Vec<u8>,
     pub diagnostics: Diagnostics,
 }
@@ -119,7 +119,7 @@ pub struct ImportRequest {
 pub struct ImportResponse {
     /// A state that the read after it completes.
     pub state: Value,
-    /// To be kept beside it.
+    /// The private state to store with it.
     pub private: Vec<u8>,
     pub diagnostics: Diagnostics,
 }

@@ -117,14 +117,14 @@ macro_rules! attributes {
     };
 
     // Takes one attribute at a time, and keeps it if it is `pub`.
-    (@model [$($head:tt)*] [$($kept:tt)*]) => { $($head)* { $($kept)* } };
-    (@model $head:tt [$($kept:tt)*]
+    (@model [$($head:tt)*] [$($public:tt)*]) => { $($head)* { $($public)* } };
+    (@model $head:tt [$($public:tt)*]
         $(#[$doc:meta])* pub $(($scope:tt))? $name:ident: $type:ty $([$($_flags:tt)*])?, $($rest:tt)*
     ) => {
-        attributes!(@model $head [$($kept)* $(#[$doc])* pub $(($scope))? $name: $type,] $($rest)*);
+        attributes!(@model $head [$($public)* $(#[$doc])* pub $(($scope))? $name: $type,] $($rest)*);
     };
-    (@model $head:tt $kept:tt $(#[$_doc:meta])* $_name:ident: $_type:ty $([$($_flags:tt)*])?, $($rest:tt)*) => {
-        attributes!(@model $head $kept $($rest)*);
+    (@model $head:tt $public:tt $(#[$_doc:meta])* $_name:ident: $_type:ty $([$($_flags:tt)*])?, $($rest:tt)*) => {
+        attributes!(@model $head $public $($rest)*);
     };
 }
 

@@ -117,7 +117,7 @@ impl Handshake {
     /// The line (without its end) that tells Terraform where the provider listens.
     ///
     /// `certificate` is the server certificate in DER. A client that asks for multiplexing is told that there is
-    /// none: it then says so itself, where silence would leave it guessing.
+    /// none: it then says so itself, where a missing answer would leave it guessing.
     #[must_use]
     pub fn answer(&self, address: &Address, certificate: Option<&[u8]>) -> String {
         let certificate = certificate.map(|der| STANDARD_NO_PAD.encode(der)).unwrap_or_default();
@@ -129,7 +129,7 @@ impl Handshake {
     }
 }
 
-/// Where the provider listens, in go-plugin's words.
+/// Where the provider listens, in go-plugin's terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     /// `unix` or `tcp`.

@@ -56,9 +56,9 @@ pub fn lines(text: &str) -> String {
     let end = (0..=LONGEST_DETAIL.min(text.len()))
         .rev()
         .find(|at| text.is_char_boundary(*at));
-    let (kept, left) = text.split_at(end.unwrap_or(0));
-    let mut lines = String::with_capacity(kept.len());
-    for (at, line) in kept.split('\n').enumerate() {
+    let (retained, left) = text.split_at(end.unwrap_or(0));
+    let mut lines = String::with_capacity(retained.len());
+    for (at, line) in retained.split('\n').enumerate() {
         if at > 0 {
             lines.push('\n');
         }
@@ -216,8 +216,8 @@ mod tests {
         );
         assert_eq!(clean("a\u{202e}b\u{2066}c\u{200b}d\u{feff}e\u{ad}f"), "a�b�c�d�e�f");
         assert_eq!(clean("a\u{a0}b\u{3000}c\u{2028}d\u{85}e"), "a b c d�e");
-        let kept = "Zürich, Łódź, Ἀθῆναι, Москва, العربية, עברית, 東京, हिन्दी, e\u{301}, ±5 µs … “x” → ✓ 🙂";
-        assert_eq!(clean(kept), kept);
+        let retained = "Zürich, Łódź, Ἀθῆναι, Москва, العربية, עברית, 東京, हिन्दी, e\u{301}, ±5 µs … “x” → ✓ 🙂";
+        assert_eq!(clean(retained), retained);
         for character in (0..=u32::from(char::MAX)).filter_map(char::from_u32) {
             let printed = printable(character);
             assert!(
@@ -291,8 +291,8 @@ mod tests {
             !shown(r#"{"a": "\ud800"#).contains('\\'),
             "what Go may read and we do not"
         );
-        for kept in [r#"{"a": "b \"c\" \\ d"}"#, "[1, 2]", r"C:\new"] {
-            assert_eq!(shown(kept), kept);
+        for retained in [r#"{"a": "b \"c\" \\ d"}"#, "[1, 2]", r"C:\new"] {
+            assert_eq!(shown(retained), retained);
         }
     }
 

@@ -253,7 +253,7 @@ fn from_json(json: serde_json::Value) -> Value {
         Json::Null => Value::Null,
         Json::Bool(truth) => Value::Bool(truth),
         Json::Number(number) => Value::Number(match (number.as_i64(), number.as_f64()) {
-            (Some(whole), _) => Number::Int(whole),
+            (Some(integer), _) => Number::Int(integer),
             (None, Some(fraction)) => Number::Float(fraction),
             (None, None) => Number::Decimal(number.to_string()),
         }),

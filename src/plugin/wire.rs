@@ -156,11 +156,11 @@ fn diagnostic(one: Diagnostic) -> pb::Diagnostic {
     let (code, is_error) = (one.code.unwrap_or("none"), one.severity == Severity::Error);
     tracing::info!(code, is_error, "diagnostic");
     let (mut detail, mut attribute) = (one.detail, None);
-    if let Some(whole) = &one.path {
-        let shown = whole.shown();
-        if *whole != shown && !whole.is_named_in(&one.summary) && !whole.is_named_in(&detail) {
+    if let Some(full_path) = &one.path {
+        let shown = full_path.shown();
+        if *full_path != shown && !full_path.is_named_in(&one.summary) && !full_path.is_named_in(&detail) {
             let gap = if detail.is_empty() { "" } else { "\n\n" };
-            detail.push_str(&format!("{gap}This is about {whole}."));
+            detail.push_str(&format!("{gap}This is about {full_path}."));
         }
         attribute = Some(path(&shown));
     }

@@ -84,7 +84,7 @@ pub struct Observed {
     pub holding: Holding,
     pub runs: bool,
     pub machine: Machine,
-    /// Where data of a former cluster of this name is, which was set aside.
+    /// Where data of a previous cluster of this name is, which was set aside.
     pub aside: Vec<String>,
 }
 
@@ -173,7 +173,7 @@ pub struct Established<S> {
     pub founded: bool,
     /// The servers that found it together. `None` if that was not to be decided.
     pub founders: Option<BTreeSet<String>>,
-    /// Data of a former cluster of this name, which the empty one that is founded now does not have.
+    /// Data of a previous cluster of this name, which the empty one that is founded now does not have.
     pub aside: BTreeMap<String, Vec<String>>,
     pub findings: Findings,
     pub verdict: Verdict,

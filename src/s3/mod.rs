@@ -182,8 +182,8 @@ impl Object {
         let (key, size) = (&self.location.key, file.metadata().await?.len());
         let attributes = Attributes::from_iter([(MARK, mark.to_owned())]);
         if size <= PART {
-            let whole = next_part(&mut file).await?;
-            self.client.put_opts(key, whole.into(), attributes.into()).await?;
+            let contents = next_part(&mut file).await?;
+            self.client.put_opts(key, contents.into(), attributes.into()).await?;
         } else {
             let mut upload = self.client.put_multipart_opts(key, attributes.into()).await?;
             if let Err(error) = put_parts(&mut *upload, &mut file).await {

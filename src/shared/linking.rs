@@ -116,9 +116,9 @@ impl Linking<'_> {
     /// Keys are replaced in two rounds. All servers accept the next keys, before any server uses them.
     pub(crate) async fn make(&self) -> Vec<Down> {
         let all = links(self.topology, self.traffic);
-        let former =
+        let unlinked =
             self.servers(|name| self.before.contains(name) && all.keys().all(|linked| linked.as_str() != name));
-        on_each(self.connections, &former, self.within, false, |_, host| async move {
+        on_each(self.connections, &unlinked, self.within, false, |_, host| async move {
             self.forget(&host).await
         })
         .await;

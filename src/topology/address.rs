@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_or_a_name_is_read_and_written_alike() {
+    fn an_address_or_a_name_survives_a_round_trip() {
         for text in ["203.0.113.7", "2001:db8::7", "home.example.net", "x-1.dyn.example"] {
             let address: Address = text.parse().unwrap();
             assert_eq!(address.to_string(), text);

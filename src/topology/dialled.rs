@@ -11,12 +11,12 @@ pub enum Dialled {
     /// The machine at the address refused it: nothing listens there.
     Refused,
     /// No answer came within so many seconds.
-    Silent(u64),
+    TimedOut(u64),
     /// A router said that there is no way.
     NoRoute,
     /// The server has no program to connect with. That says nothing of the network.
     NoProgram,
-    /// Anything else, in the system's words.
+    /// Anything else, with the system's error message.
     Failed(String),
 }
 
@@ -28,10 +28,10 @@ impl Dialled {
         let rest = rest.trim();
         Some(match code {
             "0" => Self::Open(rest.split(' ').filter_map(milliseconds).collect()),
-            "124" | "143" => Self::Silent(seconds),
+            "124" | "143" => Self::TimedOut(seconds),
             "127" => Self::NoProgram,
             _ if rest.contains("onnection refused") => Self::Refused,
-            _ if rest.contains("timed out") => Self::Silent(seconds),
+            _ if rest.contains("timed out") => Self::TimedOut(seconds),
             _ if rest.contains("o route to host") || rest.contains("unreachable") => Self::NoRoute,
             _ if code.parse::<i32>().is_err() => return None,
             _ if rest.is_empty() => Self::Failed(format!("it failed with exit code {code}")),
@@ -53,7 +53,7 @@ impl fmt::Display for Dialled {
         match self {
             Self::Open(_) => f.write_str("open"),
             Self::Refused => f.write_str("connection refused"),
-            Self::Silent(seconds) => write!(f, "no answer within {seconds} s"),
+            Self::TimedOut(seconds) => write!(f, "no answer within {seconds} s"),
             Self::NoRoute => f.write_str("no route to host"),
             Self::NoProgram => f.write_str("that needs bash or nc on the server that connects"),
             Self::Failed(why) => f.write_str(why),
@@ -78,8 +78,11 @@ mod tests {
         );
         assert_eq!(parse("1 bash: connect: Connection refused"), Some(Dialled::Refused));
         assert_eq!(parse("1 bash: connect: No route to host"), Some(Dialled::NoRoute));
-        assert_eq!(parse("1 bash: connect: Connection timed out"), Some(Dialled::Silent(3)));
-        assert_eq!(parse("124 "), Some(Dialled::Silent(3)));
+        assert_eq!(
+            parse("1 bash: connect: Connection timed out"),
+            Some(Dialled::TimedOut(3))
+        );
+        assert_eq!(parse("124 "), Some(Dialled::TimedOut(3)));
         assert_eq!(parse("7 odd"), Some(Dialled::Failed("odd".to_owned())));
         assert_eq!(
             parse("7"),

@@ -116,7 +116,7 @@ impl FailureDomains {
                 expendable.push(network.clone());
                 continue;
             }
-            // Of too few relays there is a word of its own.
+            // Too few relays have their own warning.
             if several && voters - holds < quorum {
                 warnings.push(FailureDomainWarning::CriticalNetwork {
                     network: network.clone(),

@@ -22,7 +22,7 @@ fn topology(servers: Vec<Server>) -> Result<Topology, Vec<TopologyError>> {
     Topology::new(main, domain, Scheme::Https, servers)
 }
 
-fn two_sites() -> Vec<Server> {
+fn two_networks() -> Vec<Server> {
     vec![
         server("b1", "b", "10.0.0.11", "203.0.113.21"),
         server("a1", "a", "10.0.0.11", "203.0.113.11"),
@@ -41,7 +41,7 @@ fn said(servers: Vec<Server>) -> Vec<String> {
 
 #[test]
 fn every_server_has_its_own_view() {
-    let t = topology(two_sites()).unwrap();
+    let t = topology(two_networks()).unwrap();
     let a1 = t.view(&name("a1")).unwrap();
     assert_eq!(
         a1.initial_cluster,
@@ -72,7 +72,7 @@ fn every_server_has_its_own_view() {
 }
 
 #[test]
-fn ipv6_stands_in_brackets() {
+fn ipv6_is_in_brackets() {
     let t = topology(vec![
         server("a1", "a", "fd00::1", "2001:db8::1"),
         server("b1", "b", "10.0.0.1", "::ffff:203.0.113.1"),

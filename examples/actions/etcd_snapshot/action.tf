@@ -35,7 +35,7 @@ action "etcd_snapshot" "main" {
   }
 }
 
-# Before every change of version: members wait for this, and what it stands for changes with the version.
+# Before every change of version: members wait for this, and its input changes with the version.
 resource "terraform_data" "version" {
   input = var.etcd_version
 

@@ -45,14 +45,14 @@ check "etcd" {
   }
 }
 
-# What needs the cluster is not touched while the cluster would not stand the loss of a member.
+# Resources that need the cluster are not changed while it can't tolerate the loss of a member.
 resource "terraform_data" "schema" {
   input = etcd_cluster.main.id
 
   lifecycle {
     precondition {
       condition     = data.etcd_cluster_status.main.failures_tolerated >= 1
-      error_message = "The cluster stands no further failure:\n${join("\n", data.etcd_cluster_status.main.problems)}"
+      error_message = "The cluster tolerates no further failure:\n${join("\n", data.etcd_cluster_status.main.problems)}"
     }
   }
 }

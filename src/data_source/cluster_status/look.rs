@@ -39,7 +39,7 @@ pub(super) struct Look {
     /// The results of the script on the server.
     pub server: ServerLook,
     /// Why etcd could not be asked.
-    pub silent: Option<String>,
+    pub status_error: Option<String>,
     /// The member's answer to a status request.
     pub status: Option<Status>,
     /// The alarms of the whole cluster, by member ID.
@@ -120,7 +120,7 @@ pub(super) async fn look(
         return look;
     }
     let Some(etcd_client) = EtcdClient::borrow(connections, cluster, topology, look.server.lent.take()) else {
-        look.silent = Some("its certificate for clients is not on the server, so it can't be asked".to_owned());
+        look.status_error = Some("its certificate for clients is not on the server, so it can't be asked".to_owned());
         return look;
     };
     let dialling = dial_peers(connections, cluster, topology, name, look.server.addresses.clone());
@@ -137,7 +137,7 @@ pub(super) async fn look(
     look
 }
 
-/// Dials every peer from the server, as its etcd does: a stream that was lost in silence counts as active for minutes.
+/// Dials every peer from the server, as its etcd does: a stale stream counts as active for minutes.
 async fn dial_peers(
     connections: &Connections,
     cluster: &ClusterModel,
@@ -195,7 +195,7 @@ async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: 
                 .map(|error| error.to_string());
             look.status = Some(status);
         }
-        Err(error) => look.silent = Some(error.to_string()),
+        Err(error) => look.status_error = Some(error.to_string()),
     }
 }
 

@@ -87,12 +87,12 @@ pub(super) fn report(
     state.set(STATUS.problem_codes(), codes);
     state.set(STATUS.leader(), leader.cloned());
     state.set(STATUS.cluster_id(), cluster_id.map(|id| format!("{id:x}")));
-    state.set(STATUS.voters(), whole(health.voters));
-    state.set(STATUS.quorum(), whole(health.quorum));
-    state.set(STATUS.healthy_voters(), known(whole(health.healthy_voters).into()));
+    state.set(STATUS.voters(), to_i64(health.voters));
+    state.set(STATUS.quorum(), to_i64(health.quorum));
+    state.set(STATUS.healthy_voters(), known(to_i64(health.healthy_voters).into()));
     state.set(
         STATUS.failures_tolerated(),
-        known(whole(health.failures_tolerated).into()),
+        known(to_i64(health.failures_tolerated).into()),
     );
     let networks = health.expendable_networks.iter().map(|network| network.as_str().into());
     state.set(STATUS.expendable_networks(), known(Value::List(networks.collect())));
@@ -191,7 +191,7 @@ impl<'a> Seen<'a> {
         // It takes part as another one, so it is not counted as this one.
         let copied = status.and_then(|status| copied(name.as_str(), status.member_id, &self.names));
         let unhealthy = copied.map(|damage| damage.to_string());
-        let unhealthy = unhealthy.or_else(|| look.silent.clone()).or_else(no_quorum);
+        let unhealthy = unhealthy.or_else(|| look.status_error.clone()).or_else(no_quorum);
         let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it knows no leader".to_owned()));
         let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
             let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;
@@ -465,7 +465,7 @@ fn expiry(look: &Look) -> Value {
     Value::of_fields(ends)
 }
 
-fn whole(count: usize) -> i64 {
+fn to_i64(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 

@@ -1,4 +1,4 @@
-//! A member that was not restarted yet since its port changed listens at the former one: its own configuration says which.
+//! A member that was not restarted yet since its port changed listens at the previous one: its own configuration says which.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

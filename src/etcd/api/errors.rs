@@ -70,7 +70,7 @@ pub enum ApiError {
         call: String,
         /// The gRPC code, or the HTTP status.
         code: String,
-        /// etcd's words, `etcdserver: …`.
+        /// etcd's message, `etcdserver: …`.
         message: String,
     },
 }

@@ -1,6 +1,6 @@
 //! The options that users may add to a member's configuration file, and those that they may not.
 //!
-//! etcd reads its file leniently: a misspelt or removed key is ignored without a word. So every key is looked up in the
+//! etcd reads its file leniently: a misspelt or removed key is ignored without a warning. So every key is looked up in the
 //! [table](super::table) of what each minor version reads, and every value is brought into the type that it has there.
 
 use serde_json::Value;

@@ -51,12 +51,12 @@ fn nanoseconds(text: &str) -> Option<u64> {
             "h" => 3_600_000_000_000,
             _ => return None,
         };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if whole.is_empty() && fraction.is_empty() {
+        let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if integer.is_empty() && fraction.is_empty() {
             return None;
         }
-        let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        total = total.checked_add(whole.checked_mul(scale)?)?;
+        let integer: u64 = if integer.is_empty() { 0 } else { integer.parse().ok()? };
+        total = total.checked_add(integer.checked_mul(scale)?)?;
         let mut place = scale;
         for digit in fraction.chars() {
             place /= 10;

@@ -24,7 +24,7 @@ pub struct Servers {
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
     /// A unique token.
-    pub word: String,
+    pub token: String,
     /// A description for error messages.
     pub who: String,
 }
@@ -32,7 +32,7 @@ pub(super) struct Holder {
 impl Holder {
     pub(super) fn new(who: &str) -> Result<Self, random::Error> {
         Ok(Self {
-            word: data_encoding::HEXLOWER.encode(&random::bytes()?),
+            token: data_encoding::HEXLOWER.encode(&random::bytes()?),
             who: who.replace(['\n', '\r'], " "),
         })
     }
@@ -57,7 +57,7 @@ impl Servers {
     async fn ask(&self, holder: &Holder, hold: Duration) -> Vec<Result<(), String>> {
         let script = Script::new("holding the cluster's lock")
             .set("cluster", &self.cluster)
-            .set("holder", &holder.word)
+            .set("holder", &holder.token)
             .set("who", &holder.who)
             .set("seconds", hold.as_secs().to_string())
             .line(PRIVILEGE)

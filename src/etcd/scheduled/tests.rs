@@ -267,10 +267,10 @@ fn what_is_not_whole_leaves_nothing_and_deletes_nothing() {
         let (code, said) = server.refuses();
         assert!(code == 1 && said.contains(words), "{code}: {said}");
     };
-    let whole = fs::read(server.path("sent")).unwrap();
-    fs::write(server.path("sent"), &whole[1..]).unwrap();
+    let complete = fs::read(server.path("sent")).unwrap();
+    fs::write(server.path("sent"), &complete[1..]).unwrap();
     failed("its checksum differs");
-    fs::write(server.path("sent"), &whole).unwrap();
+    fs::write(server.path("sent"), &complete).unwrap();
     server.program("etcdutl", "echo 'Error: not a database' >&2; exit 1");
     failed("is no snapshot (not a database)");
     server.mark("cut-off");

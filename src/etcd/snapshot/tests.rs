@@ -78,30 +78,30 @@ fn read_bytes(bytes: &[u8]) -> Result<Facts, SnapshotError> {
 
 #[test]
 fn what_is_in_a_snapshot_is_read() {
-    let whole = snapshot();
-    let facts = read_bytes(&whole).unwrap();
-    assert_eq!((facts.size, facts.revision), (whole.len() as u64, 7));
+    let complete = snapshot();
+    let facts = read_bytes(&complete).unwrap();
+    assert_eq!((facts.size, facts.revision), (complete.len() as u64, 7));
     assert_eq!(facts.storage_version.as_deref(), Some("3.6.0"));
     assert_eq!(
         (facts.cluster_version.as_deref(), facts.needs_minor()),
         (Some("3.6.0"), Some(6))
     );
-    assert_eq!(facts.sha256, HEXLOWER.encode(&Sha256::digest(&whole)));
+    assert_eq!(facts.sha256, HEXLOWER.encode(&Sha256::digest(&complete)));
 }
 
 #[test]
 fn what_is_none_is_told_apart() {
-    let whole = snapshot();
+    let complete = snapshot();
     assert!(matches!(read_bytes(b""), Err(SnapshotError::Foreign { .. })));
     assert!(matches!(read_bytes(&[7; 9000]), Err(SnapshotError::Foreign { .. })));
     assert!(matches!(read_bytes(&database()), Err(SnapshotError::Cut { .. })));
     assert!(matches!(
-        read_bytes(&whole[..whole.len() - 1]),
+        read_bytes(&complete[..complete.len() - 1]),
         Err(SnapshotError::Cut { .. })
     ));
     // Cut off at a sector, with something behind it that could be a checksum.
     assert!(matches!(
-        read_bytes(&whole[..12_288 + 32]),
+        read_bytes(&complete[..12_288 + 32]),
         Err(SnapshotError::Damaged { .. })
     ));
     let missing = read(Path::new("/nowhere/at/all")).unwrap_err();
@@ -130,9 +130,9 @@ proptest! {
 
     #[test]
     fn pieces_make_no_difference(cuts in prop::collection::vec(1usize..5000, 0..20)) {
-        let whole = snapshot();
+        let complete = snapshot();
         let mut checking = Checking::default();
-        let mut rest = whole.as_slice();
+        let mut rest = complete.as_slice();
         for cut in cuts {
             let (piece, after) = rest.split_at(cut.min(rest.len()));
             checking.update(piece);
@@ -140,6 +140,6 @@ proptest! {
         }
         checking.update(rest);
         let (size, sha256) = checking.finish("it").unwrap();
-        prop_assert_eq!((size, sha256), (whole.len() as u64, HEXLOWER.encode(&Sha256::digest(&whole))));
+        prop_assert_eq!((size, sha256), (complete.len() as u64, HEXLOWER.encode(&Sha256::digest(&complete))));
     }
 }

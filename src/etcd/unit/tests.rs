@@ -244,8 +244,8 @@ fn the_names_are_there_before_each_start_whatever_wrote_the_file() {
 
     // Run for a change it looks until nothing changes any more, and says nothing then.
     fs::write(&hosts, "").unwrap();
-    let kept = machine.guard(&["keep-names"]);
-    assert!(kept.status.success() && read() == block, "{kept:?}");
+    let guarded = machine.guard(&["keep-names"]);
+    assert!(guarded.status.success() && read() == block, "{guarded:?}");
     assert!(machine.guard(&["keep-names"]).stderr.is_empty());
 }
 

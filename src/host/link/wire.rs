@@ -9,7 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 
 use super::Fate;
-use crate::platform::{Socket, Stream, socket_pair, takes_whole};
+use crate::platform::{Socket, Stream, has_room_for, socket_pair};
 
 /// Bytes that are carried at once between a peer and its session.
 const PUMPED: usize = 128 * 1024;
@@ -67,14 +67,14 @@ impl Wire {
         poll(&mut polled, Some(&now)).is_ok()
             && polled[0].revents().contains(PollFlags::OUT)
             // Once nothing carries them, it doesn't matter what becomes of bytes.
-            && self.other.upgrade().is_none_or(|other| takes_whole(&other, PACKET))
+            && self.other.upgrade().is_none_or(|other| has_room_for(&other, PACKET))
     }
 }
 
 async fn carry(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Socket, fate: Arc<Fate>) {
     let (from_peer, mut to_peer) = tokio::io::split(peer);
     let mut from_peer = BufReader::with_capacity(PUMPED, from_peer);
-    let coming = async {
+    let inbound = async {
         while fate.ended().is_none() {
             let bytes = from_peer.fill_buf().await?;
             let count = bytes.len();
@@ -87,7 +87,7 @@ async fn carry(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Sock
         }
         Ok::<_, io::Error>(())
     };
-    let going = async {
+    let outbound = async {
         let mut bytes = vec![0; PUMPED];
         loop {
             let count = read(&local, &mut bytes).await?;
@@ -99,11 +99,11 @@ async fn carry(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Sock
         }
     };
     tokio::select! {
-        result = coming => match result {
+        result = inbound => match result {
             Ok(()) => fate.seal("the server closed the connection"),
             Err(error) => fate.seal(error.to_string()),
         },
-        result = going => if let Err(error) = result {
+        result = outbound => if let Err(error) = result {
             fate.seal(error.to_string());
         },
     }

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_waits_for_restarts_that_make_the_others_alike() {
+    fn a_join_waits_for_restarts_that_make_the_others_agree() {
         let (old, new) = (shared(&[]), shared(&[("disable-network-policy", "true")]));
         let others = |all: &[(&str, &Shared)]| {
             all.iter()

@@ -215,9 +215,9 @@ fn enter(memory: &Memory, desired: &Desired, facts: &Facts) -> Step {
     let starts = Step::Install(Start::Join);
     match (join(memory, desired, starts.clone()), facts.entry.clone()) {
         // k3s promotes learners by itself, so one that does not answer may vote by now.
-        (Step::RemoveOther, _) => refuse(NotNow::SilentLearner),
+        (Step::RemoveOther, _) => refuse(NotNow::UnresponsiveLearner),
         (step, _) if step != starts => step,
-        _ if facts.other_learner => refuse(NotNow::SilentLearner),
+        _ if facts.other_learner => refuse(NotNow::UnresponsiveLearner),
         (_, Some(Entry::Await(other, options))) => Step::Perform(Operation::Yield(NotNow::Differs(other, options))),
         (_, Some(Entry::Differs(other, options))) => refuse(NotNow::Differs(other, options)),
         (_, Some(Entry::Open) | None) => begin(Start::Join, Progress::Joining),

@@ -81,7 +81,7 @@ pub fn is_new(token: Option<&str>, server: &str, peers: &BTreeMap<String, Peer>)
     if let Some((name, _)) = rotated.next() {
         return Err(Mismatch::Rotated(name.clone()));
     }
-    // A server that has not restarted yet still stores the former token.
+    // A server that has not restarted yet still stores the previous token.
     if let Some((name, _)) = peers
         .iter()
         .find(|(_, peer)| wanted.is_some() && peer.previous == wanted)

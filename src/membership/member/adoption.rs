@@ -8,15 +8,15 @@ use crate::membership::member::Desired;
 /// How far the adoption of a member has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Adoption {
-    /// Its former service runs it.
+    /// Its foreign service runs it.
     Runs,
-    /// Its former service is stopped, and the adoption has not begun.
+    /// Its foreign service is stopped, and the adoption has not begun.
     Stopped,
-    /// Its former service runs, and the member was not imported.
+    /// Its foreign service runs, and the member was not imported.
     NotImported,
-    /// All files are in place, and it was to be taken from its former service; its own does not run it yet.
+    /// All files are in place, and it was to be taken from its foreign service; its own does not run it yet.
     Begun,
-    /// It runs under its own service; the cluster has its former peer URLs, or others may not dial it by its name yet.
+    /// It runs under its own service; the cluster has its previous peer URLs, or others may not dial it by its name yet.
     Renaming,
 }
 

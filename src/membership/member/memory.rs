@@ -25,7 +25,7 @@ pub struct Memory {
     pub to_be_verified: bool,
     /// The run restarted it, or had it join: the cluster is there, and founders need not be counted.
     pub has_cluster: bool,
-    /// The run gave it one more peer URL in the member list. The former one has to go.
+    /// The run gave it one more peer URL in the member list. The previous one has to go.
     pub added_url: bool,
     /// It has connected again to the peers that moved.
     pub redialled: bool,

@@ -90,7 +90,7 @@ impl MemberRefusal {
                 | Self::Unsettled
                 | Self::NoRoom { .. }
                 | Self::Quorum { .. }
-                | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::SilentLearner | NotNow::Differs(..))
+                | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::UnresponsiveLearner | NotNow::Differs(..))
         )
     }
 }

@@ -64,13 +64,13 @@ pub enum Operation {
     Stop,
     /// Add it to the member list, as a learner.
     AddLearner,
-    /// Take it over from its former service: stop it there, and start it with its data under its own.
+    /// Take it over from its foreign service: stop it there, and start it with its data under its own.
     Adopt,
     /// Make its name its peer URL in the member list.
     Rename,
     /// Add the wanted peer URL to what the member list has of it: the others reach it before its restart and after.
     AddUrl,
-    /// Take its former peer URLs out of the member list, once the others reach it at the wanted one.
+    /// Take its previous peer URLs out of the member list, once the others reach it at the wanted one.
     SettleUrl,
     /// Dial the peers that moved at their new addresses.
     Redial,

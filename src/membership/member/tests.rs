@@ -326,7 +326,7 @@ fn a_stopped_member_keeps_its_port_until_a_quorum_runs() {
     assert!(MemberRefusal::StartedOnly.may_pass());
 }
 
-/// Seen with site B cut off while drift was mended: the member whose start would have made the quorum waited for the turn of one that was
+/// Seen with network B cut off while drift was mended: the member whose start would have made the quorum waited for the turn of one that was
 /// restarted, and that one for the quorum.
 #[test]
 fn a_stopped_member_does_not_wait_for_the_turn_of_another() {

@@ -54,7 +54,7 @@ fn read(json: &Json, r#type: &Type, extra: Extra, path: &Path) -> Result<Value, 
         (Json::Bool(truth), Type::String) => Ok(Value::String(truth.to_string())),
         (Json::Number(number), Type::String) => Ok(Value::String(number.to_string())),
         (Json::Number(number), Type::Number) => Ok(Value::Number(match (number.as_i64(), number.as_u64()) {
-            (Some(whole), _) => Number::Int(whole),
+            (Some(integer), _) => Number::Int(integer),
             (None, Some(large)) => Number::Decimal(large.to_string()),
             (None, None) => number
                 .as_f64()

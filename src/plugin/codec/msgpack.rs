@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rmpv::ValueRef;
 
-use super::number::{as_whole, from_double, from_text, is_exact};
+use super::number::{as_integer, from_double, from_text, is_exact};
 use super::{CodecError, Place, expectation, form, type_from_json, type_to_json};
 use crate::plugin::path::Path;
 use crate::plugin::schema::Type;
@@ -200,10 +200,10 @@ fn length(length: usize) -> Result<u32, CodecError> {
 
 fn write_number(out: &mut Vec<u8>, number: &Number, path: &Path) -> Result<(), CodecError> {
     match number {
-        Number::Int(whole) => rmp::encode::write_sint(out, *whole).map(drop).map_err(|_| MSGPACK),
+        Number::Int(integer) => rmp::encode::write_sint(out, *integer).map(drop).map_err(|_| MSGPACK),
         Number::Float(double) if !double.is_finite() => Err(CodecError::Number(Place(path.clone()))),
-        Number::Float(double) => match as_whole(*double) {
-            Some(whole) => rmp::encode::write_sint(out, whole).map(drop).map_err(|_| MSGPACK),
+        Number::Float(double) => match as_integer(*double) {
+            Some(integer) => rmp::encode::write_sint(out, integer).map(drop).map_err(|_| MSGPACK),
             None if is_exact(*double) => rmp::encode::write_f64(out, *double).map_err(|_| MSGPACK),
             // A number written as 0.1 has to come back as 0.1, not as the double next to it.
             None => rmp::encode::write_str(out, &double.to_string()).map_err(|_| MSGPACK),

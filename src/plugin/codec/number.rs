@@ -5,8 +5,8 @@ use crate::plugin::value::Number;
 
 /// The number of a decimal text, in the smallest form that holds it exactly.
 pub(super) fn from_text(text: &str) -> Option<Number> {
-    if let Ok(whole) = text.parse::<i64>() {
-        return Some(Number::Int(whole));
+    if let Ok(integer) = text.parse::<i64>() {
+        return Some(Number::Int(integer));
     }
     let fraction: f64 = text.parse().ok().filter(|number: &f64| number.is_finite())?;
     // A double represents its shortest decimal text, which is usually the text that the user wrote.
@@ -21,8 +21,8 @@ pub(super) fn from_text(text: &str) -> Option<Number> {
 pub(super) fn from_double(double: f64) -> Option<Number> {
     if !double.is_finite() {
         None
-    } else if let Some(whole) = as_whole(double) {
-        Some(Number::Int(whole))
+    } else if let Some(integer) = as_integer(double) {
+        Some(Number::Int(integer))
     } else if is_exact(double) {
         Some(Number::Float(double))
     } else {
@@ -31,7 +31,7 @@ pub(super) fn from_double(double: f64) -> Option<Number> {
 }
 
 /// The whole number that a double is, if it fits.
-pub(super) fn as_whole(double: f64) -> Option<i64> {
+pub(super) fn as_integer(double: f64) -> Option<i64> {
     // 2^63 itself is a double, and the first that doesn't fit.
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
     #[allow(clippy::cast_possible_truncation)] // within the limits, and without a fraction
@@ -75,7 +75,7 @@ mod tests {
             from_text("18446744073709551616")
         );
         assert_eq!(from_double(f64::NAN), None);
-        assert_eq!(as_whole(-9_223_372_036_854_775_808.0), Some(i64::MIN));
-        assert_eq!(as_whole(9_223_372_036_854_775_808.0), None);
+        assert_eq!(as_integer(-9_223_372_036_854_775_808.0), Some(i64::MIN));
+        assert_eq!(as_integer(9_223_372_036_854_775_808.0), None);
     }
 }

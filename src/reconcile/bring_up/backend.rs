@@ -97,7 +97,7 @@ pub trait Backend: Sync {
     /// The member's process has ended while the run waited for it.
     async fn has_ended(&self) -> Self::Error;
     /// The member did not answer for so long.
-    async fn is_silent(&self, waited: Duration, last: Self::NoAnswer) -> Self::Error;
+    async fn no_answer_error(&self, waited: Duration, last: Self::NoAnswer) -> Self::Error;
 
     /// Looks whether every member reaches every other one, as far as they are in `scope`, this one included. `last`: the connections that the
     /// previous check found missing.

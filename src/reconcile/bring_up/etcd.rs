@@ -24,7 +24,7 @@ pub trait Backend: super::Backend {
     async fn stop(&self) -> Result<(), Self::Error>;
     /// Has the member connect to its peers where they are now.
     async fn redial(&self) -> Result<(), Self::Error>;
-    /// Stops the member's former service, and starts the member with the same data.
+    /// Stops the member's foreign service, and starts the member with the same data.
     async fn adopt(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Self::Seen, Self::Error>;
     /// Makes the member's name its peer URL, if the others can connect to it by that. Returns whether that changed anything.
     async fn rename(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
@@ -162,7 +162,7 @@ impl<B: Backend> Run<'_, B> {
         Ok(true)
     }
 
-    /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its former one.
+    /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its previous one.
     async fn rename(&mut self) -> Result<(), Obstacle<B::Error>> {
         self.look().await?;
         let Some(survey) = self.use_survey() else {

@@ -30,7 +30,7 @@ pub trait Backend: super::Backend {
     fn options(&self) -> Shared;
     /// Brings the program and the token, which takes time and needs no turn. Then observes the server.
     async fn prepare(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
-    /// Fails if the version is too far from that of a running server. Deletes the node password of a former machine with this name.
+    /// Fails if the version is too far from that of a running server. Deletes the node password of a previous machine with this name.
     async fn fit_in(&self, seen: &Self::Seen) -> Result<(), Self::Error>;
     async fn fleet(&self) -> Fleet;
     /// The other servers that were reached and have k3s.

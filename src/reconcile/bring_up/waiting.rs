@@ -128,7 +128,7 @@ impl<B: Backend> Run<'_, B> {
             waited.mend(backend.mend()).await;
             self.pause_running(SOON).await?;
             if Instant::now() >= self.limits.deadline {
-                return Err(backend.is_silent(began.elapsed(), last).await.into());
+                return Err(backend.no_answer_error(began.elapsed(), last).await.into());
             }
         }
     }

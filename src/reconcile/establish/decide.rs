@@ -229,7 +229,7 @@ fn seen(servers: &Each) -> BTreeMap<String, Seen> {
     seen.collect()
 }
 
-/// Where data of a former cluster was set aside.
+/// Where data of a previous cluster was set aside.
 fn aside(servers: &Each) -> BTreeMap<String, Vec<String>> {
     let aside = servers.iter().filter_map(|(name, seen)| {
         let aside = &seen.as_ref().ok()?.aside;

@@ -212,7 +212,7 @@ fn running(servers: &[&str]) -> Each {
 
 const ALL: [&str; 3] = ["a1", "b1", "c1"];
 
-/// Seen with a site cut off while addresses moved: no server dialled the others where they were, as one server's view was not known.
+/// Seen with a network cut off while addresses moved: no server dialled the others where they were, as one server's view was not known.
 #[tokio::test]
 async fn a_server_that_is_cut_off_does_not_keep_the_others_from_their_views() {
     let mut backend = Scripted {

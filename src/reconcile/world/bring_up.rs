@@ -375,7 +375,7 @@ impl Backend for Member<'_> {
         Why::EndedWhileStarting
     }
 
-    async fn is_silent(&self, _: Duration, (): ()) -> Why {
+    async fn no_answer_error(&self, _: Duration, (): ()) -> Why {
         Why::Late
     }
 

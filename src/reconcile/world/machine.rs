@@ -91,7 +91,7 @@ pub(super) struct Machine {
     pub address: u8,
     /// The cluster's block in the hosts file: by which address it reaches each other one.
     pub view: Addresses,
-    /// Servers whose connections with its etcd have fallen silent: they lead to former addresses.
+    /// Servers whose connections with its etcd are stale: they lead to previous addresses.
     pub stale: Servers,
     pub log: Option<Log>,
     /// k3s has noted that its member was removed.

@@ -15,7 +15,7 @@ impl Shared {
         Self(Arc::new(Mutex::new(world)))
     }
 
-    /// Not to be kept while anything is awaited.
+    /// Not to be held while anything is awaited.
     pub(super) fn lock(&self) -> MutexGuard<'_, World> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

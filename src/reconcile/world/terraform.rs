@@ -86,7 +86,7 @@ enum Made {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Going {
+enum ActiveCall {
     /// Whether its object is an orphan.
     Delete(Server, bool),
     Cluster,
@@ -104,7 +104,7 @@ pub(super) struct Run {
     /// `terraform destroy`, which refreshes in another process than it plans in.
     destroys: bool,
     todo: Vec<Planned>,
-    active: BTreeMap<usize, Going>,
+    active: BTreeMap<usize, ActiveCall>,
     /// Replaced members whose successors are created first.
     creates_first: Servers,
     next: usize,
@@ -336,8 +336,8 @@ impl Run {
             Planned::Delete(delete) => Some((delete.server, delete.orphan)),
             _ => None,
         });
-        let active = { self.active.values() }.filter_map(|going| match going {
-            Going::Delete(server, orphan) => Some((*server, *orphan)),
+        let active = { self.active.values() }.filter_map(|active_call| match active_call {
+            ActiveCall::Delete(server, orphan) => Some((*server, *orphan)),
             _ => None,
         });
         todo.chain(active).any(|(server, orphan)| which(server, orphan))
@@ -346,7 +346,7 @@ impl Run {
     /// An update waits for the deletes of members whose block is still there, and not for those of orphans: so do Terraform 1.11 and 1.15.
     fn may_begin(&self, planned: &Planned) -> bool {
         let cluster = || {
-            let goes = self.active.values().any(|one| *one == Going::Cluster);
+            let goes = self.active.values().any(|one| *one == ActiveCall::Cluster);
             goes || self.todo.iter().any(|one| matches!(one, Planned::Cluster(_)))
         };
         match planned {

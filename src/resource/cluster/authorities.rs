@@ -149,7 +149,7 @@ fn at_once(after: Value) -> Value {
     }
 }
 
-/// Whether it is the same certificate, be it in other words: a file may have comments or another end.
+/// Whether it is the same certificate, even if the text differs: a file may have comments or another end.
 fn is_same(before: Option<&str>, given: &str) -> bool {
     let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
     let one = count(given) < 2;

@@ -112,12 +112,12 @@ fn new_networks(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
 /// The measured pairs of the state that are as they were.
 fn links(prior: &Value, topology: &Topology) -> Vec<Value> {
     let links = prior.known(CLUSTER.measured().links()).unwrap_or_default();
-    let stands = |link: &&Value| {
+    let is_unchanged = |link: &&Value| {
         let (from, to) = (link.known(MEASURED_LINK.from()), link.known(MEASURED_LINK.to()));
         let dials = from.zip(to).and_then(|(from, to)| topology.dials(from, to).ok());
         dials.is_some_and(|address| link.known(MEASURED_LINK.address()) == Some(address.to_string().as_str()))
     };
-    links.iter().filter(stands).cloned().collect()
+    links.iter().filter(is_unchanged).cloned().collect()
 }
 
 fn put(block: &mut Value, links: Vec<Value>, topology: &Topology) {
@@ -151,7 +151,7 @@ fn round_trip(link: &Value) -> Option<f64> {
     match link.get(MEASURED_LINK.round_trip_ms()) {
         Value::Number(Number::Float(ms)) => Some(*ms),
         Value::Number(Number::Decimal(digits)) => digits.parse().ok(),
-        whole => whole.as_i64().and_then(|ms| i32::try_from(ms).ok()).map(f64::from),
+        integer => integer.as_i64().and_then(|ms| i32::try_from(ms).ok()).map(f64::from),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::shared::members::etcd_client::Lent;
 pub struct Observation {
     /// For the decision on founding.
     pub holding: Holding,
-    /// Data of a former member of a cluster of this name, which was set aside.
+    /// Data of a previous member of a cluster of this name, which was set aside.
     pub aside: Vec<String>,
     /// Whether a process of its member runs.
     pub runs: bool,

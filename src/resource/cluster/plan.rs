@@ -216,10 +216,10 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
         (Value::Null, Value::Null) => return None,
         // Terraform's numbers may be fractions, or larger than any that is counted here.
         (Value::Number(_), _) if config.known(CLUSTER.heartbeat_interval()).is_none() => {
-            return Some(not_whole(CLUSTER.heartbeat_interval(), longest / beats));
+            return Some(invalid_milliseconds(CLUSTER.heartbeat_interval(), longest / beats));
         }
         (_, Value::Number(_)) if config.known(CLUSTER.election_timeout()).is_none() => {
-            return Some(not_whole(CLUSTER.election_timeout(), longest));
+            return Some(invalid_milliseconds(CLUSTER.election_timeout(), longest));
         }
         (Value::Null, election) => ((election.as_i64()? / beats).max(1), election.as_i64()?),
         (heartbeat, Value::Null) => (heartbeat.as_i64()?, longest),
@@ -251,7 +251,7 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
     Some(Diagnostic::error(format!("Invalid {}", problem.0), problem.1).at(problem.0))
 }
 
-fn not_whole(attribute: Field<i64>, longest: i64) -> Diagnostic {
+fn invalid_milliseconds(attribute: Field<i64>, longest: i64) -> Diagnostic {
     let text = format!("It has to be a whole number of ms, {longest} at most.");
     Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute)
 }

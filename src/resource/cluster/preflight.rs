@@ -278,7 +278,7 @@ impl<'a> Preflight<'a> {
     fn script(&self, probes: &[Target], plain: &[Target]) -> Script {
         let script = Script::new("trying the network")
             .timeout(ON_ONE)
-            .set("probes", dialling::words(probes))
+            .set("probes", dialling::script_argument(probes))
             .set("nonce", &self.nonce)
             .set("seconds", DIALLING.to_string())
             .line(include_str!("preflight/probe.sh"));

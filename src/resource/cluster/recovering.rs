@@ -72,11 +72,11 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
             return wrong(RECOVERY.lost().any(), text);
         }
     }
-    let words = acknowledgement(cluster, &model.survivor, &model.lost);
-    if model.accept_data_loss != words {
+    let phrase = acknowledgement(cluster, &model.survivor, &model.lost);
+    if model.accept_data_loss != phrase {
         let text = format!(
             "This makes a new cluster of what {} has. Data that never reached it is lost for good. No server of the old cluster can come back. If \
-             that is what you want, write: accept_data_loss = {words:?}",
+             that is what you want, write: accept_data_loss = {phrase:?}",
             model.survivor
         );
         return wrong(RECOVERY.accept_data_loss().any(), text);
@@ -367,7 +367,7 @@ mod tests {
     use super::super::plan;
     use super::*;
 
-    fn block(survivor: &str, lost: &[&str], words: &str, servers: &[&str]) -> Value {
+    fn block(survivor: &str, lost: &[&str], phrase: &str, servers: &[&str]) -> Value {
         let servers = servers
             .iter()
             .map(|name| ((*name).to_owned(), Value::from(*name)))
@@ -383,30 +383,30 @@ mod tests {
                 Value::object([
                     ("survivor", survivor.into()),
                     ("lost", Value::List(lost)),
-                    ("accept_data_loss", words.into()),
+                    ("accept_data_loss", phrase.into()),
                 ]),
             ),
         ])
     }
 
-    const WORDS: &str = "main goes on from a, and what only b, c had is lost";
+    const PHRASE: &str = "main goes on from a, and what only b, c had is lost";
 
     #[test]
     fn it_is_done_only_in_the_right_words() {
-        let wrong = |survivor, lost: &[&str], words, servers: &[&str]| {
-            validate(&block(survivor, lost, words, servers)).map(|diagnostic| diagnostic.path)
+        let wrong = |survivor, lost: &[&str], phrase, servers: &[&str]| {
+            validate(&block(survivor, lost, phrase, servers)).map(|diagnostic| diagnostic.path)
         };
-        assert_eq!(wrong("a", &["c", "b"], WORDS, &["a", "d"]), None);
+        assert_eq!(wrong("a", &["c", "b"], PHRASE, &["a", "d"]), None);
         let at = |name| Some(Some(at().attribute(name)));
         assert_eq!(wrong("a", &["b", "c"], "yes", &["a"]), at("accept_data_loss"));
-        assert_eq!(wrong("a", &["b"], WORDS, &["a"]), at("accept_data_loss"));
-        assert_eq!(wrong("a", &["b", "c"], WORDS, &["a", "b"]), at("lost"));
-        assert_eq!(wrong("a", &["b", "c"], WORDS, &["d"]), at("survivor"));
+        assert_eq!(wrong("a", &["b"], PHRASE, &["a"]), at("accept_data_loss"));
+        assert_eq!(wrong("a", &["b", "c"], PHRASE, &["a", "b"]), at("lost"));
+        assert_eq!(wrong("a", &["b", "c"], PHRASE, &["d"]), at("survivor"));
     }
 
     #[test]
     fn a_null_among_the_lost_servers_is_refused() {
-        let mut config = block("a", &["b", "c"], WORDS, &["a"]);
+        let mut config = block("a", &["b", "c"], PHRASE, &["a"]);
         config.set(CLUSTER.recovery().lost(), vec![Value::Null]);
         assert!(validate(&config).is_some());
     }
@@ -416,7 +416,7 @@ mod tests {
         let mut prior = block("a", &[], "", &["a", "b", "c"]);
         prior.set("recovery", Value::Null);
         let planned = || {
-            let mut planned = block("a", &["b", "c"], WORDS, &["a", "d"]);
+            let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);
             let (recovery, diagnostics) = refine(&prior, &mut planned, &Value::object([("token", Value::Null)]));
             assert!(!diagnostics.has_errors() && recovery.is_some(), "{diagnostics:?}");
             planned
@@ -440,7 +440,7 @@ mod tests {
         let mut prior = block("a", &[], "", &["a", "b", "c"]);
         prior.set("recovery", Value::Null);
         for (token, complaints) in [("t", 1), ("u", 0)] {
-            let mut planned = block("a", &["b", "c"], WORDS, &["a"]);
+            let mut planned = block("a", &["b", "c"], PHRASE, &["a"]);
             planned.set("token", token);
             let config = planned.clone();
             let refounding = plan::refuse_refounding(&prior, &planned);
@@ -457,7 +457,7 @@ mod tests {
     fn nobody_goes_unnamed() {
         let mut prior = block("a", &[], "", &["a", "b", "c", "e"]);
         prior.set("recovery", Value::Null);
-        let mut planned = block("a", &["b", "c"], WORDS, &["a", "d"]);
+        let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);
         let (_, diagnostics) = refine(&prior, &mut planned, &Value::Null);
         assert!(diagnostics.iter().any(|one| one.detail.contains("\"e\" is to leave")));
     }

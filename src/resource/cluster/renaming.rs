@@ -21,7 +21,7 @@ use crate::shared::servers::whereabouts;
 /// How long a plan waits for a machine that may hold another name's member.
 const QUESTION: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// Asks the machines at those places, by the keys that are pinned for them, whether they hold the members of their former names.
+/// Asks the machines at those places, by the keys that are pinned for them, whether they hold the members of their previous names.
 pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let shifted = shifted(prior, planned);
     if shifted.is_empty() {

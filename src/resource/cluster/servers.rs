@@ -125,13 +125,13 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
     let machine = whereabouts::machine(output, |name| Some(said::name(name)));
     let runs = output.value("pid").is_some_and(|pid| pid != "0");
     let listening = output.value("listening").map(|machine| Ok(machine.to_owned()));
-    let silent = output.value("not-listening").map(|why| Err(why.to_owned()));
+    let not_listening = output.value("not-listening").map(|why| Err(why.to_owned()));
     Observation {
         holding,
         aside: output.values("aside").map(str::to_owned).collect(),
         runs,
         clock: ClockOffset::of(output, received),
-        listening: listening.or(silent),
+        listening: listening.or(not_listening),
         checked: super::preflight::checked(output),
         machine,
         lent: Lent::of(output),

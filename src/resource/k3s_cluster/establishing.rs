@@ -69,7 +69,7 @@ impl Establishing<'_> {
         places(self.decoded, self.previous.prior, self.before, observed)
     }
 
-    /// The former cluster, with only the servers that leave.
+    /// The previous cluster, with only the servers that leave.
     fn leaving(&self) -> K3sClusterModel {
         let mut leaving = self.previous.cluster.clone();
         leaving

@@ -31,7 +31,7 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, permit
             .line("if [ $changed = 1 ]; then services_reload; fi")
             .line("service_enable \"$unit.service\" \"$unit-check.timer\"")
             .line("service_do start \"$unit.service\"\nsh \"$etc/translation\" check\nservice_do start \"$unit-check.timer\"")
-            // The rules that are in force may be the former ones.
+            // The rules that are in force may be the previous ones.
             .line("if [ $changed = 1 ]; then service_do reload \"$unit.service\"; fi")
             // The machine may have had another name, with another address: packets for the next owner of that one must not end here.
             .line(

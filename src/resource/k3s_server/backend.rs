@@ -273,7 +273,7 @@ impl Backend for Reached<'_, '_> {
         self.up.end_stale_connections(&survey.names).await;
     }
 
-    /// Only the server's own former member is removed.
+    /// Only the server's own previous member is removed.
     async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
         let script = install::stop_joining(&self.up.server.cluster.name);
         self.host.run_checked(&script).await?;
@@ -323,7 +323,7 @@ impl Backend for Reached<'_, '_> {
             .await
     }
 
-    async fn is_silent(&self, _: Duration, (): ()) -> BringUpError {
+    async fn no_answer_error(&self, _: Duration, (): ()) -> BringUpError {
         self.failure("k3s runs there, and its etcd did not become a voter in time")
             .await
     }

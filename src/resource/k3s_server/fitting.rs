@@ -29,7 +29,7 @@ impl BringUp<'_> {
         Ok(())
     }
 
-    /// Refuses a version that is too far from the others. Has the cluster forget the node password of a former machine with this name.
+    /// Refuses a version that is too far from the others. Has the cluster forget the node password of a previous machine with this name.
     pub(super) async fn fit_in(&self, seen: &Installed, version: &str) -> Result<(), BringUpError> {
         let is_new_node = self.server.has_agent() && !seen.runs() && !seen.node_password;
         let is_new_version = self.previous != Some(version);

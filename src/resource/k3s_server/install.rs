@@ -41,7 +41,7 @@ pub(super) struct Installed {
     pub sum: Option<String>,
     /// A path of that program that users other than root can change.
     pub loose: Option<String>,
-    /// systemd's word for the service.
+    /// The service's state, as systemd names it.
     pub active: Option<String>,
     /// Whether systemd starts it again and again.
     pub ends_again: bool,
@@ -49,7 +49,7 @@ pub(super) struct Installed {
     pub object: Option<Incarnation>,
     /// It was to be restarted, and was not.
     pub pending: bool,
-    /// Its member was removed from the cluster, by k3s' own word.
+    /// Its member was removed from the cluster, as k3s itself reports.
     pub removed: bool,
     /// The purpose and expiry time of each expired certificate of its etcd.
     pub ended: BTreeMap<&'static str, OffsetDateTime>,

@@ -308,8 +308,8 @@ impl Resource for K3sServerResource {
             self.connections.session(id).keep_cluster();
         }
         let (config, cluster) = (&request.config, request.config.get(K3S_SERVER.cluster()));
-        let kept_nowhere = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
-        if kept_nowhere || !config.get(K3S_SERVER.token_wo()).is_null() {
+        let token_not_stored = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
+        if token_not_stored || !config.get(K3S_SERVER.token_wo()).is_null() {
             planned.set(K3S_SERVER.join_token(), Value::Null);
         } else if cluster.known(K3S_CLUSTER.token()).map(Fingerprint::of)
             != planned.known(K3S_SERVER.join_token()).map(Fingerprint::of)
@@ -446,7 +446,7 @@ impl Resource for K3sServerResource {
             && diagnostics.has_errors()
             && let Some(decoded) = decoded(&request.prior, &mut Diagnostics::new())
         {
-            // The plan for one that is tainted does not get what was kept.
+            // The plan for one that is tainted does not get its private state.
             object = self.belongs_to(&decoded).await;
         }
         ApplyResponse::deleted(request.prior, PrivateState::of(object).write(), diagnostics)

@@ -69,7 +69,7 @@ fn compare(
     {
         for one in differences {
             let detail = format!(
-                "On server {server} {one} as on server {other}. All servers of a k3s cluster must have it alike. k3s refuses a new server that \
+                "On server {server} {one} as on server {other}. All servers of a k3s cluster must have the same value. k3s refuses a new server that \
                  differs. Of a server that has joined, it says nothing."
             );
             let summary = format!("k3s servers {other} and {server} differ in {}", one.option);

@@ -60,7 +60,7 @@ pub(super) fn state_of(planned: Value, decoded: &Decoded, up: &Up) -> Value {
 }
 
 /// The state after a change that did not reach the server. None if the change is to more than its knowledge of the others. The next refresh that reaches it
-/// finds its former options, and the plan shows them.
+/// finds its previous options, and the plan shows them.
 pub(super) fn unreached(prior: &Value, planned: &Value) -> Option<Value> {
     let name = planned.known(K3S_SERVER.server())?;
     let place = |block: &Value| block.get(K3S_SERVER.cluster().servers()).entry(name).clone();

@@ -53,7 +53,7 @@ impl BringUp<'_> {
         })
     }
 
-    /// Brings the files into place, stops the former service, and starts the member's own with the same data, in one script.
+    /// Brings the files into place, stops the foreign service, and starts the member's own with the same data, in one script.
     pub(super) async fn adopt(&self, host: &Host, survey: Option<&Survey>, seen: &Seen) -> Result<Seen, BringUpError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let mut script = Script::new("taking the member over from its former service")

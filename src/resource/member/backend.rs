@@ -331,7 +331,7 @@ impl Backend for Reached<'_, '_> {
         }
     }
 
-    async fn is_silent(&self, waited: Duration, last: EtcdClientError) -> BringUpError {
+    async fn no_answer_error(&self, waited: Duration, last: EtcdClientError) -> BringUpError {
         self.member.no_health(self.host, waited, last).await
     }
 

@@ -29,7 +29,7 @@ pub(super) enum Settled {
     Answers(Box<(Api, Status)>),
     /// It has ended, and systemd starts another one.
     Ended,
-    Silent,
+    Unresponsive,
 }
 
 pub(super) struct Complaints<'a> {
@@ -53,8 +53,8 @@ impl Complaints<'_> {
         self.of_cluster().of_status(api, status).await
     }
 
-    /// Examines a running member that does not answer. Returns its service's state, unless a lost quorum explains the silence.
-    pub(super) async fn of_silent(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
+    /// Examines a running member that does not answer. Returns its service's state, unless a lost quorum is the cause.
+    pub(super) async fn of_unresponsive(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
         let of_cluster = self.of_cluster();
         let standing = of_cluster.standing().await;
         let has_quorum = standing.has_quorum();
@@ -94,7 +94,7 @@ impl Complaints<'_> {
                 || Instant::now() >= until
                 || self.connections.pause(Duration::from_millis(300)).await.is_err()
             {
-                return Settled::Silent;
+                return Settled::Unresponsive;
             }
         }
     }

@@ -26,7 +26,7 @@ const PEER_URL: &str = "peer URL";
 const OBJECT: &str = "object";
 const SERVER: &str = "server";
 
-/// Whether the member was imported and its former service has it still, though that may be stopped by now. `state` is that of the last refresh.
+/// Whether the member was imported and its foreign service has it still, though that may be stopped by now. `state` is that of the last refresh.
 pub(super) fn awaits_adoption(state: &Value, seen: &Seen) -> bool {
     seen.token.is_none() && (seen.foreign_runs() || (is_to_be_adopted(state) && seen.foreign_service.is_some()))
 }
@@ -183,7 +183,7 @@ pub(super) fn brings_program(state: &Value) -> bool {
     )
 }
 
-/// Whether the member of `state` still has to be taken over from its former service.
+/// Whether the member of `state` still has to be taken over from its foreign service.
 pub(super) fn is_to_be_adopted(state: &Value) -> bool {
     has(state, &[Kind::NotAdopted, Kind::AdoptionBegun])
 }

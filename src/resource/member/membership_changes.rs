@@ -24,7 +24,7 @@ impl BringUp<'_> {
     /// Which peer URLs the member list has of this member.
     pub(super) fn listed_url(&self, survey: &Survey) -> PeerUrl {
         match (own_entry(survey), self.own_peer_url()) {
-            // A member keeps its former peer URLs until its adoption is complete.
+            // A member keeps its previous peer URLs until its adoption is complete.
             (Some(own), Ok(wanted)) if self.member.cluster.adopted_from.is_none() || self.moved.peer_url => {
                 PeerUrl::of(&own.peer_urls, &wanted)
             }

@@ -431,7 +431,7 @@ impl Resource for MemberResource {
             && diagnostics.has_errors()
             && let Ok(decoded) = decoded(&request.prior)
         {
-            // The plan for one that is tainted does not get what was kept.
+            // The plan for one that is tainted does not get its private state.
             private = PrivateState::of(self.belongs_to(&decoded).await);
         }
         ApplyResponse::deleted(request.prior, private.write(), diagnostics)

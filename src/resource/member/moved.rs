@@ -15,7 +15,7 @@ use crate::topology::{Endpoint, Topology};
 pub(super) struct Moved {
     /// The peers that it dials at another address than before, by name, and where.
     pub peers: BTreeMap<String, Endpoint>,
-    /// Those of them that may be at their former port still, or at the wanted one already, and their former ports.
+    /// Those of them that may be at their previous port still, or at the wanted one already, and their previous ports.
     pub previous_ports: BTreeMap<String, u16>,
     /// Whether its own address changed. Connections from the old address, or through a NAT with it, may be stale.
     pub itself: bool,

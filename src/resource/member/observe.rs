@@ -49,9 +49,9 @@ pub struct Seen {
     /// `net.ipv4.tcp_retries2`, where an apply has set it.
     pub tcp_retries2: Option<i64>,
     pub scheduled: SeenScheduled,
-    /// Whether it was to be taken over from its former service, and that has not come to its end yet.
+    /// Whether it was to be taken over from its foreign service, and that has not come to its end yet.
     pub adopting: bool,
-    /// The state of its former service, if one of that name exists.
+    /// The state of its foreign service, if one of that name exists.
     pub foreign_service: Option<ForeignService>,
     /// Whether it was stopped when no other member of its cluster was left, with its data in place.
     pub resting: bool,
@@ -124,7 +124,7 @@ pub struct ForeignService {
 }
 
 impl Seen {
-    /// Whether its former service runs it still.
+    /// Whether its foreign service runs it still.
     pub fn foreign_runs(&self) -> bool {
         self.foreign_service.is_some_and(|foreign_service| foreign_service.runs)
     }

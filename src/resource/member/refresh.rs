@@ -192,9 +192,9 @@ impl MemberResource {
                 diagnostics.push(looked.of_end(host).await);
             }
             // It may well be part of a quorum: a client that checks its certificate can't tell.
-            Settled::Silent if !ended.is_empty() => {}
-            Settled::Silent => {
-                let (service, said) = looked.of_silent(host).await;
+            Settled::Unresponsive if !ended.is_empty() => {}
+            Settled::Unresponsive => {
+                let (service, said) = looked.of_unresponsive(host).await;
                 if let Some(service) = service {
                     service.set(&mut state);
                 }

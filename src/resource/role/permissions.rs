@@ -25,11 +25,11 @@ pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissi
             continue;
         };
         match range(one) {
-            Err(error) => wrong(format!("In {}, {error}.", words(one))),
+            Err(error) => wrong(format!("In {}, {error}.", describe_range(one))),
             Ok(range) => {
                 if all.insert(range, access).is_some_and(|before| before != access) {
                     let detail = "It has another access in another permission. etcd has one for each range.";
-                    wrong(format!("{} is there twice. {detail}", words(one)));
+                    wrong(format!("{} is there twice. {detail}", describe_range(one)));
                 }
             }
         }
@@ -46,7 +46,7 @@ fn range(one: &Value) -> Result<KeyRange, crate::access::RangeError> {
     )
 }
 
-fn words(one: &Value) -> String {
+fn describe_range(one: &Value) -> String {
     let said = [PERMISSION.key(), PERMISSION.prefix(), PERMISSION.range_end()]
         .into_iter()
         .filter_map(|name| Some(format!("{name} = {:?}", one.known(name)?)));
@@ -72,7 +72,7 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
         }
     }
     all.extend(left.iter().map(|(range, access)| {
-        let [key, prefix, range_end] = range.words();
+        let [key, prefix, range_end] = range.to_attributes();
         object!(PERMISSION {
             access: access.as_str(),
             key,

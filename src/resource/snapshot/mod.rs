@@ -185,12 +185,12 @@ impl Resource for SnapshotResource {
             .state
             .known(SNAPSHOT.size())
             .and_then(|size| u64::try_from(size).ok());
-        let is_whole = |found| match request.state.get(SNAPSHOT.age_recipients()).is_null() {
+        let is_complete = |found| match request.state.get(SNAPSHOT.age_recipients()).is_null() {
             true => Some(found) == size,
             false => Some(found) > size,
         };
         let (there, diagnostics) = match self.connections.stores().of(file).look(file).await {
-            Ok(found) => (found.is_some_and(|found| is_whole(found.size)), Diagnostics::new()),
+            Ok(found) => (found.is_some_and(|found| is_complete(found.size)), Diagnostics::new()),
             // An outage of the store must not block the repair of a cluster.
             Err(error) => (true, Diagnostic::from(Warning::NotChecked { file, error }).into()),
         };

@@ -252,7 +252,7 @@ impl<'a> Claim<'a> {
         Ok(())
     }
 
-    /// Whether the delete of its former object left the thing to this one. Known once it was taken.
+    /// Whether the delete of its previous object left the thing to this one. Known once it was taken.
     pub fn was_left(&self) -> bool {
         let before = self.before.as_ref().and_then(Option::as_ref);
         before.is_some_and(|before| before.to_string() == LEFT)

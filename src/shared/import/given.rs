@@ -69,7 +69,7 @@ pub(crate) fn server(request: &ImportRequest) -> Result<Value, Diagnostics> {
 /// If ID or identity is none.
 pub(crate) fn cluster(request: &ImportRequest, what: &str) -> Result<Given, Diagnostics> {
     let example = r#"jsonencode({ name = "main", servers = local.servers })"#;
-    let given = whole(request, &[IDENTITY.name()], what, example)?;
+    let given = id_or_identity(request, &[IDENTITY.name()], what, example)?;
     Ok(Given {
         cluster: text(&given, IDENTITY.name(), what, example)?,
         server: String::new(),
@@ -84,7 +84,7 @@ pub(crate) fn cluster(request: &ImportRequest, what: &str) -> Result<Given, Diag
 /// If the ID or identity is invalid, or the server is not among the servers.
 pub(crate) fn member(request: &ImportRequest, what: &str) -> Result<Given, Diagnostics> {
     let example = r#"jsonencode({ cluster = "main", server = "a1", servers = local.servers })"#;
-    let given = whole(request, &[IDENTITY.cluster(), IDENTITY.server()], what, example)?;
+    let given = id_or_identity(request, &[IDENTITY.cluster(), IDENTITY.server()], what, example)?;
     let given = Given {
         cluster: text(&given, IDENTITY.cluster(), what, example)?,
         server: text(&given, IDENTITY.server(), what, example)?,
@@ -114,7 +114,7 @@ pub(crate) fn in_cluster(
         let example = r#"jsonencode({ cluster = "main", servers = local.servers })"#;
         (example, &[IDENTITY.cluster()])
     };
-    let given = whole(request, texts, what, example)?;
+    let given = id_or_identity(request, texts, what, example)?;
     let name = named
         .then(|| text(&given, IDENTITY.name(), what, example))
         .transpose()?;
@@ -128,7 +128,12 @@ pub(crate) fn in_cluster(
 }
 
 /// The ID, or the identity with its servers decoded.
-fn whole(request: &ImportRequest, texts: &[Field<String>], what: &str, example: &str) -> Result<Value, Diagnostics> {
+fn id_or_identity(
+    request: &ImportRequest,
+    texts: &[Field<String>],
+    what: &str,
+    example: &str,
+) -> Result<Value, Diagnostics> {
     let of_servers = Type::Map(Box::new(attributes_type(&SERVER.attributes())));
     let Some(id) = &request.id else {
         let mut given = request.identity.clone();

@@ -19,7 +19,7 @@ pub struct Observation {
     pub holding: Holding,
     /// Its rules, if it has any and they are in force.
     pub rules: Option<String>,
-    /// Data of a former k3s, which was set aside.
+    /// Data of a previous k3s, which was set aside.
     pub aside: Vec<String>,
     /// Its options, as this provider wrote them.
     pub options: Option<String>,

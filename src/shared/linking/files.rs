@@ -101,11 +101,11 @@ pub(super) fn units(cluster: &str, links: &Links, server: &Server) -> Vec<Unit> 
             arguments: "serve".to_owned(),
         });
     }
-    for (relay, kept) in &links.keeps {
+    for (relay, relay_route) in &links.keeps {
         units.push(Unit {
             name: keeps_unit(cluster, relay.as_str()),
             description: format!("Link of the etcd cluster {cluster} to {relay}"),
-            arguments: format!("keep{}{ssh}", route(relay, kept)),
+            arguments: format!("keep{}{ssh}", route(relay, relay_route)),
         });
     }
     for (peer, routes) in &links.reaches {

@@ -31,7 +31,7 @@ pub enum Why {
     /// Its service does not run, and has this state in systemd.
     Service(String),
     /// It runs, and does not answer.
-    Silent(String),
+    Unresponsive(String),
     /// It answers, and knows no leader.
     NoLeader,
     /// It answers as the member of another server, whose data it has.
@@ -44,7 +44,7 @@ impl Down {
         match &self.why {
             Why::Unreached(_) | Why::Copied(_) => true,
             Why::Service(_) => !coming.contains(&self.server),
-            Why::Silent(_) | Why::NoLeader => false,
+            Why::Unresponsive(_) | Why::NoLeader => false,
         }
     }
 }
@@ -55,7 +55,7 @@ impl fmt::Display for Down {
         match &self.why {
             Why::Unreached(error) => write!(f, "{server}: its server was not reached ({error})"),
             Why::Service(state) => write!(f, "{server}: its service is {state}"),
-            Why::Silent(error) => write!(f, "{server}: its etcd does not answer ({error})"),
+            Why::Unresponsive(error) => write!(f, "{server}: its etcd does not answer ({error})"),
             Why::Copied(from) => write!(f, "{server}: it runs as the member of {from}, whose data it has"),
             Why::NoLeader => write!(f, "{server}: it runs, and knows no leader"),
         }
@@ -167,7 +167,7 @@ pub(crate) async fn who_is_down(
             Some(etcd_client) => Some(etcd_client.ask(name, QUESTION).await),
             None => None,
         };
-        let silent = match answered {
+        let status_error = match answered {
             Some(Ok((api, status))) if status.has_leader() => {
                 return Part::Yes(name.clone(), Box::new(api), status.member_id);
             }
@@ -188,11 +188,11 @@ pub(crate) async fn who_is_down(
             .line("tell state \"$(service_value ActiveState \"$unit\" 2>/dev/null)\"");
         let state = host.run_checked(&script).await.ok();
         let state = state.and_then(|output| output.value("state").map(str::to_owned));
-        match (state.as_deref(), silent) {
+        match (state.as_deref(), status_error) {
             (Some("active" | "reloading"), None) => Part::Runs,
-            (Some("active" | "reloading"), Some(error)) => down(Why::Silent(error)),
+            (Some("active" | "reloading"), Some(error)) => down(Why::Unresponsive(error)),
             (Some(state), _) => down(Why::Service(state.to_owned())),
-            (None, silent) => down(Why::Silent(silent.unwrap_or_default())),
+            (None, status_error) => down(Why::Unresponsive(status_error.unwrap_or_default())),
         }
     });
     let (mut answers, mut down) = (Vec::new(), Vec::new());

@@ -69,7 +69,7 @@ impl Lent {
 enum MemberIdentity {
     /// By the stable name that the provider gave it.
     Name,
-    /// By that name once it is adopted. Until then it has the addresses and the certificate of its former setup.
+    /// By that name once it is adopted. Until then it has the addresses and the certificate of its previous setup.
     Adopted,
     /// By an address, for good.
     Address,
@@ -375,7 +375,7 @@ fn peer_urls(topology: &Topology) -> BTreeMap<String, String> {
 fn named(urls: &BTreeMap<String, String>, members: &[Member]) -> BTreeMap<u64, String> {
     let names = members.iter().filter_map(|member| {
         let exact = member.peer_urls.iter().find_map(|url| urls.get(url));
-        // A member whose port changes has its former one in the list for a while. Its name is its own all the same.
+        // A member whose port changes has its previous one in the list for a while. Its name is its own all the same.
         let by_name = || {
             let mut hosts = member.peer_urls.iter().filter_map(|url| name_in(url));
             hosts.find_map(|host| {

@@ -20,7 +20,7 @@ const KUBELET_PORT: i64 = 10250;
 
 /// A service that listens on a server.
 pub(crate) struct Service {
-    /// The word for it in a flow's `purpose`.
+    /// Its name in a flow's `purpose`.
     pub(crate) purpose: &'static str,
     protocol: &'static str,
     port: Port,

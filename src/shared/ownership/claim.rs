@@ -121,7 +121,7 @@ pub struct InCluster<'a> {
 }
 
 impl InCluster<'_> {
-    /// A member that is added again has another ID, so what is left of a former one says nothing of it.
+    /// A member that is added again has another ID, so what is left of a previous one says nothing of it.
     fn key(&self, id: u64) -> String {
         format!(
             "terraform-provider-etcd/{}/objects/member/{}/{id:x}",

@@ -42,7 +42,7 @@ impl Newest {
         let mut planned = self.planned.lock().unwrap_or_else(PoisonError::into_inner);
         let of_thing = planned.entry(thing.to_owned()).or_default();
         of_thing[usize::from(goes)] = Some(object.cloned());
-        matches!(of_thing, [Some(kept), Some(deleted)] if kept.is_none() || kept == deleted)
+        matches!(of_thing, [Some(retained), Some(deleted)] if retained.is_none() || retained == deleted)
     }
 
     /// Forgets the plans if they may be those of an earlier run. Returns whether it did.
@@ -69,9 +69,9 @@ mod tests {
     fn an_object_is_not_kept_and_deleted_at_once() {
         let one = Incarnation::parse("0a");
         let other = Incarnation::parse("1b");
-        let planned = |kept: &Option<Incarnation>, deleted: &Option<Incarnation>| {
+        let planned = |retained: &Option<Incarnation>, deleted: &Option<Incarnation>| {
             let newest = Newest::default();
-            assert!(!newest.is_planned_twice("m", kept.as_ref(), false));
+            assert!(!newest.is_planned_twice("m", retained.as_ref(), false));
             assert!(!newest.is_planned_twice("n", deleted.as_ref(), true));
             newest.is_planned_twice("m", deleted.as_ref(), true)
         };

@@ -78,7 +78,7 @@ pub struct Creating<'a> {
     connections: &'a Connections,
     thing: String,
     before: Option<Option<Incarnation>>,
-    kept: bool,
+    committed: bool,
 }
 
 impl<'a> Creating<'a> {
@@ -91,19 +91,19 @@ impl<'a> Creating<'a> {
             connections,
             thing,
             before,
-            kept: false,
+            committed: false,
         }
     }
 
     /// It is there.
     pub fn keep(mut self) {
-        self.kept = true;
+        self.committed = true;
     }
 }
 
 impl Drop for Creating<'_> {
     fn drop(&mut self) {
-        if !self.kept
+        if !self.committed
             && let Some(newest) = self.connections.newest()
         {
             newest.put_back(&self.thing, self.before.take());

@@ -9,7 +9,7 @@ use crate::shared::model::server::{CLIENT_PORT, PEER_PORT, ServerModel};
 use crate::shared::schema::server::SERVER;
 use crate::shared::warnings::Warning;
 
-/// Says where data of a former cluster lies, before an empty one is founded. `aside` has the folders by their servers.
+/// Says where data of a previous cluster lies, before an empty one is founded. `aside` has the folders by their servers.
 pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>>) -> Option<Diagnostic> {
     (!aside.is_empty()).then(|| Warning::FoundedEmpty { kind, cluster, aside }.into())
 }

@@ -21,7 +21,7 @@ pub fn append(script: Script, targets: &[Target], seconds: u64, tries: u32) -> S
 /// The same, with further targets that the script itself has found: shell text such as `$others`.
 pub fn append_with(script: Script, targets: &[Target], others: &str, seconds: u64, tries: u32) -> Script {
     script
-        .set("targets", words(targets))
+        .set("targets", script_argument(targets))
         .line(format!("targets=\"$targets {others}\""))
         .set("seconds", seconds.to_string())
         .set("tries", tries.to_string())
@@ -29,7 +29,7 @@ pub fn append_with(script: Script, targets: &[Target], others: &str, seconds: u6
 }
 
 /// Targets as the scripts take them.
-pub fn words(targets: &[Target]) -> String {
+pub fn script_argument(targets: &[Target]) -> String {
     let words: Vec<String> = targets
         .iter()
         .map(|target| format!("{} {} {}", target.name, target.address, target.port))

@@ -12,7 +12,7 @@ pub struct Draft {
     path: PathBuf,
     /// Locked while open, so that a run reuses a killed run's file, but never one in use.
     file: File,
-    kept: bool,
+    persisted: bool,
 }
 
 impl Draft {
@@ -34,8 +34,8 @@ impl Draft {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => delete_left_over(&path)?,
                 Err(error) => return Err(error),
                 Ok(file) => {
-                    let kept = false;
-                    return Ok(Self { path, file, kept });
+                    let persisted = false;
+                    return Ok(Self { path, file, persisted });
                 }
             }
         }
@@ -48,7 +48,7 @@ impl Draft {
         Ok(Self {
             path,
             file,
-            kept: false,
+            persisted: false,
         })
     }
 
@@ -78,14 +78,14 @@ impl Draft {
     pub fn keep(mut self, place: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, place)?;
-        self.kept = true;
+        self.persisted = true;
         sync_folder(&folder_of(place))
     }
 }
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        if !self.kept {
+        if !self.persisted {
             fs::remove_file(&self.path).ok();
         }
     }

@@ -189,7 +189,7 @@ impl Taking<'_> {
     /// Size and checksum of what was written.
     async fn write(&self, draft: &Draft, member: &str, api: &Api) -> Result<(u64, String), TakeError> {
         let path = draft.path();
-        let silent = |source| TakeError::Api {
+        let api_error = |source| TakeError::Api {
             member: member.to_owned(),
             source,
         };
@@ -200,21 +200,21 @@ impl Taking<'_> {
         let file = tokio::fs::File::from_std(draft.writer().map_err(unwritable)?);
         let mut file = BufWriter::with_capacity(BUFFER, file);
         let mut checking = Checking::default();
-        let mut stream = api.snapshot(PIECE).await.map_err(silent)?;
+        let mut stream = api.snapshot(PIECE).await.map_err(api_error)?;
         let free = free_space(path).map_err(unwritable)?;
         let mut announced = None;
         let mut written: u64 = 0;
-        while let Some((piece, left)) = stream.next().await.map_err(silent)? {
+        while let Some((piece, left)) = stream.next().await.map_err(api_error)? {
             written = written.saturating_add(piece.len() as u64);
             // The first piece says how much is to come. The disk and the patience of its user depend on that.
-            let whole = *announced.get_or_insert(written.saturating_add(left));
+            let total = *announced.get_or_insert(written.saturating_add(left));
             let member = member.to_owned();
-            match fits(written, whole, free) {
+            match fits(written, total, free) {
                 Fits::Well => {}
                 Fits::NoRoom => {
                     return Err(TakeError::NoRoom {
                         member,
-                        announced: whole,
+                        announced: total,
                         free,
                         path: path.display().to_string(),
                     });
@@ -222,13 +222,13 @@ impl Taking<'_> {
                 Fits::Endless => {
                     return Err(TakeError::Endless {
                         member,
-                        announced: whole,
+                        announced: total,
                     });
                 }
             }
             checking.update(&piece);
             file.write_all(&piece).await.map_err(unwritable)?;
-            (self.progress)(Progress::Written(written, whole.max(written)));
+            (self.progress)(Progress::Written(written, total.max(written)));
         }
         file.flush().await.map_err(unwritable)?;
         checking.finish("it").map_err(|source| TakeError::Useless {

@@ -63,7 +63,7 @@ fn seen(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -> Diagram {
 }
 
 #[test]
-fn three_servers_at_three_sites_as_they_are_meant_to_be() {
+fn three_servers_in_three_networks_as_they_are_meant_to_be() {
     let diagram = Diagram::of(&topology(&[1, 1, 1]), "etcd cluster main");
     insta::assert_snapshot!("three-mermaid", diagram.mermaid());
     insta::assert_snapshot!("three-svg", diagram.svg());

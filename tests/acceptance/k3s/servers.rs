@@ -68,7 +68,7 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
             options("", "a2", "\"disable-network-policy\" = \"true\""),
             [
                 "differ in disable-network-policy",
-                "All servers of a k3s cluster must have it alike",
+                "All servers of a k3s cluster must have the same value",
             ],
         ),
     ] {

@@ -20,7 +20,7 @@ use carrier::Carrier;
 /// The server's refusals (`libssh2.h`): a credential is wrong, rather than the session broken.
 const AUTHENTICATION_FAILED: i32 = -18;
 const PUBLIC_KEY_UNVERIFIED: i32 = -19;
-/// libssh2's word for a handshake in which both sides found no method in common, or never came to compare them.
+/// libssh2's error for a handshake in which both sides found no method in common, or never came to compare them.
 const NO_AGREEMENT: i32 = -5;
 
 /// The order of host keys depends on the server, so they are not in here.

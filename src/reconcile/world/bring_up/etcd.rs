@@ -65,7 +65,7 @@ impl bring_up::etcd::Backend for Member<'_> {
         1 + started.count()
     }
 
-    /// `adopt.sh`. The server may go down before its former service is stopped, or after.
+    /// `adopt.sh`. The server may go down before its foreign service is stopped, or after.
     async fn adopt(&self, seen: &Machine, survey: Option<&Survey>) -> Result<Machine, Why> {
         let server = self.plan.server;
         self.script(|world| {

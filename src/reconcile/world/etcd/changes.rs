@@ -94,7 +94,7 @@ impl World {
             // Those whose connections with it are stale don't elect it.
             self.histories[history].leader = Some(from);
         }
-        // Those that it does not reach name the former one, so a survey does not count them as healthy.
+        // Those that it does not reach name the previous one, so a survey does not count them as healthy.
         let members: Vec<Server> = self.running(history).map(|(server, ..)| server).collect();
         for server in members {
             self.machines[server].knows_leader &= self.reaches_leader(history, server);

@@ -290,11 +290,11 @@ fn needs_another_configuration(why: &Why) -> bool {
             member::MemberRefusal::Skew { .. }
                 | member::MemberRefusal::JoinsApart { .. }
                 | member::MemberRefusal::Version { .. }
-                | member::MemberRefusal::K3s(NotNow::SilentLearner)
+                | member::MemberRefusal::K3s(NotNow::UnresponsiveLearner)
         ),
         Why::Leaving(refusal) => matches!(refusal, leaving::LeavingRefusal::LastOne),
         Why::Founding(refusals) => refusals.iter().any(|one| match one {
-            // The server was down when a former cluster was destroyed. That destroy gave the command that clears it.
+            // The server was down when a previous cluster was destroyed. That destroy gave the command that clears it.
             founding::FoundingRefusal::K3s(refusal) => matches!(refusal, K3sRefusal::OtherCluster { .. }),
             other => *other == founding::FoundingRefusal::PermitLost,
         }),

@@ -8,7 +8,7 @@ use super::super::call::Outcome;
 use super::super::leave::Leave;
 use super::super::shared::Shared;
 use super::super::turn::Process;
-use super::{Delete, Going, Made, Planned, Run};
+use super::{ActiveCall, Delete, Made, Planned, Run};
 use crate::membership::incarnation::is_superseded;
 use crate::membership::leaving::{ClusterPlan, Fate};
 
@@ -26,9 +26,9 @@ impl Run {
         }
         let at = world.lock().chance.below(ready.len());
         let mut planned = self.todo.remove(ready[at]);
-        let (going, server) = match &mut planned {
-            Planned::Delete(delete) => (Going::Delete(delete.server, delete.orphan), Some(delete.server)),
-            Planned::Cluster(_) => (Going::Cluster, None),
+        let (active_call, server) = match &mut planned {
+            Planned::Delete(delete) => (ActiveCall::Delete(delete.server, delete.orphan), Some(delete.server)),
+            Planned::Cluster(_) => (ActiveCall::Cluster, None),
             Planned::Up(server, up, planned) => {
                 // Fill in the founders, which the plan did not know yet.
                 if let Some(cluster) = &self.state.cluster {
@@ -40,11 +40,11 @@ impl Run {
                 {
                     self.state.deposed.push((*server, before));
                 }
-                (Going::Up, Some(*server))
+                (ActiveCall::Up, Some(*server))
             }
         };
         self.next += 1;
-        self.active.insert(self.next, going);
+        self.active.insert(self.next, active_call);
         Some((self.next, self.processes[self.process_of(server)].clone(), planned))
     }
 

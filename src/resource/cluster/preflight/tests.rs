@@ -18,11 +18,11 @@ fn a_whole_probe_is_read() {
     let Some(Outcome::Open(trip)) = lines(text, "b1") else {
         panic!("{:?}", lines(text, "b1"));
     };
-    let whole = Some(Bulk {
+    let complete = Some(Bulk {
         sent: 28672,
         arrived: 28672,
     });
-    assert_eq!((trip.out, trip.back), (whole, whole));
+    assert_eq!((trip.out, trip.back), (complete, complete));
     assert_eq!(trip.round_trip_ms, Some(25.1));
     assert_eq!(trip.source, Some("203.0.113.21".parse().unwrap()));
     assert_eq!(trip.packets, Some((30, 3)));
@@ -212,8 +212,8 @@ fn probes_and_answers_understand_each_other() {
             panic!("{said}");
         };
         // How large it is depends on how long the handshake took.
-        let whole = |bulk: Option<Bulk>| bulk.is_some_and(|bulk| bulk.sent > 0 && bulk.sent == bulk.arrived);
-        assert!(whole(trip.out) && whole(trip.back), "{said}");
+        let complete = |bulk: Option<Bulk>| bulk.is_some_and(|bulk| bulk.sent > 0 && bulk.sent == bulk.arrived);
+        assert!(complete(trip.out) && complete(trip.back), "{said}");
         assert_eq!(trip.source, Some("127.0.0.1".parse().unwrap()), "{said}");
     }
     assert!(
@@ -231,5 +231,5 @@ fn probes_and_answers_understand_each_other() {
 fn a_member_that_is_being_restarted_is_no_closed_port() {
     assert!(matches!(only_dialled(&Dialled::Refused, false), Outcome::Untried(_)));
     assert!(matches!(only_dialled(&Dialled::Refused, true), Outcome::Closed(_)));
-    assert!(matches!(only_dialled(&Dialled::Silent(5), false), Outcome::Closed(_)));
+    assert!(matches!(only_dialled(&Dialled::TimedOut(5), false), Outcome::Closed(_)));
 }

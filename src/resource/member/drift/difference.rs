@@ -46,9 +46,9 @@ pub enum Kind {
     OtherObject,
     /// The server could not be reached when the member was to be changed.
     Unreached,
-    /// The member still runs as its former service.
+    /// The member still runs as its foreign service.
     NotAdopted,
-    /// The change from the former service was begun, and did not end.
+    /// The change from the foreign service was begun, and did not end.
     AdoptionBegun,
 }
 

@@ -90,11 +90,11 @@ fn a_folder_belongs_to_one_server() {
     let refused = claims("b1");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("another server has its snapshots in"));
     std::fs::write(&snapshot, "").unwrap();
-    for (server, is_kept) in [("b1", true), ("a1", false)] {
+    for (server, remains) in [("b1", true), ("a1", false)] {
         let taker = format!("directory={}\n", shared.display());
         std::fs::write(folder.path().join(server).join("main/scheduled-snapshot"), taker).unwrap();
         assert!(on(server, "remove_snapshots main delete_data").status.success());
-        assert_eq!(snapshot.exists(), is_kept, "{server} leaves");
+        assert_eq!(snapshot.exists(), remains, "{server} leaves");
     }
     assert!(claims("b1").status.success(), "it is free");
 }

@@ -52,21 +52,21 @@ struct Answer {
 /// If a member can't be asked or can't be adopted.
 pub(super) async fn look(connections: &Connections, given: &Given, service: &str) -> Result<Found, Diagnostics> {
     let name = given.cluster.as_str();
-    let whole = |problem: String| refused(name, &problem);
+    let cluster_error = |problem: String| refused(name, &problem);
     if service == format!("etcd-{name}.service") {
-        return Err(whole(format!(
+        return Err(cluster_error(format!(
             "This provider would run the cluster's members by the service {service} too. Give the cluster another name."
         )));
     }
     let mut models = BTreeMap::new();
     for (key, server) in given.servers.as_map().into_iter().flatten() {
-        let model: ServerModel = from_value(server).map_err(|error| whole(error.to_string()))?;
+        let model: ServerModel = from_value(server).map_err(|error| cluster_error(error.to_string()))?;
         models.insert(key.clone(), model);
     }
     let seen = on_servers(connections, name, &models, service).await?;
     let tls = seen.values().any(|one| one.foreign_member.tls);
     if seen.values().any(|one| one.foreign_member.tls != tls) {
-        return Err(whole(
+        return Err(cluster_error(
             "Some of its members use TLS, and others don't. Change all of them to the same first.".to_owned(),
         ));
     }
@@ -77,19 +77,19 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
         cluster.set(CLUSTER.certificate_authorities(), trust.authorities.clone());
     }
     let answers = ask(connections, name, &cluster, trust.borrowed.take()).await?;
-    let members = listed(&answers).await.map_err(whole)?;
+    let members = listed(&answers).await.map_err(cluster_error)?;
     let statuses = answers
         .iter()
         .map(|(server, answer)| (server.clone(), answer.status.clone()));
     let problems = problems(&statuses.collect(), &members);
     if !problems.is_empty() {
-        return Err(whole(problems.join(" ")));
+        return Err(cluster_error(problems.join(" ")));
     }
     let id = answers.values().next().map_or(0, |answer| answer.status.cluster_id);
     let token = format!("adopted-{id:x}");
     for (server, one) in &seen {
         if let Some(other) = one.sight.token.as_ref().filter(|other| **other != token) {
-            return Err(whole(format!(
+            return Err(cluster_error(format!(
                 "Server {server} belongs to a cluster of the same name with the token {other:?}. Give this cluster another name."
             )));
         }
@@ -105,7 +105,7 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
             Ok((server, member))
         })
         .collect();
-    let members = found.map_err(whole)?;
+    let members = found.map_err(cluster_error)?;
     Ok(Found { cluster, members })
 }
 

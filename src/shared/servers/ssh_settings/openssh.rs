@@ -58,7 +58,7 @@ pub(super) struct Asked {
     pub(super) port: Option<u16>,
 }
 
-/// The answers of ssh, kept: each costs a process.
+/// The answers of ssh, cached: each costs a process.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Answers(Arc<Mutex<HashMap<Asked, HostSettings>>>);
 

@@ -1,4 +1,4 @@
-//! The cluster that an action works on, and what was seen of it.
+//! One invocation of an action: its cluster, its connections and its deadline.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ const SHOWS: Duration = Duration::from_secs(30);
 
 attributes! {
     /// The attributes that actions share. Private keys have no place in `cluster`, so Terraform drops them.
-    pub(super) struct Common as SITE {
+    pub(super) struct Common as COMMON {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(inputs_of_clients())],
         // Only some actions have it, and each describes it.
@@ -48,53 +48,58 @@ attributes! {
 
 /// The attributes of an action, with its own ones.
 pub(super) fn attributes_with(own: Vec<Attribute>) -> Vec<Attribute> {
-    [vec![SITE.cluster().attribute()], own, vec![SITE.timeout().attribute()]].concat()
+    [
+        vec![COMMON.cluster().attribute()],
+        own,
+        vec![COMMON.timeout().attribute()],
+    ]
+    .concat()
 }
 
 /// Checks what is known of a configuration.
 pub(super) fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let cluster = without_mocked_ports(config.get(SITE.cluster()));
-    model::topology(&cluster, &SITE.cluster().to_path(), &mut diagnostics);
+    let cluster = without_mocked_ports(config.get(COMMON.cluster()));
+    model::topology(&cluster, &COMMON.cluster().to_path(), &mut diagnostics);
 
-    if let (Some(known), Some(named)) = (config.known(SITE.cluster().servers()), config.known(SITE.servers())) {
+    if let (Some(known), Some(named)) = (config.known(COMMON.cluster().servers()), config.known(COMMON.servers())) {
         for name in named.iter().filter_map(Value::as_str) {
             if !known.contains_key(name) {
                 let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
                 let detail = format!("The cluster has no server {name:?}. It has: {known}.");
-                diagnostics.push(Diagnostic::error("No such server", detail).at(SITE.servers()));
+                diagnostics.push(Diagnostic::error("No such server", detail).at(COMMON.servers()));
             }
         }
     }
     diagnostics
 }
 
-/// The cluster that is worked on.
-pub(super) struct Site<'a> {
+/// One run of an action on a cluster.
+pub(super) struct Invocation<'a> {
     pub connections: &'a Connections,
     pub model: ClusterModel,
     pub topology: Topology,
     pub deadline: Instant,
 }
 
-impl<'a> Site<'a> {
+impl<'a> Invocation<'a> {
     /// The one of a configuration.
     ///
     /// # Errors
     /// If the configuration is invalid.
     pub(super) fn of(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
-        let topology = model::topology_in(config, SITE.cluster(), &mut diagnostics);
-        let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(SITE.cluster());
+        let topology = model::topology_in(config, COMMON.cluster(), &mut diagnostics);
+        let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(COMMON.cluster());
         let model =
-            from_value::<ClusterModel>(config.get(SITE.cluster())).map_err(|error| unread(error.to_string()))?;
+            from_value::<ClusterModel>(config.get(COMMON.cluster())).map_err(|error| unread(error.to_string()))?;
         let Some(topology) = topology else {
             if !diagnostics.has_errors() {
                 diagnostics.push(unread("Something in it is not known yet.".to_owned()));
             }
             return Err(diagnostics);
         };
-        let deadline = Instant::now() + timeouts::read(config, SITE.timeout(), TIMEOUT)?;
+        let deadline = Instant::now() + timeouts::read(config, COMMON.timeout(), TIMEOUT)?;
         Ok(Self {
             connections,
             model,
@@ -129,7 +134,7 @@ impl<'a> Site<'a> {
     /// If no server was reached.
     pub(super) async fn members<'s>(&'s self, progress: &'s Progress) -> Result<Members<'s>, Diagnostic> {
         Ok(Members {
-            site: self,
+            invocation: self,
             etcd_client: self.etcd_client().await?,
             session: self.connections.session(self.model.token()),
             limits: self.connections.limits(self.deadline).map_err(|_| self.stopped())?,
@@ -166,7 +171,7 @@ impl<'a> Site<'a> {
 
     /// The servers that are named in `servers`, or all.
     pub(super) fn wanted(&self, config: &Value) -> BTreeSet<String> {
-        match config.known(SITE.servers()) {
+        match config.known(COMMON.servers()) {
             Some(named) => named.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
             None => self.model.servers.keys().cloned().collect(),
         }
@@ -177,7 +182,7 @@ impl<'a> Site<'a> {
     }
 
     pub(super) fn trouble(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
-        Diagnostic::error(format!("Cluster {} {what}", self.model.name), detail).at(SITE.cluster())
+        Diagnostic::error(format!("Cluster {} {what}", self.model.name), detail).at(COMMON.cluster())
     }
 
     pub(super) fn stopped(&self) -> Diagnostic {
@@ -190,7 +195,7 @@ impl<'a> Site<'a> {
 
 /// The members of the cluster, as the backend of [`upkeep`]. Each action adds its own operations.
 pub(super) struct Members<'a> {
-    pub site: &'a Site<'a>,
+    pub invocation: &'a Invocation<'a>,
     pub etcd_client: EtcdClient<'a>,
     pub session: Arc<Session>,
     pub limits: Limits,
@@ -204,23 +209,29 @@ impl upkeep::Backend for Members<'_> {
     type Error = Diagnostic;
 
     async fn survey(&self, own: Option<&str>) -> Option<Survey> {
-        survey_as(&self.etcd_client, own.unwrap_or_default(), None, &self.site.topology).await
+        survey_as(
+            &self.etcd_client,
+            own.unwrap_or_default(),
+            None,
+            &self.invocation.topology,
+        )
+        .await
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
         take_lock(survey, limits.deadline)
             .await
-            .map_err(|error| self.site.busy(&error))
+            .map_err(|error| self.invocation.busy(&error))
     }
 }
 
 impl Members<'_> {
     /// Hands the leadership to this member, and waits until it has it.
     pub(super) async fn transfer_leadership(&self, seen: &Survey, id: u64) -> Result<(), Diagnostic> {
-        let (site, etcd_client) = (self.site, &self.etcd_client);
+        let (invocation, etcd_client) = (self.invocation, &self.etcd_client);
         let (from, name) = (name_of(seen, seen.leader), name_of(seen, id));
         let failed = |why: String| {
-            site.trouble(
+            invocation.trouble(
                 "has its old leader",
                 format!("{from} did not hand over to {name}: {why}."),
             )
@@ -236,7 +247,7 @@ impl Members<'_> {
             .to(&name, QUESTION)
             .await
             .map_err(|error| failed(error.to_string()))?;
-        let until = site.deadline.min(Instant::now() + SHOWS);
+        let until = invocation.deadline.min(Instant::now() + SHOWS);
         loop {
             let status = successor.status(QUESTION).await;
             if status.as_ref().is_ok_and(|status| status.leader == id) {
@@ -250,8 +261,8 @@ impl Members<'_> {
             if Instant::now() >= until {
                 return Err(failed("it does not lead yet".to_owned()));
             }
-            let waited = site.connections.pause(Duration::from_millis(100)).await;
-            waited.map_err(|_| site.stopped())?;
+            let waited = invocation.connections.pause(Duration::from_millis(100)).await;
+            waited.map_err(|_| invocation.stopped())?;
         }
     }
 }
@@ -281,17 +292,17 @@ pub(super) fn name_of(survey: &Survey, id: u64) -> String {
 
 pub(super) fn size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    let (mut whole, mut unit, mut rest) = (bytes, "B", 0);
+    let (mut integer, mut unit, mut rest) = (bytes, "B", 0);
     for next in UNITS {
-        if whole < 1024 {
+        if integer < 1024 {
             break;
         }
-        (rest, whole, unit) = (whole % 1024 * 10 / 1024, whole / 1024, next);
+        (rest, integer, unit) = (integer % 1024 * 10 / 1024, integer / 1024, next);
     }
-    if unit == "B" || whole >= 100 {
-        format!("{whole} {unit}")
+    if unit == "B" || integer >= 100 {
+        format!("{integer} {unit}")
     } else {
-        format!("{whole}.{rest} {unit}")
+        format!("{integer}.{rest} {unit}")
     }
 }
 
