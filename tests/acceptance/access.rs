@@ -6,6 +6,7 @@ use terraform_provider_etcd::etcd::certificates::{Ca, LeafRequest, PrivateKeyPem
 use time::OffsetDateTime;
 
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::outside::{ctl, eventually, leftovers, member_list};
 use crate::prefix;
 use crate::refounding::by_another_alias;
@@ -292,7 +293,17 @@ resource "etcd_user" "many" {
 /// In between, clients have no other rights than before and after.
 #[test]
 fn roles_and_access_control_are_replaced() -> Result<()> {
-    let lab = Builder::standard(&prefix("access-replaced")).only(&["a1"]).up()?;
+    are_replaced("access-replaced", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn roles_and_access_control_are_tainted_deposed_and_moved() -> Result<()> {
+    are_replaced("access-whole", Extent::Whole)
+}
+
+fn are_replaced(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&["a1"]).up()?;
     let scene = Scene::found(&lab, &["a1"])?;
     equip(&lab, &scene.terraform, &["a1"])?;
     ctl(&lab, "a1", "put motd hello")?;
@@ -314,7 +325,7 @@ fn roles_and_access_control_are_replaced() -> Result<()> {
     let revision = || ctl(&lab, "a1", "auth status");
     let before = revision()?;
     for replaced in ["etcd_role.writer", "etcd_auth.main", "etcd_user.writer"] {
-        for tainted in [false, true] {
+        for &tainted in extent.pick(&[false][..], &[false, true][..]) {
             let replace = format!("-replace={replaced}");
             let mut apply = vec!["apply", "-auto-approve", "-input=false", "-no-color"];
             match tainted {
@@ -377,6 +388,9 @@ fn roles_and_access_control_are_replaced() -> Result<()> {
         ensure!(refused.contains("from = etcd_auth.<old>"), "{refused}");
     }
     rights()?;
+    if extent == Extent::Core {
+        return Ok(());
+    }
 
     // An apply with `create_before_destroy` was cut off: the state has the old object, and not yet the new one.
     let file = scene.terraform.work().join("terraform.tfstate");

@@ -7,6 +7,7 @@ use etcd_lab::{Builder, Lab};
 use serde_json::Value;
 
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::outside::{ctl, eventually, leader, one_cluster};
 use crate::prefix;
 use crate::rolling::started;
@@ -75,7 +76,17 @@ fn size(lab: &Lab, host: &str) -> Result<u64> {
 
 #[test]
 fn actions_keep_a_cluster_well_while_it_is_written_to() -> Result<()> {
-    let lab = Builder::standard(&prefix("actions")).only(&HOSTS).up()?;
+    keep_it_well("actions", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn actions_spare_the_quorum_while_a_member_is_down() -> Result<()> {
+    keep_it_well("actions-whole", Extent::Whole)
+}
+
+fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?;
     terraform.configure(&(configuration.render() + ACTIONS))?;
@@ -101,7 +112,7 @@ fn actions_keep_a_cluster_well_while_it_is_written_to() -> Result<()> {
     }
     ensure!(said.contains("MiB freed on 3 members"), "{said}");
 
-    for next in ["b1", "c1", "a1"] {
+    for &next in extent.pick(&["b1", "a1"][..], &["b1", "c1", "a1"][..]) {
         let said = invoke(&terraform, "etcd_move_leader.to", &[&format!("-var=leader={next}")])?;
         ensure!(said.contains(&format!("{next} leads")), "{said}");
         ensure!(leader(&lab, &HOSTS)? == next, "{next} does not lead");
@@ -128,6 +139,9 @@ fn actions_keep_a_cluster_well_while_it_is_written_to() -> Result<()> {
     written.nothing_lost()?;
     one_cluster(&lab, &HOSTS)?;
     terraform.nothing_to_do()?;
+    if extent == Extent::Core {
+        return Ok(());
+    }
 
     // With one down the others are all that the quorum has.
     lab.exec("c1", "systemctl stop etcd-main.service")?.ok()?;

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{one_cluster, status};
 use crate::prefix;
@@ -204,12 +205,23 @@ fn a_known_release_is_told_from_another_archive() -> Result<()> {
 /// A program that was changed shows in the plan, and is put back; members that run it are restarted, and no other.
 #[test]
 fn a_changed_program_is_put_back() -> Result<()> {
-    let lab = Builder::standard(&prefix("program")).only(&THREE).up()?;
+    is_put_back("program", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_changed_program_restarts_no_other_member() -> Result<()> {
+    is_put_back("program-whole", Extent::Whole)
+}
+
+fn is_put_back(name: &str, extent: Extent) -> Result<()> {
+    let hosts = extent.pick(&THREE[1..2], &THREE[..]);
+    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
     let folder = cache_folder().join("etcd").join(VERSION);
     let binary = format!("{{ upload = {} }}", quoted(&folder.display().to_string()));
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(
-        &Configuration::new(&lab, &THREE, VERSION)?
+        &Configuration::new(&lab, hosts, VERSION)?
             .member("binary", binary)
             .render(),
     )?;
@@ -224,7 +236,7 @@ fn a_changed_program_is_put_back() -> Result<()> {
     let right = sum(&installed)?;
     ensure!(terraform.attributes(address)?["binary_sha256"] == right.as_str());
     let processes = || -> Result<Vec<String>> {
-        { THREE.iter() }
+        { hosts.iter() }
             .map(|host| lab.exec(host, "systemctl show --value -p MainPID etcd-main")?.ok())
             .collect()
     };
@@ -281,10 +293,14 @@ fn a_changed_program_is_put_back() -> Result<()> {
     terraform.apply()?;
     terraform.nothing_to_do()?;
     let after = processes()?;
-    ensure!(before[0] == after[0] && before[2] == after[2], "{before:?}, {after:?}");
-    ensure!(before[1] != after[1], "b1 was not restarted");
+    for ((host, old), new) in hosts.iter().zip(&before).zip(&after) {
+        ensure!(
+            (old != new) == (*host == "b1"),
+            "b1 alone is to be restarted: {before:?}, {after:?}"
+        );
+    }
     ensure!(sum("/proc/$(systemctl show --value -p MainPID etcd-main)/exe")? == right);
-    one_cluster(&lab, &THREE)?;
+    one_cluster(&lab, hosts)?;
 
     // The file was put back by hand, and the process still runs the other one.
     let keep = format!(
@@ -310,7 +326,7 @@ fn a_changed_program_is_put_back() -> Result<()> {
             }
         }
     }
-    ensure!(forgotten == 3 && words == 3, "{forgotten}, {words}");
+    ensure!(forgotten == hosts.len() && words == hosts.len(), "{forgotten}, {words}");
     fs::write(&file, serde_json::to_string(&state)?)?;
     let before = processes()?;
     terraform.nothing_to_do()?;

@@ -267,6 +267,7 @@ fn one_that_is_down_does_not_keep_others_from_coming_and_going() -> Result<()> {
 }
 
 #[test]
+#[ignore = "each night: tests/slow rare-cases"]
 fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-quorum")).only(&THREE).up()?;
     let scene = Scene::found(&lab, &THREE)?;

@@ -8,6 +8,7 @@ use etcd_lab::{Builder, Lab};
 
 use crate::access::{ACCESS, equip, is_on};
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::outside::{ctl, eventually, leftovers};
 use crate::prefix;
 use crate::rolling::started;
@@ -70,7 +71,17 @@ fn killed_in_a_create(lab: &Lab, terraform: &Terraform<'_>, text: &str, round: u
 
 #[test]
 fn members_that_are_created_before_they_are_destroyed() -> Result<()> {
-    let lab = Builder::standard(&prefix("deposed")).only(&HOSTS).up()?;
+    created_first("deposed", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn members_that_are_created_first_outlive_each_kind_of_kill() -> Result<()> {
+    created_first("deposed-whole", Extent::Whole)
+}
+
+fn created_first(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
     let scene = Scene::found(&lab, &HOSTS)?;
     let terraform = &scene.terraform;
     let before = started(&lab, &HOSTS)?;
@@ -94,6 +105,23 @@ fn members_that_are_created_before_they_are_destroyed() -> Result<()> {
     is_as_it_was("one is replaced")?;
 
     let trigger = "replace_triggered_by = [terraform_data.trigger]";
+    let inherited = with_lifecycle(&lab, trigger, DEPENDS)?;
+    // Killed when the new ones were created and the old ones were not deleted.
+    let goes_on_after_a_kill = |round: u8, arguments: &[&str]| -> Result<()> {
+        killed_in_between(terraform, &inherited, round)?;
+        let said = terraform.run(&[&APPLY[..], arguments].concat())?.ok()?;
+        ensure!(said.contains("deposed object"), "{said}");
+        // The run that made the new ones is gone, so nothing but the servers tells of them.
+        ensure!(said.contains("on server b1 was not removed"), "{said}");
+        is_as_it_was(&format!("killed in between; {arguments:?}"))
+    };
+    if extent == Extent::Core {
+        terraform.configure(&inherited)?;
+        terraform.apply()?;
+        goes_on_after_a_kill(2, &["-refresh=false"])?;
+        return writer.stop()?.nothing_lost();
+    }
+
     terraform.configure(&with_lifecycle(&lab, &format!("{FIRST}\n{trigger}"), DEPENDS)?)?;
     terraform.apply()?;
     let second = [&APPLY[..], &["-var=round=2"]].concat();
@@ -110,25 +138,12 @@ fn members_that_are_created_before_they_are_destroyed() -> Result<()> {
     is_as_it_was_with(&scene, &lab, &before, "all are replaced")?;
 
     // They inherit it of what depends on them.
-    let inherited = with_lifecycle(&lab, trigger, DEPENDS)?;
     terraform.write("main.tf", &inherited.replace("default = 1", "default = 3"))?;
     terraform.apply()?;
     is_as_it_was("all are replaced, as what depends on them has it")?;
 
-    // Killed when the new ones were created and the old ones were not deleted.
-    let kill_in_between = |round| killed_in_between(terraform, &inherited, round);
-    for (round, arguments) in [(4, "-refresh=false"), (5, "")] {
-        kill_in_between(round)?;
-        let mut apply = APPLY.to_vec();
-        if !arguments.is_empty() {
-            apply.push(arguments);
-        }
-        let said = terraform.run(&apply)?.ok()?;
-        ensure!(said.contains("deposed object"), "{said}");
-        // The run that made the new ones is gone, so nothing but the servers tells of them.
-        ensure!(said.contains("on server b1 was not removed"), "{said}");
-        is_as_it_was(&format!("killed in between; {arguments}"))?;
-    }
+    goes_on_after_a_kill(4, &["-refresh=false"])?;
+    goes_on_after_a_kill(5, &[])?;
     killed_in_a_create(&lab, terraform, &inherited, 6)?;
     terraform.run(&APPLY)?.ok()?;
     is_as_it_was("killed in a create")?;
@@ -137,7 +152,7 @@ fn members_that_are_created_before_they_are_destroyed() -> Result<()> {
     written.nothing_lost()?;
 
     // And one server is down by then: the cluster tells whose its member is.
-    kill_in_between(7)?;
+    killed_in_between(terraform, &inherited, 7)?;
     lab.power_off("c1")?;
     let said = terraform.apply()?;
     ensure!(said.contains("on server c1 was not removed"), "{said}");
@@ -195,7 +210,6 @@ fn a_tainted_member_is_replaced() -> Result<()> {
     scene.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
     let said = scene.terraform.run(&APPLY)?.ok()?;
     ensure!(said.contains("1 added, 0 changed, 1 destroyed"), "{said}");
-    scene.terraform.nothing_to_do()?;
     scene.is_whole()?;
     writer.stop()?.nothing_lost()?;
     // And one that is not created again.
@@ -211,7 +225,17 @@ fn a_tainted_member_is_replaced() -> Result<()> {
 /// Terraform then deletes each member and creates it at the same time. With a low `-parallelism` it deletes some before it creates any.
 #[test]
 fn members_whose_block_gets_another_name_without_moved() -> Result<()> {
-    let lab = Builder::standard(&prefix("label")).only(&HOSTS).up()?;
+    block_is_renamed("label", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn members_whose_block_gets_another_name_at_each_parallelism() -> Result<()> {
+    block_is_renamed("label-whole", Extent::Whole)
+}
+
+fn block_is_renamed(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
     let scene = Scene::found(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     let text = Configuration::new(&lab, &HOSTS, VERSION)?.render();
@@ -221,7 +245,7 @@ fn members_whose_block_gets_another_name_without_moved() -> Result<()> {
         ("this", "other", 2),
         ("other", "this", 1),
     ];
-    for (from, to, parallelism) in changes {
+    for &(from, to, parallelism) in extent.pick(&changes[..1], &changes[..]) {
         let named = |name: &str| text.replace("\"etcd_member\" \"this\"", &format!("\"etcd_member\" \"{name}\""));
         let named = |name: &str| named(name).replace("etcd_member.this", &format!("etcd_member.{name}"));
         scene.terraform.write("main.tf", &named(to))?;

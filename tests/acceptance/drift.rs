@@ -195,7 +195,9 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
     toy.mended()?;
     let founders = toy.terraform.attributes("etcd_cluster.main")?["founders"].clone();
     ensure!(founders == serde_json::json!(THREE), "the founding set is {founders}");
-    Ok(())
+
+    // In this lab too, which saves a founding.
+    what_needs_a_restart_is_mended_under_a_quorum(&toy)
 }
 
 /// After a removal with etcdctl, the member's data is set aside, and it joins again.
@@ -232,16 +234,13 @@ fn a_member_that_was_removed_by_hand_joins_anew() -> Result<()> {
 }
 
 /// The configuration and the unit were edited and are in force: the repair restarts the members one after the other.
-#[test]
-fn what_needs_a_restart_is_mended_under_a_quorum() -> Result<()> {
-    let lab = Builder::standard(&prefix("drift-restart")).only(&THREE).up()?;
-    let toy = Toy::new(&lab)?;
-    let writer = Writer::start(&lab, &THREE)?;
+fn what_needs_a_restart_is_mended_under_a_quorum(toy: &Toy<'_>) -> Result<()> {
+    let writer = Writer::start(toy.lab, &THREE)?;
     let edit = "sed -i 's/^heartbeat-interval: 100$/heartbeat-interval: 150/' /etc/etcd/main/etcd.yaml";
     toy.on("a1", &format!("{edit}; systemctl restart etcd-main"))?;
-    eventually("a1 is back", || Ok(status(&lab, "a1").is_ok()))?;
+    eventually("a1 is back", || Ok(status(toy.lab, "a1").is_ok()))?;
     toy.on("b1", "sed -i 's/^LimitNOFILE=.*/LimitNOFILE=1024/' /etc/systemd/system/etcd-main.service; systemctl daemon-reload; systemctl restart etcd-main")?;
-    eventually("b1 is back", || Ok(status(&lab, "b1").is_ok()))?;
+    eventually("b1 is back", || Ok(status(toy.lab, "b1").is_ok()))?;
 
     let mut changes = toy.changes()?;
     let a1 = changes.remove(&member("a1")).unwrap_or_default();

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab, System};
 
 use crate::configuration::{Configuration, STATUS, quoted};
+use crate::extent::Extent;
 use crate::outside::{ctl, dialled, eventually, leftovers, nothing_left, on, one_cluster, to_lead, within};
 use crate::prefix;
 use crate::serving::Serving;
@@ -62,13 +63,22 @@ fn ask_it(lab: &Lab, terraform: &Terraform, folder: &Path) -> Result<()> {
 
 #[test]
 fn a_cluster_finds_a_server_again_whose_address_has_changed() -> Result<()> {
-    changes_its_address(Builder::standard(&prefix("dynamic")))
+    changes_its_address(Builder::standard(&prefix("dynamic")), Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn look_ups_outlive_a_reboot_are_mended_and_end() -> Result<()> {
+    changes_its_address(Builder::standard(&prefix("dynamic-whole")), Extent::Whole)
 }
 
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn names_are_looked_up_under_openrc() -> Result<()> {
-    changes_its_address(Builder::standard(&prefix("dynamic-rc")).system("a2", System::OpenRc))
+    changes_its_address(
+        Builder::standard(&prefix("dynamic-rc")).system("a2", System::OpenRc),
+        Extent::Whole,
+    )
 }
 
 #[test]
@@ -93,7 +103,7 @@ fn two_names_with_one_address_are_refused() -> Result<()> {
     nothing_left(&lab)
 }
 
-fn changes_its_address(lab: Builder) -> Result<()> {
+fn changes_its_address(lab: Builder, extent: Extent) -> Result<()> {
     let lab = lab.only(&HOSTS).up()?;
     let mut line = Lab::attach(lab.prefix())?;
     let first = lab.public_address("b1")?.context("b1 has no address")?;
@@ -155,6 +165,9 @@ fn changes_its_address(lab: Builder) -> Result<()> {
     terraform.apply()?;
     let status = terraform.attributes("data.etcd_cluster_status.main")?;
     ensure!(status["healthy"] == true, "{status}");
+    if extent == Extent::Core {
+        return Ok(());
+    }
     terraform.write("main.tf", &configuration.render())?;
     terraform.apply()?;
 

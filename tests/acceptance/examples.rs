@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::extent::Extent;
 use crate::terraform::{PROVIDER, VERSIONS, program};
 
 /// Runs Terraform in the folder, with the provider from where cargo has put it, and leaves nothing there.
@@ -53,6 +54,17 @@ fn configurations(below: &Path) -> Result<BTreeSet<PathBuf>> {
 
 #[test]
 fn every_example_is_formatted_and_valid() -> Result<()> {
+    are_valid(Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn every_example_is_valid_in_each_terraform() -> Result<()> {
+    are_valid(Extent::Whole)
+}
+
+/// The core validates each example once, with the oldest Terraform that knows its blocks.
+fn are_valid(extent: Extent) -> Result<()> {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
     let folders = configurations(&examples)?;
     ensure!(folders.len() > 5, "{folders:?}");
@@ -66,7 +78,13 @@ fn every_example_is_formatted_and_valid() -> Result<()> {
         )?;
         // Identities came with Terraform 1.12, actions with 1.14.
         let later = ["import-by-identity.tf", "action.tf"];
-        let known = |folder: &&PathBuf| minor != "1.11" || !later.iter().any(|file| folder.join(file).exists());
+        let known = |folder: &&PathBuf| {
+            let is_later = later.iter().any(|file| folder.join(file).exists());
+            match minor {
+                "1.11" => !is_later,
+                _ => is_later || extent == Extent::Whole,
+            }
+        };
         // `tests/examples` has the schemas of other providers.
         let alone = |folder: &&PathBuf| {
             let versions = fs::read_to_string(folder.join("versions.tf")).unwrap_or_default();

@@ -6,6 +6,7 @@ use anyhow::Result;
 use etcd_lab::{Builder, Delay};
 
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::forming::every_view_is_its_own;
 use crate::outside::{eventually, leader, one_cluster};
 use crate::prefix;
@@ -13,9 +14,19 @@ use crate::terraform::Terraform;
 use crate::writer::Writer;
 
 #[test]
-fn reboots_a_cut_and_a_power_cut_lose_no_acknowledged_write() -> Result<()> {
+fn a_reboot_a_cut_and_a_power_cut_lose_no_acknowledged_write() -> Result<()> {
+    loses_nothing("faults", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn reboots_of_all_and_a_long_cut_lose_no_acknowledged_write() -> Result<()> {
+    loses_nothing("faults-whole", Extent::Whole)
+}
+
+fn loses_nothing(name: &str, extent: Extent) -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
-    let lab = Builder::standard(&prefix("faults")).only(&hosts).up()?;
+    let lab = Builder::standard(&prefix(name)).only(&hosts).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&Configuration::new(&lab, &hosts, "3.6.16")?.render())?;
@@ -23,7 +34,7 @@ fn reboots_a_cut_and_a_power_cut_lose_no_acknowledged_write() -> Result<()> {
     let cluster = one_cluster(&lab, &hosts)?;
     let comes_back = || eventually("the cluster is whole", || Ok(one_cluster(&lab, &hosts)? == cluster));
 
-    for host in hosts {
+    for host in extent.pick(&hosts[2..], &hosts[..]) {
         let writer = Writer::start(&lab, &hosts)?;
         lab.reboot(host)?;
         comes_back()?;
@@ -35,7 +46,7 @@ fn reboots_a_cut_and_a_power_cut_lose_no_acknowledged_write() -> Result<()> {
     let writer = Writer::start(&lab, &hosts)?;
     lab.cut("A", "C")?;
     lab.cut("B", "C")?;
-    std::thread::sleep(Duration::from_secs(60));
+    std::thread::sleep(Duration::from_secs(extent.pick(10, 60)));
     lab.heal("A", "C")?;
     lab.heal("B", "C")?;
     comes_back()?;

@@ -170,7 +170,15 @@ fn three_servers_on_etcd_3_6() -> Result<()> {
 
 #[test]
 fn five_servers_on_etcd_3_7() -> Result<()> {
-    let lab = Builder::standard(&prefix("form-37")).hairpin(Hairpin::Dropped);
+    let lab = Builder::standard(&prefix("form-37")).hairpin(Hairpin::Dropped).up()?;
+    lab.wan_everywhere(Delay::ms(25.0))?;
+    forms_in(&lab, &FIVE, "1.15", &Configuration::new(&lab, &FIVE, "3.7.3")?)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn five_servers_form_twice_on_etcd_3_7() -> Result<()> {
+    let lab = Builder::standard(&prefix("form-37-twice")).hairpin(Hairpin::Dropped);
     forms(lab, &FIVE, "3.7.3", ["1.15", "1.11"])
 }
 

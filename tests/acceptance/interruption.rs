@@ -24,7 +24,7 @@ const DESTROY: [&str; 5] = [
     "-refresh=false",
 ];
 /// At how many moments it is interrupted without `TRIALS`: one in each of so many equal parts of an apply.
-const MOMENTS: u32 = 5;
+const MOMENTS: u32 = 2;
 
 /// An apply of a saved plan that was interrupted.
 struct Interrupted {
@@ -77,15 +77,18 @@ fn converges(name: &str, interrupt: impl Fn(&Lab, &mut Running) -> Result<()>) -
     let mut whole = start.elapsed();
     terraform.run(&DESTROY)?.ok()?;
 
-    let moments = match std::env::var("TRIALS") {
+    let moments: u32 = match std::env::var("TRIALS") {
         Ok(count) => count.parse().context("TRIALS is no number")?,
         Err(_) => MOMENTS,
     };
     let mut chance = Chance::new();
     let seed = chance.seed();
     eprintln!("{name}: ACCEPTANCE_SEED={seed}, an apply takes {whole:?}");
-    let mut cut_short = 0;
-    for part in 0..moments {
+    let (mut tried, mut cut_short) = (0, 0);
+    // An apply may not notice an interruption. If none did, all parts get further tries.
+    while tried < moments || (cut_short == 0 && tried < 3 * moments) {
+        let part = tried % moments;
+        tried += 1;
         let fraction = (f64::from(part) + chance.fraction()) / f64::from(moments);
         let begun = Instant::now();
         let Interrupted { first, after } = interrupted(&lab, &terraform, &mut whole, fraction, &interrupt)?;
@@ -107,7 +110,7 @@ fn converges(name: &str, interrupt: impl Fn(&Lab, &mut Running) -> Result<()>) -
             begun.elapsed()
         );
     }
-    eprintln!("{name}: {cut_short} of {moments} applies were cut short, and every next one converged");
+    eprintln!("{name}: {cut_short} of {tried} applies were cut short, and every next one converged");
     ensure!(cut_short > 0, "none of the applies was interrupted");
     Ok(())
 }

@@ -9,6 +9,7 @@ use etcd_lab::{Builder, Delay, Lab};
 use crate::access::{ACCESS, equip, is_on};
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::extent::Extent;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
 use crate::prefix;
 use crate::terraform::Terraform;
@@ -70,7 +71,7 @@ fn crash(lab: &Lab, host: &str) -> Result<()> {
 }
 
 /// With `harder` access control is on, and the survivor crashes.
-fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool) -> Result<()> {
+fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(test)).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     let terraform = Terraform::new(&lab, terraform)?;
@@ -118,14 +119,16 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool) -> Result<()> 
         crash(&lab, "a1")?;
     }
 
-    // In other words it is not done either.
-    let careless = wanted.clone().cluster(
-        "recovery",
-        "{ survivor = \"a1\", lost = [\"b1\", \"c1\"], accept_data_loss = \"yes\" }",
-    );
-    terraform.write("main.tf", &(careless.render() + also))?;
-    let complaints = terraform.complaints()?;
-    complains(&complaints, "main goes on from a1, and what only b1, c1 had is lost")?;
+    if extent == Extent::Whole {
+        // In other words it is not done either.
+        let careless = wanted.clone().cluster(
+            "recovery",
+            "{ survivor = \"a1\", lost = [\"b1\", \"c1\"], accept_data_loss = \"yes\" }",
+        );
+        terraform.write("main.tf", &(careless.render() + also))?;
+        let complaints = terraform.complaints()?;
+        complains(&complaints, "main goes on from a1, and what only b1, c1 had is lost")?;
+    }
 
     terraform.write("main.tf", &(wanted.render() + also))?;
     // A server that comes with the recovery is not ready. There is no way back from a recovery, so it has not begun.
@@ -170,21 +173,23 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool) -> Result<()> 
         ensure!(state["cluster_id"] == format!("{new:x}"), "{state:#}");
     }
 
-    // The old ones come back to life, even as a quorum of what they were: they are another cluster.
-    lab.power_on("b1")?;
-    lab.power_on("c1")?;
-    for host in ["b1", "c1"] {
-        eventually("the old member runs", || Ok(lab.exec(host, "pgrep -x etcd")?.success()))?;
+    if extent == Extent::Whole {
+        // The old ones come back to life, even as a quorum of what they were: they are another cluster.
+        lab.power_on("b1")?;
+        lab.power_on("c1")?;
+        for host in ["b1", "c1"] {
+            eventually("the old member runs", || Ok(lab.exec(host, "pgrep -x etcd")?.success()))?;
+        }
+        let writer = Writer::start(&lab, &AFTER)?;
+        eventually("the new one goes on beside them", || Ok(writer.acknowledged() > 300))?;
+        writer.stop()?.nothing_lost()?;
+        ensure!(one_cluster(&lab, &AFTER)? == new, "another cluster");
+        let names: BTreeSet<String> = member_list(&lab, "a1")?.into_iter().map(|member| member.name).collect();
+        ensure!(
+            names == AFTER.iter().map(|name| (*name).to_owned()).collect(),
+            "{names:?}"
+        );
     }
-    let writer = Writer::start(&lab, &AFTER)?;
-    eventually("the new one goes on beside them", || Ok(writer.acknowledged() > 300))?;
-    writer.stop()?.nothing_lost()?;
-    ensure!(one_cluster(&lab, &AFTER)? == new, "another cluster");
-    let names: BTreeSet<String> = member_list(&lab, "a1")?.into_iter().map(|member| member.name).collect();
-    ensure!(
-        names == AFTER.iter().map(|name| (*name).to_owned()).collect(),
-        "{names:?}"
-    );
 
     // The recovery is recorded in the state. Removing it from the configuration changes nothing.
     terraform.write("main.tf", &(of(&AFTER)?.render() + also))?;
@@ -195,13 +200,13 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool) -> Result<()> 
 
 #[test]
 fn a_lost_majority_is_survived() -> Result<()> {
-    goes_on("quorum", "1.11", "3.6.16", false)
+    goes_on("quorum", "1.11", "3.6.16", false, Extent::Core)
 }
 
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_survivor_that_crashed_goes_on_with_its_access_control() -> Result<()> {
-    goes_on("quorum-crash", "1.15", "3.5.30", true)
+    goes_on("quorum-crash", "1.15", "3.5.30", true, Extent::Whole)
 }
 
 /// A survivor that crashed with all that was written in its log alone.

@@ -32,6 +32,7 @@ mod drift;
 mod dynamic_dns;
 mod ephemeral;
 mod examples;
+mod extent;
 mod faults;
 mod fingerprint;
 mod firewalls;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Lab};
 
 use crate::configuration::{Configuration, quoted};
+use crate::extent::Extent;
 use crate::outside::{ctl, dialled, etcd_configuration, one_cluster, status};
 use crate::prefix;
 use crate::terraform::Terraform;
@@ -93,8 +94,18 @@ fn shows_certificate_for(lab: &Lab, from: &str, address: &str) -> Result<()> {
 }
 
 #[test]
+fn a_public_address_moves_without_a_restart() -> Result<()> {
+    addresses_move("moves", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
 fn addresses_move_without_a_restart() -> Result<()> {
-    let lab = Builder::standard(&prefix("moves")).only(&HOSTS).up()?;
+    addresses_move("moves-whole", Extent::Whole)
+}
+
+fn addresses_move(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     // A second handle moves the hosts, since Terraform borrows the lab.
     let mut movers = Lab::attach(lab.prefix())?;
@@ -115,6 +126,9 @@ fn addresses_move_without_a_restart() -> Result<()> {
     ];
     moves(&lab, &terraform, &before, "a public address", "-parallelism=10", views)?;
     shows_certificate_for(&lab, "a1", "203.0.113.29")?;
+    if extent == Extent::Core {
+        return Ok(());
+    }
 
     // The private address of a2; one thing at a time.
     movers.set_private("a2", [10, 0, 0, 22].into())?;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::{Configuration, quoted};
+use crate::extent::Extent;
 use crate::outside::{ctl, eventually, hosts_block, leftovers, member_list, one_cluster};
 use crate::prefix;
 use crate::scaling::{Scene, VERSION};
@@ -149,7 +150,17 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
 
 #[test]
 fn a_server_gets_another_name_in_one_apply() -> Result<()> {
-    let lab = Builder::standard(&prefix("names-new")).only(&THREE).up()?;
+    gets_another_name("names-new", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn servers_get_other_names_call_by_call_and_never_all_at_once() -> Result<()> {
+    gets_another_name("names-new-whole", Extent::Whole)
+}
+
+fn gets_another_name(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&THREE).up()?;
     let good = Configuration::new(&lab, &THREE, VERSION)?;
     let scene = Scene::found_as(&lab, &THREE, &good)?;
     let renamed = |from: &Configuration, old: &str, new: &str| {
@@ -176,6 +187,9 @@ fn a_server_gets_another_name_in_one_apply() -> Result<()> {
     ensure!(one_cluster(&lab, &THREE)? == scene.cluster, "it is another cluster");
     scene.terraform.nothing_to_do()?;
     writer.stop()?.nothing_lost()?;
+    if extent == Extent::Core {
+        return Ok(());
+    }
 
     // One call after the other, and the first by name.
     let third = renamed(&second, "a1", "y1");

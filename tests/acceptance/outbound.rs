@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, HostSpec, Lab, Site};
 
 use crate::configuration::{Configuration, quoted};
+use crate::extent::Extent;
 use crate::outside::{ctl, eventually, leftovers, on, one_cluster, within};
 use crate::prefix;
 use crate::terraform::Terraform;
@@ -58,8 +59,18 @@ fn by_link(lab: &Lab) -> Result<String> {
 
 #[test]
 fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
+    nobody_reaches("outbound", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_member_that_nobody_reaches_is_cut_off_changed_and_replaced() -> Result<()> {
+    nobody_reaches("outbound-whole", Extent::Whole)
+}
+
+fn nobody_reaches(name: &str, extent: Extent) -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
-    let lab = Builder::standard(&prefix("outbound"));
+    let lab = Builder::standard(&prefix(name));
     let lab = lab.only(&["a1"]).host(home("b1", "B", 11)).host(office()).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -83,6 +94,29 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
     for host in ["a1", "c1"] {
         eventually("a link to b1", || is_linked(&lab, host, 2390))?;
     }
+    let whole = || -> Result<bool> {
+        let read = ctl(&lab, "b1", "get /none").is_ok();
+        Ok(read && is_linked(&lab, "a1", 2390)? && is_linked(&lab, "c1", 2390)?)
+    };
+    let mends_a_stopped_link = || -> Result<()> {
+        lab.exec("b1", "systemctl disable --now etcd-link-c1@main")?.ok()?;
+        let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
+        ensure!(planned.contains("Services of server b1 are stopped"), "{planned}");
+        terraform.apply()?;
+        within("b1 is linked again", BACK, whole)
+    };
+    let destroys = || -> Result<()> {
+        terraform.destroy()?;
+        // A link that Terraform came by ends a moment later.
+        for host in hosts {
+            eventually("nothing is left", || Ok(leftovers(&lab, host)?.is_empty()))?;
+        }
+        Ok(())
+    };
+    if extent == Extent::Core {
+        mends_a_stopped_link()?;
+        return destroys();
+    }
 
     // The home loses its line, and later its machine.
     let writer = Writer::start(&lab, &["a1", "c1"])?;
@@ -91,10 +125,6 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
     std::thread::sleep(Duration::from_secs(12));
     lab.heal("A", "B")?;
     lab.heal("C", "B")?;
-    let whole = || {
-        let read = ctl(&lab, "b1", "get /none").is_ok();
-        Ok(read && is_linked(&lab, "a1", 2390)? && is_linked(&lab, "c1", 2390)?)
-    };
     within("b1 is back after a cut", BACK, whole)?;
     lab.reboot("b1")?;
     within("b1 is back after a reboot", 2 * BACK, whole)?;
@@ -111,12 +141,7 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
     terraform.refuses(&["would lock itself out"])?;
     terraform.write("main.tf", &three.render())?;
 
-    // A stopped link is drift.
-    lab.exec("b1", "systemctl disable --now etcd-link-c1@main")?.ok()?;
-    let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
-    ensure!(planned.contains("Services of server b1 are stopped"), "{planned}");
-    terraform.apply()?;
-    within("b1 is linked again", BACK, whole)?;
+    mends_a_stopped_link()?;
 
     // Changed, and replaced: its data comes by the link.
     let other = three.clone().member("config", "{ \"snapshot-count\" = \"20000\" }");
@@ -134,22 +159,29 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
     writer.stop()?.nothing_lost()?;
     ensure!(one_cluster(&lab, &hosts)? == id, "it is another cluster");
 
-    // A link that Terraform came by ends a moment later.
-    terraform.destroy()?;
-    for host in hosts {
-        eventually("nothing is left", || Ok(leftovers(&lab, host)?.is_empty()))?;
-    }
-    Ok(())
+    destroys()
 }
 
 #[test]
+fn a_second_home_meets_the_first_at_a_relay_and_leaves() -> Result<()> {
+    two_homes("homes", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
 fn two_homes_meet_at_a_relay_and_at_another_one_if_that_dies() -> Result<()> {
-    let hosts = ["a1", "b1", "c1", "d1", "d2"];
-    let lab = Builder::standard(&prefix("homes")).only(&["a1"]);
+    two_homes("homes-whole", Extent::Whole)
+}
+
+fn two_homes(name: &str, extent: Extent) -> Result<()> {
+    let five = ["a1", "b1", "c1", "d1", "d2"];
+    let hosts = extent.pick(&five[..4], &five[..]);
+    let lab = Builder::standard(&prefix(name)).only(&["a1"]);
     let lab = lab.site(Site::new("D", [10, 0, 0, 1], 24, [203, 0, 113, 40]));
     let lab = lab.host(home("b1", "B", 11)).host(office()).host(home("d1", "D", 11));
     let lab = lab
         .host(HostSpec::new("d2", "D", [10, 0, 0, 12]).forwarded(&[(2222, 22)]))
+        .only(hosts)
         .up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let of = |hosts: &[&str]| -> Result<String> {
@@ -163,23 +195,23 @@ fn two_homes_meet_at_a_relay_and_at_another_one_if_that_dies() -> Result<()> {
     terraform.configure(&of(&hosts[..3])?)?;
     terraform.apply()?;
     // Another home joins.
-    terraform.write("main.tf", &of(&hosts)?)?;
+    terraform.write("main.tf", &of(hosts)?)?;
     terraform.apply()?;
     terraform.nothing_to_do()?;
-    one_cluster(&lab, &hosts)?;
+    one_cluster(&lab, hosts)?;
     eventually("b1 reaches d1", || is_linked(&lab, "b1", 2391))?;
-    eventually("d2 reaches b1", || is_linked(&lab, "d2", 2390))?;
+    if extent == Extent::Whole {
+        eventually("d2 reaches b1", || is_linked(&lab, "d2", 2390))?;
 
-    lab.power_off("a1")?;
-    within("b1 reaches d1 through c1", BACK, || {
-        Ok(
-            is_linked(&lab, "b1", 2391)?
+        lab.power_off("a1")?;
+        within("b1 reaches d1 through c1", BACK, || {
+            Ok(is_linked(&lab, "b1", 2391)?
                 && ctl(&lab, "b1", "get /none").is_ok()
-                && ctl(&lab, "d1", "get /none").is_ok(),
-        )
-    })?;
-    lab.power_on("a1")?;
-    eventually("a1 is back", || Ok(ctl(&lab, "a1", "get /none").is_ok()))?;
+                && ctl(&lab, "d1", "get /none").is_ok())
+        })?;
+        lab.power_on("a1")?;
+        eventually("a1 is back", || Ok(ctl(&lab, "a1", "get /none").is_ok()))?;
+    }
 
     // It leaves again, and its keys with it. A copy of its key has a connection of its own, and loses that.
     let relay = lab.public_address("a1")?.context("no address")?;
@@ -205,7 +237,7 @@ fn two_homes_meet_at_a_relay_and_at_another_one_if_that_dies() -> Result<()> {
             "{host} lets in {let_in}"
         );
     }
-    for host in ["d1", "d2"] {
+    for host in &hosts[3..] {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "{host} has {left}");
     }

@@ -13,6 +13,7 @@ use etcd_lab::{Builder, Lab};
 
 use crate::authorities::make_authorities;
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
 use crate::prefix;
@@ -265,29 +266,37 @@ pub(crate) fn configuration(lab: &Lab, hosts: &[&str], version: &str, kind: Kind
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_plain_cluster_is_taken_over_by_identity() -> Result<()> {
-    taken_over("plain-36", "3.6.16", Kind::Debian, false)
+    taken_over("plain-36", "3.6.16", Kind::Debian, false, Extent::Whole)
 }
 
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_5_is_taken_over_by_id() -> Result<()> {
-    taken_over("plain-35", "3.5.30", Kind::Debian, true)
+    taken_over("plain-35", "3.5.30", Kind::Debian, true, Extent::Whole)
 }
 
 #[test]
 fn a_plain_cluster_with_tls_is_taken_over() -> Result<()> {
-    taken_over("plain-tls", "3.6.16", Kind::Own, false)
+    taken_over("plain-tls", "3.6.16", Kind::Own, false, Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_plain_cluster_with_tls_grows_after_it_was_taken_over() -> Result<()> {
+    taken_over("plain-tls-whole", "3.6.16", Kind::Own, false, Extent::Whole)
 }
 
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_4_with_one_authority_is_taken_over() -> Result<()> {
-    taken_over("plain-tls-34", "3.4.23", Kind::OneAuthority, true)
+    taken_over("plain-tls-34", "3.4.23", Kind::OneAuthority, true, Extent::Whole)
 }
 
-fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool) -> Result<()> {
+fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent) -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
-    let lab = Builder::standard(&prefix(name)).only(&four).up()?;
+    let lab = Builder::standard(&prefix(name))
+        .only(extent.pick(&HOSTS[..], &four[..]))
+        .up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_authorities(&terraform.work())?;
     make(&lab, &HOSTS, version, kind, &terraform.work())?;
@@ -349,6 +358,9 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool) -> Result<()> 
     by_names(&lab, &HOSTS, &ids, kind)?;
     for host in HOSTS {
         ensure!(status(&lab, host)?.version == version);
+    }
+    if extent == Extent::Core {
+        return Ok(());
     }
 
     // A cluster like any other from then on: it grows.

@@ -30,7 +30,7 @@ resource "etcd_client_certificate" "reader" {
 "#;
 
 /// Changes each resource in the state file that remembers its cluster.
-fn rewrite(terraform: &Terraform<'_>, change: impl Fn(&mut Value) -> Result<()>) -> Result<()> {
+fn rewrite(terraform: &Terraform<'_>, members: usize, change: impl Fn(&mut Value) -> Result<()>) -> Result<()> {
     let file = terraform.work().join("terraform.tfstate");
     let mut state: Value = serde_json::from_str(&fs::read_to_string(&file)?)?;
     let mut changed = 0;
@@ -42,7 +42,7 @@ fn rewrite(terraform: &Terraform<'_>, change: impl Fn(&mut Value) -> Result<()>)
             }
         }
     }
-    ensure!(changed == 5, "{changed} resources remember their cluster");
+    ensure!(changed == members + 2, "{changed} resources remember their cluster");
     state["serial"] = (state["serial"].as_u64().unwrap_or_default() + 1).into();
     Ok(fs::write(file, serde_json::to_vec(&state)?)?)
 }
@@ -85,9 +85,9 @@ fn news(plan: &str) -> Vec<Vec<&str>> {
         .collect()
 }
 
-fn at_most_three(plan: &str) -> Result<()> {
+fn at_most_three(plan: &str, members: usize) -> Result<()> {
     let news = news(plan);
-    ensure!(news.len() == HOSTS.len(), "{} members in\n{plan}", news.len());
+    ensure!(news.len() == members, "{} members in\n{plan}", news.len());
     ensure!(news.iter().all(|lines| (1..=3).contains(&lines.len())), "{news:#?}");
     Ok(())
 }
@@ -106,10 +106,10 @@ fn unchanged(terraform: &Terraform<'_>, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn goes_on(name: &str, version: &str) -> Result<()> {
-    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
+fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
     let terraform = Terraform::new(&lab, version)?;
-    let first = Configuration::new(&lab, &HOSTS, "3.6.16")?;
+    let first = Configuration::new(&lab, hosts, "3.6.16")?;
     let text = |configuration: &Configuration| configuration.render() + OTHERS;
     let former = std::env::var("ACCEPTANCE_FORMER").ok();
     if let Some(former) = &former {
@@ -117,7 +117,7 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
     }
     terraform.configure(&text(&first))?;
     terraform.apply()?;
-    one_cluster(&lab, &HOSTS)?;
+    one_cluster(&lab, hosts)?;
     if former.is_some() {
         terraform.use_provider(crate::terraform::PROVIDER)?;
         terraform.configure(&text(&first))?;
@@ -125,9 +125,10 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
         let member = terraform.attributes("etcd_member.this[\"a1\"]")?;
         ensure!(member["cluster"].is_null(), "{member}");
         let revision = member["cluster_revision"].as_str().unwrap_or_default();
-        ensure!(revision.starts_with("main, 3 servers, "), "{member}");
+        let servers = if hosts.len() == 1 { "1 server" } else { "3 servers" };
+        ensure!(revision.starts_with(&format!("main, {servers}, ")), "{member}");
         unchanged(&terraform, &[])?;
-        rewrite(&terraform, as_it_was)?;
+        rewrite(&terraform, hosts.len(), as_it_was)?;
     }
     // The previous version's state is carried over, whichever command runs first.
     unchanged(&terraform, &[])?;
@@ -148,13 +149,13 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
     eprintln!(
         "{} lines to change an option of {} members",
         plan.lines().count(),
-        HOSTS.len()
+        hosts.len()
     );
-    at_most_three(&plan)?;
+    at_most_three(&plan, hosts.len())?;
     terraform.run(&["apply", "-input=false", "saved"])?.ok()?;
-    one_cluster(&lab, &HOSTS)?;
+    one_cluster(&lab, hosts)?;
     unchanged(&terraform, &[])?;
-    rewrite(&terraform, |instance| {
+    rewrite(&terraform, hosts.len(), |instance| {
         let attributes = &instance["attributes"];
         ensure!(
             attributes["cluster"].is_null() && attributes["cluster_carried_over"].is_null(),
@@ -188,7 +189,7 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
     terraform.write("main.tf", &text(&other))?;
 
     // Lost private state is rebuilt from the configuration, which a destroy doesn't have.
-    rewrite(&terraform, |instance| {
+    rewrite(&terraform, hosts.len(), |instance| {
         instance["private"] = "".into();
         Ok(())
     })?;
@@ -204,12 +205,12 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
         "{}",
         refused.stderr
     );
-    one_cluster(&lab, &HOSTS)?;
+    one_cluster(&lab, hosts)?;
     terraform.apply()?;
-    one_cluster(&lab, &HOSTS)?;
+    one_cluster(&lab, hosts)?;
     unchanged(&terraform, &[])?;
 
-    rewrite(&terraform, as_it_was)?;
+    rewrite(&terraform, hosts.len(), as_it_was)?;
     terraform
         .run(&[
             "destroy",
@@ -219,7 +220,7 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
             "-refresh=false",
         ])?
         .ok()?;
-    for host in HOSTS {
+    for host in hosts {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "left on {host}: {left}");
     }
@@ -228,11 +229,11 @@ fn goes_on(name: &str, version: &str) -> Result<()> {
 
 #[test]
 fn what_a_plan_leaves_out_is_kept() -> Result<()> {
-    goes_on("plan-kept", "1.15")
+    goes_on("plan-kept", "1.15", &HOSTS[..1])
 }
 
 #[test]
 #[ignore = "each night: tests/slow opentofu"]
 fn what_a_plan_of_opentofu_leaves_out_is_kept() -> Result<()> {
-    goes_on("kepto", OPENTOFU)
+    goes_on("kepto", OPENTOFU, &HOSTS)
 }

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::outside::{ctl, eventually, member_list, one_cluster};
 use crate::prefix;
 use crate::terraform::Terraform;
@@ -46,7 +47,17 @@ fn processes(lab: &Lab) -> Result<Vec<String>> {
 
 #[test]
 fn ports_change_one_member_at_a_time() -> Result<()> {
-    let lab = Builder::standard(&prefix("ports")).only(&HOSTS).up()?;
+    ports_change("ports", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_taken_port_is_refused_and_a_wrong_peer_url_is_mended() -> Result<()> {
+    ports_change("ports-whole", Extent::Whole)
+}
+
+fn ports_change(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let mut configuration = Configuration::new(&lab, &HOSTS, ETCD)?;
     terraform.configure(&configuration.render())?;
@@ -70,22 +81,24 @@ fn ports_change_one_member_at_a_time() -> Result<()> {
     );
     lab.exec("b1", "nft delete table inet closed")?.ok()?;
 
-    // Another process has the new port.
-    lab.exec(
-        "b1",
-        "systemd-run --unit=squatter systemd-socket-activate --accept --listen=2390 /bin/cat",
-    )?
-    .ok()?;
-    eventually("the other process listens", || {
-        Ok(!lab.exec("b1", "ss -Hltn sport = :2390")?.stdout.is_empty())
-    })?;
-    let refused = terraform.apply_fails()?;
-    ensure!(refused.contains("port 2390 is in use"), "{refused}");
-    ensure!(
-        (processes(&lab)?, ctl(&lab, "a1", "member list")?) == before,
-        "it was changed"
-    );
-    lab.exec("b1", "systemctl stop squatter")?.ok()?;
+    if extent == Extent::Whole {
+        // Another process has the new port.
+        lab.exec(
+            "b1",
+            "systemd-run --unit=squatter systemd-socket-activate --accept --listen=2390 /bin/cat",
+        )?
+        .ok()?;
+        eventually("the other process listens", || {
+            Ok(!lab.exec("b1", "ss -Hltn sport = :2390")?.stdout.is_empty())
+        })?;
+        let refused = terraform.apply_fails()?;
+        ensure!(refused.contains("port 2390 is in use"), "{refused}");
+        ensure!(
+            (processes(&lab)?, ctl(&lab, "a1", "member list")?) == before,
+            "it was changed"
+        );
+        lab.exec("b1", "systemctl stop squatter")?.ok()?;
+    }
 
     // The port for peers of one.
     terraform.apply().context("the port for peers of b1")?;
@@ -113,19 +126,21 @@ fn ports_change_one_member_at_a_time() -> Result<()> {
         );
     }
 
-    // A peer URL that was changed by hand, or left by an earlier provider version, is detected and repaired.
-    let id = member_list(&lab, "a1")?
-        .into_iter()
-        .find(|one| one.name == "b1")
-        .context("b1")?
-        .id;
-    let wrong = "https://b1.main.etcd.internal:2380";
-    ctl(&lab, "a1", &format!("member update {id:x} --peer-urls={wrong}"))?;
-    let plan = terraform.run(&["plan", "-no-color", "-input=false"])?.ok()?;
-    ensure!(plan.contains("peer URL") && plan.contains(wrong), "{plan}");
-    terraform.apply().context("a member list that was changed by hand")?;
-    terraform.nothing_to_do()?;
-    listed(&lab, &ports)?;
+    if extent == Extent::Whole {
+        // A peer URL that was changed by hand, or left by an earlier provider version, is detected and repaired.
+        let id = member_list(&lab, "a1")?
+            .into_iter()
+            .find(|one| one.name == "b1")
+            .context("b1")?
+            .id;
+        let wrong = "https://b1.main.etcd.internal:2380";
+        ctl(&lab, "a1", &format!("member update {id:x} --peer-urls={wrong}"))?;
+        let plan = terraform.run(&["plan", "-no-color", "-input=false"])?.ok()?;
+        ensure!(plan.contains("peer URL") && plan.contains(wrong), "{plan}");
+        terraform.apply().context("a member list that was changed by hand")?;
+        terraform.nothing_to_do()?;
+        listed(&lab, &ports)?;
+    }
 
     writer.stop()?.nothing_lost()
 }

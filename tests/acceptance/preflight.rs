@@ -7,6 +7,7 @@ use etcd_lab::{Builder, Delay, HostSpec, Lab, Site};
 use serde_json::Value;
 
 use crate::configuration::{Configuration, quoted};
+use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{etcd_configuration, eventually, hosts_block, leftovers, one_cluster};
 use crate::prefix;
@@ -27,7 +28,17 @@ fn link(cluster: &Value, from: &str, to: &str) -> Result<Value> {
 
 #[test]
 fn one_closed_direction_of_one_pair_among_five() -> Result<()> {
-    let lab = Builder::standard(&prefix("pre-closed")).up()?;
+    one_closed_direction("pre-closed", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn five_form_once_a_closed_direction_is_open() -> Result<()> {
+    one_closed_direction("pre-closed-whole", Extent::Whole)
+}
+
+fn one_closed_direction(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     lab.close_port("a1", "b1", 2380)?;
     let good = Configuration::new(&lab, &FIVE, "3.6.16")?;
@@ -36,14 +47,18 @@ fn one_closed_direction_of_one_pair_among_five() -> Result<()> {
         "Nothing was changed on any server",
         "a1    b1  203.0.113.21:2380  no answer within 5 s  TCP from a1 (203.0.113.11) to b1 port 2380",
     ];
-    wrong.refused("a closed direction", &good, CLUSTER, "servers", &words)?;
-    let complaints = wrong.terraform.complaints()?;
+    let before = Fingerprint::take(&lab)?;
+    let complaints = wrong.complains("a closed direction", &good, CLUSTER, "servers", &words)?;
+    before.unchanged(&lab)?;
     let rows: Vec<&str> = complaints
         .iter()
         .flat_map(|complaint| complaint.text.lines())
         .filter(|line| line.contains(":2380 "))
         .collect();
     ensure!(rows.len() == 1, "only one direction is closed: {rows:#?}");
+    if extent == Extent::Core {
+        return Ok(());
+    }
     lab.open_ports("b1")?;
     wrong.terraform.apply()?;
     one_cluster(&lab, &FIVE)?;
@@ -385,7 +400,7 @@ fn a_refused_founding_ends_what_it_began() -> Result<()> {
     none()?;
     lab.exec("a2", "cat /run/hosts >/etc/hosts")?.ok()?;
 
-    // One that was cut off can't end it. The error names it, and it ends by itself.
+    // One that was cut off can't end it. The error names it.
     lab.exec("a1", "systemd-run --quiet --collect --unit=preflight-etcd-gone --property=RuntimeMaxSec=45 systemd-socket-activate --accept --inetd --listen=0.0.0.0:2380 /bin/true")?.ok()?;
     eventually("it listens", || {
         Ok(lab.exec("a1", "ss -Hltn sport = :2380 | grep -q 2380")?.success())
@@ -397,7 +412,9 @@ fn a_refused_founding_ends_what_it_began() -> Result<()> {
         flat.contains("in use by the preflight of the etcd cluster gone") && flat.contains("Then apply again"),
         "{said}"
     );
-    eventually("it ended by itself", || Ok(listeners(&lab, &["a1", "a2"])?.is_empty()))?;
+    // Its 45 s may be over already.
+    lab.exec("a1", "systemctl stop preflight-etcd-gone || true")?.ok()?;
+    eventually("it ended", || Ok(listeners(&lab, &["a1", "a2"])?.is_empty()))?;
     terraform.apply()?;
     terraform.nothing_to_do()?;
     terraform.destroy().map(drop)

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::outside::{ctl, member_list};
 use crate::prefix;
 use crate::rolling::started;
@@ -41,14 +42,25 @@ pub(crate) fn by_another_alias(text: &str, blocks: &[&str]) -> Result<String> {
 
 #[test]
 fn a_founded_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
-    let lab = Builder::standard(&prefix("refound")).only(&HOSTS).up()?;
-    let scene = Scene::found(&lab, &HOSTS)?;
+    is_not_replaced("refound", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn three_members_are_not_replaced_and_come_back_after_a_destroy() -> Result<()> {
+    is_not_replaced("refound-whole", Extent::Whole)
+}
+
+fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
+    let hosts = extent.pick(&HOSTS[..1], &HOSTS[..]);
+    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
+    let scene = Scene::found(&lab, hosts)?;
     let terraform = &scene.terraform;
     terraform.apply()?;
     ctl(&lab, "a1", "put kept yes")?;
-    let before = started(&lab, &HOSTS)?;
-    let writer = Writer::start(&lab, &HOSTS)?;
-    let base = Configuration::new(&lab, &HOSTS, VERSION)?.render();
+    let before = started(&lab, hosts)?;
+    let writer = Writer::start(&lab, hosts)?;
+    let base = Configuration::new(&lab, hosts, VERSION)?.render();
     let would_be_empty = "The founded cluster main would be replaced by an empty one";
 
     // A new resource address is refused with an error, in any order of calls, and without a refresh too.
@@ -107,7 +119,7 @@ fn a_founded_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
     std::fs::write(terraform.work().join("terraform.tfstate"), kept)?;
 
     // Protected.
-    let protected = Configuration::new(&lab, &HOSTS, VERSION)?.cluster("deletion_protection", "true");
+    let protected = Configuration::new(&lab, hosts, VERSION)?.cluster("deletion_protection", "true");
     terraform.write("main.tf", &protected.render())?;
     terraform.apply()?;
     let said = refused(terraform, &["-destroy"])?;
@@ -120,12 +132,15 @@ fn a_founded_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
             .run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?
             .success()
     );
-    ensure!(started(&lab, &HOSTS)? == before, "members were stopped");
+    ensure!(started(&lab, hosts)? == before, "members were stopped");
     writer.stop()?.nothing_lost()?;
     scene.is_whole()?;
     terraform.write("main.tf", &protected.cluster("deletion_protection", "false").render())?;
     terraform.apply()?;
     terraform.destroy()?;
+    if extent == Extent::Core {
+        return Ok(());
+    }
     back_from_what_was_set_aside(&lab, terraform, &base)
 }
 

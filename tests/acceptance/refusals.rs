@@ -40,23 +40,33 @@ impl<'a> Wrong<'a> {
         attribute: &str,
         words: &[&str],
     ) -> Result<()> {
-        let refused = || {
-            let before = Fingerprint::take(self.lab)?;
-            self.terraform.forget()?;
-            self.terraform.write("main.tf", &configuration.render())?;
-            let complaints = self.terraform.complaints()?;
-            Complaint::expect(&complaints, address, attribute, words)?;
-            before.unchanged(self.lab)
-        };
-        refused().with_context(|| what.to_owned())
+        let before = Fingerprint::take(self.lab)?;
+        self.complains(what, configuration, address, attribute, words)?;
+        before.unchanged(self.lab).with_context(|| what.to_owned())
+    }
+
+    /// The same without a look at the hosts, so that several refusals can share one. Returns all errors.
+    pub(crate) fn complains(
+        &self,
+        what: &str,
+        configuration: &Configuration,
+        address: &str,
+        attribute: &str,
+        words: &[&str],
+    ) -> Result<Vec<Complaint>> {
+        self.terraform.forget()?;
+        self.terraform.write("main.tf", &configuration.render())?;
+        let complaints = self.terraform.complaints().with_context(|| what.to_owned())?;
+        Complaint::expect(&complaints, address, attribute, words).with_context(|| what.to_owned())?;
+        Ok(complaints)
     }
 }
 
 /// All servers with little patience, and an `ssh` that an error about the connection can point to.
-fn impatient(lab: &Lab) -> Result<Configuration> {
-    HOSTS
+fn impatient(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
+    hosts
         .iter()
-        .try_fold(Configuration::new(lab, &HOSTS, "3.6.16")?, |all, host| {
+        .try_fold(Configuration::new(lab, hosts, "3.6.16")?, |all, host| {
             let own = format!("{{ port = {} }}", lab.ssh_port(host)?);
             Ok(all
                 .server(host, "ssh", own)
@@ -69,22 +79,23 @@ fn what_the_configuration_gets_wrong() -> Result<()> {
     let lab = Builder::standard(&prefix("wrong-plan")).only(&HOSTS).up()?;
     let good = Configuration::new(&lab, &HOSTS, "3.6.16")?;
     let wrong = Wrong::new(&lab, "1.11", &good)?;
+    let before = Fingerprint::take(&lab)?;
     let member = "etcd_member.this";
-    wrong.refused(
+    wrong.complains(
         "two servers of one name",
         &good.clone().server("b1", "name", quoted("a1")),
         CLUSTER,
         "servers",
         &["2 servers are named a1"],
     )?;
-    wrong.refused(
+    wrong.complains(
         "two that look the same from a third",
         &good.clone().server("b1", "public_address", quoted("203.0.113.11")),
         CLUSTER,
         "servers",
         &["from c1", "a1", "b1", "203.0.113.11"],
     )?;
-    wrong.refused(
+    wrong.complains(
         "no public address",
         &good
             .clone()
@@ -94,35 +105,35 @@ fn what_the_configuration_gets_wrong() -> Result<()> {
         "servers",
         &["b1", "public_address"],
     )?;
-    wrong.refused(
+    wrong.complains(
         "an address that is none",
         &good.clone().server("b1", "private_address", quoted("10.0.0.300")),
         "etcd_server.b1",
         "private_address",
         &["10.0.0.300"],
     )?;
-    wrong.refused(
+    wrong.complains(
         "etcd too old",
         &good.clone().member("version", quoted("3.3.27")),
         member,
         "version",
         &["3.3.27", "3.4"],
     )?;
-    wrong.refused(
+    wrong.complains(
         "an option that is ours",
         &good.clone().member("config", "{ \"initial-cluster\" = \"x\" }"),
         member,
         "config",
         &["initial-cluster", "servers"],
     )?;
-    wrong.refused(
+    wrong.complains(
         "an option that is none",
         &good.clone().member("config", "{ \"no-such-option\" = \"x\" }"),
         member,
         "config",
         &["no-such-option"],
     )?;
-    wrong.refused(
+    wrong.complains(
         "a checksum that is none",
         &good.clone().member(
             "binary",
@@ -131,29 +142,31 @@ fn what_the_configuration_gets_wrong() -> Result<()> {
         member,
         "binary",
         &["\"12\"", "SHA-256", "64"],
-    )
+    )?;
+    before.unchanged(&lab)
 }
 
 #[test]
 fn what_a_server_is_not() -> Result<()> {
     let lab = Builder::standard(&prefix("wrong-server"))
-        .only(&HOSTS)
+        .only(&["b1"])
         .host(
             HostSpec::new("bare", "A", [10, 0, 0, 4])
                 .one_to_one([203, 0, 113, 14])
                 .ssh_only(),
         )
         .up()?;
-    let good = impatient(&lab)?;
+    let good = impatient(&lab, &["b1"])?;
     let wrong = Wrong::new(&lab, "1.15", &good)?;
-    wrong.refused(
+    let before = Fingerprint::take(&lab)?;
+    wrong.complains(
         "an address that is not on the machine",
         &good.clone().server("b1", "private_address", quoted("10.0.0.99")),
         "etcd_server.b1",
         "private_address",
         &["b1", "10.0.0.99", "10.0.0.11"],
     )?;
-    wrong.refused(
+    wrong.complains(
         "a host that is not there",
         &good.clone().server("b1", "public_address", quoted("203.0.113.99")),
         "etcd_server.b1",
@@ -167,12 +180,12 @@ fn what_a_server_is_not() -> Result<()> {
         .arg(&key)
         .status()?;
     anyhow::ensure!(made.success(), "ssh-keygen: {made}");
-    wrong.refused(
+    wrong.complains(
         "a key that opens nothing",
         &good.clone().ssh("private_key_file", quoted(&key.display().to_string())),
-        "etcd_server.a1",
+        "etcd_server.b1",
         "ssh",
-        &["admin@203.0.113.11", "authentication failed", "publickey"],
+        &["admin@203.0.113.21", "authentication failed", "publickey"],
     )?;
     for (what, user, password, word) in [
         (
@@ -193,22 +206,23 @@ fn what_a_server_is_not() -> Result<()> {
         if let Some(password) = password {
             configuration = configuration.ssh("sudo", format!("{{ password = {} }}", quoted(password)));
         }
-        wrong.refused(
+        wrong.complains(
             what,
             &configuration,
-            "etcd_server.a1",
+            "etcd_server.b1",
             "ssh",
             &[&format!("{user}@"), word],
         )?;
     }
     let bare = Configuration::new(&lab, &["bare"], "3.6.16")?;
-    wrong.refused(
+    wrong.complains(
         "no systemd",
         &bare,
         "etcd_server.bare",
         "resource",
         &["bare", "systemd"],
     )?;
+    before.unchanged(&lab)?;
     lab.change_host_key("b1")?;
     wrong.refused(
         "a changed host key",
@@ -222,7 +236,7 @@ fn what_a_server_is_not() -> Result<()> {
 #[test]
 fn what_stands_in_the_way() -> Result<()> {
     let lab = Builder::standard(&prefix("wrong-host")).only(&HOSTS).up()?;
-    let good = impatient(&lab)?;
+    let good = impatient(&lab, &HOSTS)?;
     let wrong = Wrong::new(&lab, "1.15", &good)?;
 
     let mut listener = lab

@@ -9,6 +9,7 @@ use etcd_lab::{Builder, Delay, Lab};
 
 use crate::access::{ACCESS, equip, is_on};
 use crate::configuration::{Configuration, quoted};
+use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
 use crate::prefix;
@@ -69,7 +70,14 @@ pub(crate) fn with_snapshot(
 }
 
 /// With `access` control is on in the snapshot.
-fn comes_back_elsewhere(test: &str, terraform: &str, etcd: &str, bump: Option<u64>, access: bool) -> Result<()> {
+fn comes_back_elsewhere(
+    test: &str,
+    terraform: &str,
+    etcd: &str,
+    bump: Option<u64>,
+    access: bool,
+    extent: Extent,
+) -> Result<()> {
     let lab = Builder::standard(&prefix(test)).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     let first = Terraform::new(&lab, terraform)?;
@@ -132,18 +140,20 @@ fn comes_back_elsewhere(test: &str, terraform: &str, etcd: &str, bump: Option<u6
         ensure!(keys(&lab, "a2", Some(revision)).is_err(), "a watcher would not notice");
     }
 
-    // An old member that comes back to life stays what it was: alone, without a quorum.
-    lab.power_on("a1")?;
-    eventually("the old member runs", || Ok(lab.exec("a1", "pgrep -x etcd")?.success()))?;
-    let writer = Writer::start(&lab, &OTHERS)?;
-    let begun = writer.acknowledged();
-    eventually("the new cluster goes on beside it", || {
-        Ok(writer.acknowledged() > begun + 200)
-    })?;
-    writer.stop()?.nothing_lost()?;
-    ensure!(one_cluster(&lab, &OTHERS)? == new, "another cluster");
-    ensure!(member_list(&lab, "a2")?.len() == 3, "{:?}", member_list(&lab, "a2")?);
-    ensure!(ctl(&lab, "a1", "put old 1").is_err(), "the old member takes writes");
+    if extent == Extent::Whole {
+        // An old member that comes back to life stays what it was: alone, without a quorum.
+        lab.power_on("a1")?;
+        eventually("the old member runs", || Ok(lab.exec("a1", "pgrep -x etcd")?.success()))?;
+        let writer = Writer::start(&lab, &OTHERS)?;
+        let begun = writer.acknowledged();
+        eventually("the new cluster goes on beside it", || {
+            Ok(writer.acknowledged() > begun + 200)
+        })?;
+        writer.stop()?.nothing_lost()?;
+        ensure!(one_cluster(&lab, &OTHERS)? == new, "another cluster");
+        ensure!(member_list(&lab, "a2")?.len() == 3, "{:?}", member_list(&lab, "a2")?);
+        ensure!(ctl(&lab, "a1", "put old 1").is_err(), "the old member takes writes");
+    }
 
     // After founding, the snapshot file is no longer needed.
     fs::remove_file(&file)?;
@@ -166,19 +176,19 @@ fn comes_back_elsewhere(test: &str, terraform: &str, etcd: &str, bump: Option<u6
 
 #[test]
 fn a_lost_cluster_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore", "1.11", "3.6.16", Some(1_000_000), false)
+    comes_back_elsewhere("restore", "1.11", "3.6.16", Some(1_000_000), false, Extent::Core)
 }
 
 #[test]
 #[ignore = "each night: tests/slow versions"]
 fn a_lost_cluster_of_the_oldest_etcd_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore-old", "1.15", "3.4.23", None, true)
+    comes_back_elsewhere("restore-old", "1.15", "3.4.23", None, true, Extent::Whole)
 }
 
 #[test]
 #[ignore = "each night: tests/slow versions"]
 fn a_lost_cluster_of_the_newest_etcd_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore-new", "1.15", "3.7.3", None, true)
+    comes_back_elsewhere("restore-new", "1.15", "3.7.3", None, true, Extent::Whole)
 }
 
 #[test]

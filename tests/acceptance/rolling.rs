@@ -58,6 +58,7 @@ fn snapshots(count: u32) -> String {
 }
 
 #[test]
+#[ignore = "each night: tests/slow rare-cases"]
 fn an_option_changes_and_the_leader_comes_last() -> Result<()> {
     an_option_changes("roll-option", 0.0)
 }
@@ -87,21 +88,21 @@ fn an_option_changes(name: &str, one_way: f64) -> Result<()> {
 
 #[test]
 fn three_minor_versions_one_after_the_other() -> Result<()> {
-    three_minor_versions("roll-versions", 0.0)
+    three_minor_versions("roll-versions", &["a1", "b1", "c1"], 0.0)
 }
 
 #[test]
 #[ignore = "a measurement of some minutes: run it by name with --ignored"]
 fn three_minor_versions_at_a_distance() -> Result<()> {
-    three_minor_versions("roll-versions-far", 50.0)
+    three_minor_versions("roll-versions-far", &FIVE, 50.0)
 }
 
-fn three_minor_versions(name: &str, one_way: f64) -> Result<()> {
-    let lab = Builder::standard(&prefix(name)).up()?;
+fn three_minor_versions(name: &str, hosts: &[&'static str], one_way: f64) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
-    let mut scene = Scene::found_with(&lab, &FIVE, "3.5.30")?;
+    let mut scene = Scene::found_with(&lab, hosts, "3.5.30")?;
     // Two minor versions at once are refused in the plan already.
-    let skip = Configuration::new(&lab, &FIVE, "3.7.3")?;
+    let skip = Configuration::new(&lab, hosts, "3.7.3")?;
     scene.terraform.write("main.tf", &skip.render())?;
     let complaints = scene.terraform.complaints()?;
     ensure!(
@@ -111,15 +112,15 @@ fn three_minor_versions(name: &str, one_way: f64) -> Result<()> {
         "{complaints:?}"
     );
     for version in ["3.6.16", "3.7.3"] {
-        let next = Configuration::new(&lab, &FIVE, version)?;
-        roll(&mut scene, &format!("five members to {version}"), &next)?;
-        for host in FIVE {
+        let next = Configuration::new(&lab, hosts, version)?;
+        roll(&mut scene, &format!("{} members to {version}", hosts.len()), &next)?;
+        for host in hosts {
             let runs = status(&lab, host)?.version;
             ensure!(runs == version, "{host} runs {runs}");
         }
     }
     // There is no way back.
-    let back = Configuration::new(&lab, &FIVE, "3.6.16")?;
+    let back = Configuration::new(&lab, hosts, "3.6.16")?;
     scene.terraform.write("main.tf", &back.render())?;
     let complaints = scene.terraform.complaints()?;
     ensure!(
@@ -154,6 +155,7 @@ fn another_version_at_the_same_path() -> Result<()> {
 }
 
 #[test]
+#[ignore = "each night: tests/slow rare-cases"]
 fn nobody_is_restarted_where_that_would_break_the_quorum() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("roll-quorum")).only(&hosts).up()?;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Lab};
 
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::forming::every_view_is_its_own;
 use crate::outside::{ctl, eventually, hosts_block, leader, leftovers, member_list, one_cluster};
 use crate::prefix;
@@ -131,6 +132,7 @@ impl<'a> Scene<'a> {
 }
 
 #[test]
+#[ignore = "each night: tests/slow rare-cases"]
 fn three_become_five_and_three_again_without_the_leader() -> Result<()> {
     there_and_back("scale-five", 0.0)
 }
@@ -159,10 +161,23 @@ fn there_and_back(name: &str, one_way: f64) -> Result<()> {
 
 #[test]
 fn one_becomes_three_and_one_again() -> Result<()> {
-    let lab = Builder::standard(&prefix("scale-one")).only(&["a1", "b1", "c1"]).up()?;
+    one_and_three("scale-one", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn one_becomes_three_and_one_again_call_by_call() -> Result<()> {
+    one_and_three("scale-one-whole", Extent::Whole)
+}
+
+fn one_and_three(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&["a1", "b1", "c1"]).up()?;
     let mut scene = Scene::found(&lab, &["a1"])?;
     scene.become_these("1 to 3", &["a1", "b1", "c1"], &[])?;
     scene.become_these("3 to 1", &["b1"], &[])?;
+    if extent == Extent::Core {
+        return Ok(());
+    }
     scene.become_these("1 to 3 one by one", &["a1", "b1", "c1"], ONE_BY_ONE)?;
     scene.become_these("3 to 1 one by one", &["c1"], ONE_BY_ONE)
 }

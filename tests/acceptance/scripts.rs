@@ -142,7 +142,7 @@ fn every_variable_is_set(folder: &Path) -> Result<()> {
 
 #[test]
 fn what_runs_as_root_is_what_was_reviewed() -> Result<()> {
-    let lab = Builder::standard(&prefix("scripts")).up()?;
+    let lab = Builder::standard(&prefix("scripts")).only(&["a1", "b1"]).up()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let one = Configuration::new(&lab, &["a1"], VERSION)?;
     let two = Configuration::new(&lab, &["a1", "b1"], VERSION)?;

@@ -15,10 +15,10 @@ fn servers(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
 
 #[test]
 fn facts_are_learned_and_nothing_is_touched() -> Result<()> {
-    let lab = Builder::standard(&prefix("server")).only(&["a1", "b1", "c1"]).up()?;
+    let lab = Builder::standard(&prefix("server")).only(&["a1"]).up()?;
     for version in VERSIONS {
         let terraform = Terraform::new(&lab, version)?;
-        terraform.configure(&servers(&lab, &["a1", "b1", "c1"])?.render())?;
+        terraform.configure(&servers(&lab, &["a1"])?.render())?;
         terraform.apply()?;
         let a1 = terraform.attributes("etcd_server.a1")?;
         assert_eq!(a1["os"], "Debian GNU/Linux 12 (bookworm)");

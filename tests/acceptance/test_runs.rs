@@ -44,7 +44,9 @@ run "looks" {
 "#;
 
 fn runs_and_teardown(minor: &str) -> Result<()> {
-    let lab = Builder::standard(&prefix(&format!("test-{}", minor.replace('.', "-")))).up()?;
+    let lab = Builder::standard(&prefix(&format!("test-{}", minor.replace('.', "-"))))
+        .only(&HOSTS)
+        .up()?;
     let terraform = Terraform::new(&lab, minor)?;
     let member = Configuration::new(&lab, &HOSTS, VERSION)?;
     let member = member.member("config", "{ \"max-txn-ops\" = tostring(120 + var.quota) }");
@@ -68,5 +70,13 @@ fn runs_and_teardown(minor: &str) -> Result<()> {
 
 #[test]
 fn runs_end_with_a_teardown() -> Result<()> {
-    programs().try_for_each(runs_and_teardown)
+    runs_and_teardown("1.15")
+}
+
+#[test]
+#[ignore = "each night: tests/slow opentofu"]
+fn runs_of_the_other_programs_end_with_a_teardown() -> Result<()> {
+    programs()
+        .filter(|minor| *minor != "1.15")
+        .try_for_each(runs_and_teardown)
 }

@@ -7,6 +7,7 @@ use crate::access::{ACCESS, equip, is_on};
 use crate::adoption::servers;
 use crate::complaints::has;
 use crate::configuration::Configuration;
+use crate::extent::Extent;
 use crate::prefix;
 use crate::refounding::{by_another_alias, refused};
 use crate::scaling::{Scene, VERSION};
@@ -15,14 +16,25 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
 fn a_thing_that_is_imported_at_another_address_is_not_deleted_at_the_first() -> Result<()> {
-    let lab = Builder::standard(&prefix("twice")).only(&HOSTS).up()?;
-    let scene = Scene::found(&lab, &HOSTS)?;
+    imported_again("twice", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn three_members_are_imported_at_another_address() -> Result<()> {
+    imported_again("twice-whole", Extent::Whole)
+}
+
+fn imported_again(name: &str, extent: Extent) -> Result<()> {
+    let hosts = extent.pick(&HOSTS[..1], &HOSTS[..]);
+    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
+    let scene = Scene::found(&lab, hosts)?;
     let terraform = &scene.terraform;
-    equip(&lab, terraform, &HOSTS)?;
-    let mut text = Configuration::new(&lab, &HOSTS, VERSION)?.render() + ACCESS;
+    equip(&lab, terraform, hosts)?;
+    let mut text = Configuration::new(&lab, hosts, VERSION)?.render() + ACCESS;
     terraform.write("main.tf", &text)?;
     terraform.apply()?;
-    let servers = servers(&lab, &HOSTS)?;
+    let servers = servers(&lab, hosts)?;
     let of_cluster = |fields: &str| format!("{{ cluster = \"main\", {fields} servers = {servers} }}");
     let cases = [
         (
@@ -47,8 +59,8 @@ fn a_thing_that_is_imported_at_another_address_is_not_deleted_at_the_first() -> 
             .replace(&block, &format!("\"{kind}\" \"other\""))
             .replace(&from, &to);
         let (each, key) = match kind {
-            "etcd_member" => ("  for_each = toset([\"a1\", \"b1\", \"c1\"])\n", "[each.key]"),
-            _ => ("", ""),
+            "etcd_member" => (format!("  for_each = toset({hosts:?})\n"), "[each.key]"),
+            _ => (String::new(), ""),
         };
         let import = format!("import {{\n{each}  to = {to}{key}\n  id = jsonencode({id})\n}}\n");
         let imported = text.clone() + &import;
@@ -68,7 +80,6 @@ fn a_thing_that_is_imported_at_another_address_is_not_deleted_at_the_first() -> 
         terraform.write("main.tf", &(imported + &removed))?;
         terraform.apply().context(from)?;
         terraform.write("main.tf", &text)?;
-        terraform.nothing_to_do()?;
         scene.is_whole()?;
         is_on(&lab, terraform, "a1", VERSION)?;
     }

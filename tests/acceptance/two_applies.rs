@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::Builder;
 
 use crate::configuration::{Configuration, quoted};
+use crate::extent::Extent;
 use crate::outside::{ctl, hosts_block, member_list, within};
 use crate::prefix;
 use crate::scaling::{Scene, VERSION};
@@ -75,12 +76,23 @@ fn one_rolls_while_the_other_adds_a_member() -> Result<()> {
 
 #[test]
 fn who_finds_the_lock_taken_waits_and_then_names_its_holder() -> Result<()> {
-    let lab = Builder::standard(&prefix("two-lock")).only(&THREE).up()?;
-    let scene = Scene::found(&lab, &THREE)?;
+    finds_the_lock_taken("two-lock", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn an_apply_goes_on_when_a_foreign_lock_expires() -> Result<()> {
+    finds_the_lock_taken("two-lock-whole", Extent::Whole)
+}
+
+fn finds_the_lock_taken(name: &str, extent: Extent) -> Result<()> {
+    let hosts = extent.pick(&THREE[..1], &THREE[..]);
+    let lab = Builder::standard(&prefix(name)).only(hosts).up()?;
+    let scene = Scene::found(&lab, hosts)?;
     // A run on another machine holds the lock.
     ctl(&lab, "a1", &format!("put {LOCK} 'a colleague on another machine'"))?;
     let rolling = |timeout: &str| -> Result<String> {
-        let configuration = Configuration::new(&lab, &THREE, VERSION)?.member("config", option(20_001));
+        let configuration = Configuration::new(&lab, hosts, VERSION)?.member("config", option(20_001));
         Ok(configuration
             .member("timeouts", format!("{{ update = {} }}", quoted(timeout)))
             .render())
@@ -91,10 +103,14 @@ fn who_finds_the_lock_taken_waits_and_then_names_its_holder() -> Result<()> {
         said.contains("a colleague on another machine is changing this cluster"),
         "{said}"
     );
-    for host in THREE {
+    for host in hosts {
         let text = lab.read_file(host, "/etc/etcd/main/etcd.yaml")?;
         ensure!(!text.contains("20001"), "{host} was changed: {text}");
     }
+    if extent == Extent::Core {
+        return Ok(());
+    }
+
     // The lock expires with its lease. An apply with enough time waits for that.
     let lease = ctl(&lab, "a1", "lease grant 20")?;
     let lease = lease.split_whitespace().nth(1).context("no lease")?;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::complaints::{has, said};
+use crate::extent::Extent;
 
 /// Puts another file in the place of a program, which still is k3s.
 fn replace(lab: &Lab, program: &str) -> Result<()> {
@@ -20,7 +21,17 @@ fn process(lab: &Lab) -> Result<String> {
 
 #[test]
 fn a_program_that_was_replaced_is_seen_and_mended() -> Result<()> {
-    let lab = lab("k3s-sum", &["a1"])?;
+    is_mended("k3s-sum", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn an_uploaded_program_that_was_replaced_is_installed_again() -> Result<()> {
+    is_mended("k3s-sum-whole", Extent::Whole)
+}
+
+fn is_mended(name: &str, extent: Extent) -> Result<()> {
+    let lab = lab(name, &["a1"])?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let one = K3s::new(&lab, &["a1"])?;
     let local = program()?;
@@ -32,10 +43,11 @@ fn a_program_that_was_replaced_is_seen_and_mended() -> Result<()> {
         let install = format!("{{ host_path = {}, sha256 = {} }}", quoted(PROGRAM), quoted(sum));
         one.clone().server("install", install).render()
     };
-    for (configuration, next) in [
+    let cases = [
         (&uploaded, "installs the right one again"),
         (&one, "restarts k3s with it"),
-    ] {
+    ];
+    for &(configuration, next) in extent.pick(&cases[1..], &cases[..]) {
         terraform.configure(&configuration.render())?;
         terraform.apply()?;
         terraform.nothing_to_do()?;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::complaints::{has, said};
+use crate::extent::Extent;
 
 const ETCD_DATA: &str = "/var/lib/rancher/k3s/server/db/etcd";
 
@@ -99,8 +100,18 @@ fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
 
 #[test]
 fn a_member_that_was_taken_out_joins_again_and_founds_nothing() -> Result<()> {
+    taken_out("k3s-removed", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn members_that_were_taken_out_while_stopped_join_again() -> Result<()> {
+    taken_out("k3s-removed-whole", Extent::Whole)
+}
+
+fn taken_out(name: &str, extent: Extent) -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-    let lab = lab("k3s-removed", &HOSTS)?;
+    let lab = lab(name, &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.11")?;
     terraform.configure(&K3s::new(&lab, &HOSTS)?.render())?;
     terraform.apply()?;
@@ -137,29 +148,34 @@ fn a_member_that_was_taken_out_joins_again_and_founds_nothing() -> Result<()> {
     ensure!(lab.exec("a1", aside)?.success(), "its data was not kept aside");
     steps.done("removed while it ran");
 
-    // While it was stopped: it holds data, and nothing there says that it was removed.
-    lab.exec("a2", "systemctl stop k3s")?.ok()?;
-    remove(&lab, "a2", "a1")?;
-    terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS)?;
-    steps.done("removed while it was stopped");
+    if extent == Extent::Whole {
+        // While it was stopped: it holds data, and nothing there says that it was removed.
+        lab.exec("a2", "systemctl stop k3s")?.ok()?;
+        remove(&lab, "a2", "a1")?;
+        terraform.apply()?;
+        terraform.nothing_to_do()?;
+        one_cluster(&lab, &HOSTS)?;
+        steps.done("removed while it was stopped");
 
-    // It runs, or is about to run again, when the configuration is applied, which changes something besides.
-    lab.exec("b1", "systemctl stop k3s")?.ok()?;
-    remove(&lab, "b1", "a1")?;
-    lab.exec("b1", "systemctl start --no-block k3s")?.ok()?;
-    let changed = K3s::new(&lab, &HOSTS)?.server("config", servers::options("", "", ""));
-    terraform.write("main.tf", &changed.render())?;
-    terraform.apply()?;
-    terraform.nothing_to_do()?;
-    one_cluster(&lab, &HOSTS)?;
-    ensure!(clusters(&lab, &HOSTS)? == cluster);
-    steps.done("removed, and applied at once");
+        // It runs, or is about to run again, when the configuration is applied, which changes something besides.
+        lab.exec("b1", "systemctl stop k3s")?.ok()?;
+        remove(&lab, "b1", "a1")?;
+        lab.exec("b1", "systemctl start --no-block k3s")?.ok()?;
+        let changed = K3s::new(&lab, &HOSTS)?.server("config", servers::options("", "", ""));
+        terraform.write("main.tf", &changed.render())?;
+        terraform.apply()?;
+        terraform.nothing_to_do()?;
+        one_cluster(&lab, &HOSTS)?;
+        ensure!(clusters(&lab, &HOSTS)? == cluster);
+        steps.done("removed, and applied at once");
+    }
     let written = writer.stop()?;
     eprintln!("{written}");
     written.nothing_lost()?;
     let kept = ctl(&lab, "a1", "get /kept --print-value-only")?;
     ensure!(kept.trim() == "yes", "a write was lost: {kept}");
-    terraform.destroy().map(drop)
+    if extent == Extent::Whole {
+        terraform.destroy()?;
+    }
+    Ok(())
 }

@@ -4,6 +4,7 @@ use super::*;
 use crate::complaint::Complaint;
 use crate::complaints::{has, said};
 use crate::dead_server::command;
+use crate::extent::Extent;
 
 const HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
 
@@ -40,7 +41,17 @@ fn restarted_one_at_a_time(lab: &Lab, hosts: &[&str]) -> Result<()> {
 
 #[test]
 fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
-    let lab = lab("k3s-go", &HOSTS)?;
+    come_and_go("k3s-go", Extent::Core)
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn servers_are_upgraded_lost_damaged_and_replaced() -> Result<()> {
+    come_and_go("k3s-go-whole", Extent::Whole)
+}
+
+fn come_and_go(name: &str, extent: Extent) -> Result<()> {
+    let lab = lab(name, extent.pick(&HOSTS[..3], &HOSTS[..]))?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let mut steps = Steps::start();
     let two = K3s::new(&lab, &["a1", "a2"])?;
@@ -113,6 +124,11 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
     terraform.nothing_to_do()?;
     one_cluster(&lab, &["a1", "a2", "b1"])?;
     steps.done("the first one lost its data and is back");
+    if extent == Extent::Core {
+        writer.stop()?.nothing_lost()?;
+        leaves(&lab, &terraform, three, "b1", &["a1", "a2"])?;
+        return destroys(&lab, &terraform, &HOSTS[..3]);
+    }
 
     // Another program and other options: one server at a time, while the others serve.
     let upgraded = |k3s: K3s| {
@@ -209,13 +225,7 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
     let written = writer.stop()?;
     eprintln!("{written}");
     written.nothing_lost()?;
-    terraform.write("main.tf", &replaced.clone().running(&["a2", "b1"]).render())?;
-    terraform.apply()?;
-    one_cluster(&lab, &["a2", "b1"])?;
-    ensure!(
-        !lab.exec("c1", "test -e /etc/systemd/system/k3s.service")?.success(),
-        "k3s is on c1 still"
-    );
+    leaves(&lab, &terraform, replaced.clone(), "c1", &["a2", "b1"])?;
     // With one of two stopped, the cluster has no quorum.
     lab.exec("b1", "systemctl stop k3s")?.ok()?;
     steps.done("one left");
@@ -245,10 +255,23 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
     becomes_one_cluster(&lab, &["a2", "b1"])?;
     steps.done("no more can leave");
 
+    destroys(&lab, &terraform, &["a2", "b1", "c1"])
+}
+
+/// The host stays a server of the cluster, and runs k3s no more.
+fn leaves(lab: &Lab, terraform: &Terraform<'_>, k3s: K3s, host: &str, others: &[&str]) -> Result<()> {
+    terraform.write("main.tf", &k3s.running(others).render())?;
+    terraform.apply()?;
+    one_cluster(lab, others)?;
+    let unit = lab.exec(host, "test -e /etc/systemd/system/k3s.service")?;
+    ensure!(!unit.success(), "k3s is on {host} still");
+    Ok(())
+}
+
+fn destroys(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> {
     terraform.destroy()?;
-    steps.done("destroyed");
-    for host in ["a2", "b1", "c1"] {
-        let left = leftovers(&lab, host)?;
+    for host in hosts {
+        let left = leftovers(lab, host)?;
         ensure!(left.is_empty(), "{host} has {left}");
     }
     Ok(())

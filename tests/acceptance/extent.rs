@@ -1,0 +1,20 @@
+//! A long test has a core, which each change has to pass. Each night it runs with all of its variations.
+
+/// How much of a long test runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// Fewer members, cases or steps.
+    Core,
+    /// All of it.
+    Whole,
+}
+
+impl Extent {
+    /// The one of these that belongs to this extent.
+    pub(crate) fn pick<T>(self, core: T, whole: T) -> T {
+        match self {
+            Self::Core => core,
+            Self::Whole => whole,
+        }
+    }
+}
