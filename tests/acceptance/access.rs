@@ -299,7 +299,7 @@ fn roles_and_access_control_are_replaced() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn roles_and_access_control_are_tainted_deposed_and_moved() -> Result<()> {
-    are_replaced("access-whole", Extent::Whole)
+    are_replaced("access-whole", Extent::Full)
 }
 
 fn are_replaced(name: &str, extent: Extent) -> Result<()> {

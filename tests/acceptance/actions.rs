@@ -12,6 +12,7 @@ use crate::outside::{ctl, eventually, leader, one_cluster};
 use crate::prefix;
 use crate::rolling::started;
 use crate::terraform::Terraform;
+use crate::two_applies::LOCK;
 use crate::writer::Writer;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
@@ -19,6 +20,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const ACTIONS: &str = r#"
 variable "leader" { default = "a1" }
 variable "revision" { default = null }
+variable "timeout" { default = null }
 action "etcd_defragment" "all" {
   config { cluster = etcd_cluster.main }
 }
@@ -33,6 +35,7 @@ action "etcd_compact" "history" {
     cluster  = etcd_cluster.main
     keep     = var.revision == null ? 10 : null
     revision = var.revision
+    timeout  = var.timeout
   }
 }
 action "etcd_disarm_alarms" "all" {
@@ -82,7 +85,7 @@ fn actions_keep_a_cluster_well_while_it_is_written_to() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn actions_spare_the_quorum_while_a_member_is_down() -> Result<()> {
-    keep_it_well("actions-whole", Extent::Whole)
+    keep_it_well("actions-whole", Extent::Full)
 }
 
 fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
@@ -99,6 +102,10 @@ fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
     let before: Vec<u64> = HOSTS.iter().map(|host| size(&lab, host)).collect::<Result<_>>()?;
     let writer = Writer::start(&lab, &HOSTS)?;
 
+    ctl(&lab, "a1", &format!("put {LOCK} 'a colleague'"))?;
+    let locked = refused(&terraform, "etcd_compact.history", &["-var=timeout=15s"])?;
+    ensure!(locked.contains("a colleague is changing this cluster"), "{locked}");
+    ctl(&lab, "a1", &format!("del {LOCK}"))?;
     let future = refused(&terraform, "etcd_compact.history", &["-var=revision=900000"])?;
     ensure!(future.contains("revision 900000 does not exist yet"), "{future}");
     let said = invoke(&terraform, "etcd_compact.history", &[])?;

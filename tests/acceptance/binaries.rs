@@ -211,7 +211,7 @@ fn a_changed_program_is_put_back() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_changed_program_restarts_no_other_member() -> Result<()> {
-    is_put_back("program-whole", Extent::Whole)
+    is_put_back("program-whole", Extent::Full)
 }
 
 fn is_put_back(name: &str, extent: Extent) -> Result<()> {

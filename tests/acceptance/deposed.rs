@@ -77,7 +77,7 @@ fn members_that_are_created_before_they_are_destroyed() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn members_that_are_created_first_outlive_each_kind_of_kill() -> Result<()> {
-    created_first("deposed-whole", Extent::Whole)
+    created_first("deposed-whole", Extent::Full)
 }
 
 fn created_first(name: &str, extent: Extent) -> Result<()> {
@@ -231,7 +231,7 @@ fn members_whose_block_gets_another_name_without_moved() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn members_whose_block_gets_another_name_at_each_parallelism() -> Result<()> {
-    block_is_renamed("label-whole", Extent::Whole)
+    block_is_renamed("label-whole", Extent::Full)
 }
 
 fn block_is_renamed(name: &str, extent: Extent) -> Result<()> {

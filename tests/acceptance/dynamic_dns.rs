@@ -69,7 +69,7 @@ fn a_cluster_finds_a_server_again_whose_address_has_changed() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn look_ups_outlive_a_reboot_are_mended_and_end() -> Result<()> {
-    changes_its_address(Builder::standard(&prefix("dynamic-whole")), Extent::Whole)
+    changes_its_address(Builder::standard(&prefix("dynamic-whole")), Extent::Full)
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn look_ups_outlive_a_reboot_are_mended_and_end() -> Result<()> {
 fn names_are_looked_up_under_openrc() -> Result<()> {
     changes_its_address(
         Builder::standard(&prefix("dynamic-rc")).system("a2", System::OpenRc),
-        Extent::Whole,
+        Extent::Full,
     )
 }
 

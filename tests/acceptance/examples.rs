@@ -60,7 +60,7 @@ fn every_example_is_formatted_and_valid() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn every_example_is_valid_in_each_terraform() -> Result<()> {
-    are_valid(Extent::Whole)
+    are_valid(Extent::Full)
 }
 
 /// The core validates each example once, with the oldest Terraform that knows its blocks.
@@ -82,7 +82,7 @@ fn are_valid(extent: Extent) -> Result<()> {
             let is_later = later.iter().any(|file| folder.join(file).exists());
             match minor {
                 "1.11" => !is_later,
-                _ => is_later || extent == Extent::Whole,
+                _ => is_later || extent == Extent::Full,
             }
         };
         // `tests/examples` has the schemas of other providers.

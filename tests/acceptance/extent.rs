@@ -5,16 +5,15 @@
 pub(crate) enum Extent {
     /// Fewer members, cases or steps.
     Core,
-    /// All of it.
-    Whole,
+    Full,
 }
 
 impl Extent {
     /// The one of these that belongs to this extent.
-    pub(crate) fn pick<T>(self, core: T, whole: T) -> T {
+    pub(crate) fn pick<T>(self, core: T, full: T) -> T {
         match self {
             Self::Core => core,
-            Self::Whole => whole,
+            Self::Full => full,
         }
     }
 }

@@ -119,7 +119,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
         crash(&lab, "a1")?;
     }
 
-    if extent == Extent::Whole {
+    if extent == Extent::Full {
         // In other words it is not done either.
         let careless = wanted.clone().cluster(
             "recovery",
@@ -173,7 +173,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
         ensure!(state["cluster_id"] == format!("{new:x}"), "{state:#}");
     }
 
-    if extent == Extent::Whole {
+    if extent == Extent::Full {
         // The old ones come back to life, even as a quorum of what they were: they are another cluster.
         lab.power_on("b1")?;
         lab.power_on("c1")?;
@@ -206,7 +206,7 @@ fn a_lost_majority_is_survived() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_survivor_that_crashed_goes_on_with_its_access_control() -> Result<()> {
-    goes_on("quorum-crash", "1.15", "3.5.30", true, Extent::Whole)
+    goes_on("quorum-crash", "1.15", "3.5.30", true, Extent::Full)
 }
 
 /// A survivor that crashed with all that was written in its log alone.

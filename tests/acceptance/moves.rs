@@ -101,7 +101,7 @@ fn a_public_address_moves_without_a_restart() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn addresses_move_without_a_restart() -> Result<()> {
-    addresses_move("moves-whole", Extent::Whole)
+    addresses_move("moves-whole", Extent::Full)
 }
 
 fn addresses_move(name: &str, extent: Extent) -> Result<()> {

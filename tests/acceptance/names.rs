@@ -156,7 +156,7 @@ fn a_server_gets_another_name_in_one_apply() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn servers_get_other_names_call_by_call_and_never_all_at_once() -> Result<()> {
-    gets_another_name("names-new-whole", Extent::Whole)
+    gets_another_name("names-new-whole", Extent::Full)
 }
 
 fn gets_another_name(name: &str, extent: Extent) -> Result<()> {

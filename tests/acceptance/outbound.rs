@@ -65,7 +65,7 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_member_that_nobody_reaches_is_cut_off_changed_and_replaced() -> Result<()> {
-    nobody_reaches("outbound-whole", Extent::Whole)
+    nobody_reaches("outbound-whole", Extent::Full)
 }
 
 fn nobody_reaches(name: &str, extent: Extent) -> Result<()> {
@@ -170,7 +170,7 @@ fn a_second_home_meets_the_first_at_a_relay_and_leaves() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn two_homes_meet_at_a_relay_and_at_another_one_if_that_dies() -> Result<()> {
-    two_homes("homes-whole", Extent::Whole)
+    two_homes("homes-whole", Extent::Full)
 }
 
 fn two_homes(name: &str, extent: Extent) -> Result<()> {
@@ -200,7 +200,7 @@ fn two_homes(name: &str, extent: Extent) -> Result<()> {
     terraform.nothing_to_do()?;
     one_cluster(&lab, hosts)?;
     eventually("b1 reaches d1", || is_linked(&lab, "b1", 2391))?;
-    if extent == Extent::Whole {
+    if extent == Extent::Full {
         eventually("d2 reaches b1", || is_linked(&lab, "d2", 2390))?;
 
         lab.power_off("a1")?;

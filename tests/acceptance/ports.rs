@@ -53,7 +53,7 @@ fn ports_change_one_member_at_a_time() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_taken_port_is_refused_and_a_wrong_peer_url_is_mended() -> Result<()> {
-    ports_change("ports-whole", Extent::Whole)
+    ports_change("ports-whole", Extent::Full)
 }
 
 fn ports_change(name: &str, extent: Extent) -> Result<()> {
@@ -81,7 +81,7 @@ fn ports_change(name: &str, extent: Extent) -> Result<()> {
     );
     lab.exec("b1", "nft delete table inet closed")?.ok()?;
 
-    if extent == Extent::Whole {
+    if extent == Extent::Full {
         // Another process has the new port.
         lab.exec(
             "b1",
@@ -126,7 +126,7 @@ fn ports_change(name: &str, extent: Extent) -> Result<()> {
         );
     }
 
-    if extent == Extent::Whole {
+    if extent == Extent::Full {
         // A peer URL that was changed by hand, or left by an earlier provider version, is detected and repaired.
         let id = member_list(&lab, "a1")?
             .into_iter()

@@ -34,7 +34,7 @@ fn one_closed_direction_of_one_pair_among_five() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn five_form_once_a_closed_direction_is_open() -> Result<()> {
-    one_closed_direction("pre-closed-whole", Extent::Whole)
+    one_closed_direction("pre-closed-whole", Extent::Full)
 }
 
 fn one_closed_direction(name: &str, extent: Extent) -> Result<()> {

@@ -140,7 +140,7 @@ fn comes_back_elsewhere(
         ensure!(keys(&lab, "a2", Some(revision)).is_err(), "a watcher would not notice");
     }
 
-    if extent == Extent::Whole {
+    if extent == Extent::Full {
         // An old member that comes back to life stays what it was: alone, without a quorum.
         lab.power_on("a1")?;
         eventually("the old member runs", || Ok(lab.exec("a1", "pgrep -x etcd")?.success()))?;
@@ -182,13 +182,13 @@ fn a_lost_cluster_comes_back_elsewhere() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow versions"]
 fn a_lost_cluster_of_the_oldest_etcd_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore-old", "1.15", "3.4.23", None, true, Extent::Whole)
+    comes_back_elsewhere("restore-old", "1.15", "3.4.23", None, true, Extent::Full)
 }
 
 #[test]
 #[ignore = "each night: tests/slow versions"]
 fn a_lost_cluster_of_the_newest_etcd_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore-new", "1.15", "3.7.3", None, true, Extent::Whole)
+    comes_back_elsewhere("restore-new", "1.15", "3.7.3", None, true, Extent::Full)
 }
 
 #[test]

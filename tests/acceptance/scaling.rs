@@ -167,7 +167,7 @@ fn one_becomes_three_and_one_again() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn one_becomes_three_and_one_again_call_by_call() -> Result<()> {
-    one_and_three("scale-one-whole", Extent::Whole)
+    one_and_three("scale-one-whole", Extent::Full)
 }
 
 fn one_and_three(name: &str, extent: Extent) -> Result<()> {

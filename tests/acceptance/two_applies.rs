@@ -15,7 +15,7 @@ use crate::writer::Writer;
 
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const APPLY: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
-const LOCK: &str = "terraform-provider-etcd/main/lock";
+pub(crate) const LOCK: &str = "terraform-provider-etcd/main/lock";
 /// An election, and not a quorum that was broken.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
@@ -82,7 +82,7 @@ fn who_finds_the_lock_taken_waits_and_then_names_its_holder() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn an_apply_goes_on_when_a_foreign_lock_expires() -> Result<()> {
-    finds_the_lock_taken("two-lock-whole", Extent::Whole)
+    finds_the_lock_taken("two-lock-whole", Extent::Full)
 }
 
 fn finds_the_lock_taken(name: &str, extent: Extent) -> Result<()> {

@@ -213,19 +213,19 @@ impl Component {
 
     fn number(&self, text: &str) -> Option<u64> {
         let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        let (whole, fraction) = match text.split_once('.') {
-            Some((whole, fraction)) if self.parts > 1 => (whole, fraction),
+        let (integer, fraction) = match text.split_once('.') {
+            Some((integer, fraction)) if self.parts > 1 => (integer, fraction),
             Some(_) => return None,
             None => (text, "0"),
         };
-        if !digits(whole) || !digits(fraction) {
+        if !digits(integer) || !digits(fraction) {
             return None;
         }
         // A number that overflows a u32 is too large for every field.
-        let whole = u64::from(whole.parse::<u32>().ok()?);
+        let integer = u64::from(integer.parse::<u32>().ok()?);
         // The seventh digit rounds.
         let tenths = format!("{fraction:0<7}").get(..7)?.parse::<u64>().ok()?;
-        Some(whole * self.parts + if self.parts > 1 { (tenths + 5) / 10 } else { 0 })
+        Some(integer * self.parts + if self.parts > 1 { (tenths + 5) / 10 } else { 0 })
     }
 }
 
@@ -328,7 +328,7 @@ mod tests {
     /// Components that are right, or nearly so.
     fn near() -> impl Strategy<Value = String> {
         let number = prop_oneof![0u32..64, 1965u32..2205].prop_map(|number| number.to_string());
-        let decimal = (0u32..61, 0u32..2_000_000).prop_map(|(whole, part)| format!("{whole}.{part}"));
+        let decimal = (0u32..61, 0u32..2_000_000).prop_map(|(integer, part)| format!("{integer}.{part}"));
         let number = prop_oneof![6 => number, 1 => decimal];
         let item = (
             number.clone(),

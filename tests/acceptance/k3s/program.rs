@@ -27,7 +27,7 @@ fn a_program_that_was_replaced_is_seen_and_mended() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn an_uploaded_program_that_was_replaced_is_installed_again() -> Result<()> {
-    is_mended("k3s-sum-whole", Extent::Whole)
+    is_mended("k3s-sum-whole", Extent::Full)
 }
 
 fn is_mended(name: &str, extent: Extent) -> Result<()> {

@@ -106,7 +106,7 @@ fn a_member_that_was_taken_out_joins_again_and_founds_nothing() -> Result<()> {
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn members_that_were_taken_out_while_stopped_join_again() -> Result<()> {
-    taken_out("k3s-removed-whole", Extent::Whole)
+    taken_out("k3s-removed-whole", Extent::Full)
 }
 
 fn taken_out(name: &str, extent: Extent) -> Result<()> {
@@ -148,7 +148,7 @@ fn taken_out(name: &str, extent: Extent) -> Result<()> {
     ensure!(lab.exec("a1", aside)?.success(), "its data was not kept aside");
     steps.done("removed while it ran");
 
-    if extent == Extent::Whole {
+    if extent == Extent::Full {
         // While it was stopped: it holds data, and nothing there says that it was removed.
         lab.exec("a2", "systemctl stop k3s")?.ok()?;
         remove(&lab, "a2", "a1")?;
@@ -174,7 +174,7 @@ fn taken_out(name: &str, extent: Extent) -> Result<()> {
     written.nothing_lost()?;
     let kept = ctl(&lab, "a1", "get /kept --print-value-only")?;
     ensure!(kept.trim() == "yes", "a write was lost: {kept}");
-    if extent == Extent::Whole {
+    if extent == Extent::Full {
         terraform.destroy()?;
     }
     Ok(())
