@@ -13,7 +13,7 @@ use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled;
-use crate::host::{ClockOffset, Output, Script, hosts_file};
+use crate::host::{ClockOffset, Output, Script, ServiceState, hosts_file};
 use crate::membership::health::Fsyncs;
 use crate::membership::sockets::{Socket, is_big_endian};
 use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError, Lent};
@@ -93,6 +93,13 @@ pub(super) struct ServerLook {
     pub snapshots: Option<ScheduledLook>,
 }
 
+impl ServerLook {
+    /// Whether the member's service is active.
+    pub(super) fn is_active(&self) -> bool {
+        ServiceState::named(Some(self.service.as_str())).is_active()
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rejected {
     pub count: u64,
@@ -116,7 +123,7 @@ pub(super) async fn look(
         Ok(Err(why)) => look.unreached = Some(why),
         Err(_) => look.unreached = Some(late()),
     }
-    if look.unreached.is_some() || look.server.service != "active" {
+    if look.unreached.is_some() || !look.server.is_active() {
         return look;
     }
     let Some(etcd_client) = EtcdClient::borrow(connections, cluster, topology, look.server.lent.take()) else {

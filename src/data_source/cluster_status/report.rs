@@ -180,7 +180,7 @@ impl<'a> Seen<'a> {
             Some(_) => Standing::Voter,
             None => Standing::Stranger,
         };
-        let active = look.server.service == "active";
+        let active = look.server.is_active();
         let no_leader = look.status.as_ref().filter(|status| !status.has_leader());
         let no_quorum = || {
             look.no_quorum

@@ -2,7 +2,7 @@
 
 use super::schema::SNAPSHOTS_STATUS;
 use crate::etcd::snapshot::name::Name;
-use crate::host::Output;
+use crate::host::{Output, ServiceState};
 use crate::plugin::declare::object;
 use crate::plugin::value::Value;
 use crate::topology::ClusterName;
@@ -63,7 +63,8 @@ impl ScheduledLook {
         let uncopied = uncopied.map(|why| format!("its last snapshot is not in the bucket: {why}"));
         let copied = output.value("snapshots.copied");
         let copied = copied.and_then(|name| Name::parse(cluster.as_str(), name));
-        let idle = (output.value("snapshots.timer") != Some("active")).then(|| "its timer does not run".to_owned());
+        let timer = ServiceState::named(output.value("snapshots.timer"));
+        let idle = (!timer.is_active()).then(|| "its timer does not run".to_owned());
         Some(Self {
             directory,
             count,

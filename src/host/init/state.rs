@@ -8,23 +8,37 @@ const OFTEN: u32 = 3;
 /// The properties of one unit among a script's answers. A script asks only for those that it needs.
 #[derive(Clone, Copy)]
 pub struct ServiceState<'a> {
-    output: &'a Output,
+    output: Option<&'a Output>,
     prefix: &'static str,
+    name: Option<&'a str>,
 }
 
 impl<'a> ServiceState<'a> {
     /// `prefix` is the argument of `tell_pairs`.
     pub fn of(output: &'a Output, prefix: &'static str) -> Self {
-        Self { output, prefix }
+        Self {
+            output: Some(output),
+            prefix,
+            name: output.value(&format!("{prefix}ActiveState")),
+        }
+    }
+
+    /// A unit of which only `ActiveState` is known. See [`Self::name`].
+    pub fn named(name: Option<&'a str>) -> Self {
+        Self {
+            output: None,
+            prefix: "",
+            name,
+        }
     }
 
     fn value(self, property: &str) -> Option<&'a str> {
-        self.output.value(&format!("{}{property}", self.prefix))
+        self.output?.value(&format!("{}{property}", self.prefix))
     }
 
     /// The state for messages, such as `active` or `failed`.
     pub fn name(self) -> Option<&'a str> {
-        self.value("ActiveState")
+        self.name
     }
 
     /// The ID of its main process, if it has one.
@@ -58,6 +72,11 @@ impl<'a> ServiceState<'a> {
         self.name() == Some("active")
     }
 
+    /// Whether it is active, or reloads its configuration.
+    pub fn is_up(self) -> bool {
+        self.is_active() || self.name() == Some("reloading")
+    }
+
     /// The pause before a restart counts too.
     pub fn is_starting(self) -> bool {
         self.name() == Some("activating")
@@ -65,7 +84,7 @@ impl<'a> ServiceState<'a> {
 
     /// Whether it has a process, and is not being stopped.
     pub fn runs(self) -> bool {
-        matches!(self.name(), Some("active" | "activating" | "reloading")) && self.process().is_some()
+        (self.is_up() || self.is_starting()) && self.process().is_some()
     }
 
     /// The init system does not start it again.

@@ -66,9 +66,13 @@ pub(super) struct Installed {
 }
 
 impl Installed {
+    pub(super) fn service(&self) -> ServiceState<'_> {
+        ServiceState::named(self.active.as_deref())
+    }
+
     /// Whether k3s runs, or is being started.
     pub(super) fn runs(&self) -> bool {
-        matches!(self.active.as_deref(), Some("active" | "activating" | "reloading"))
+        self.service().is_up() || self.service().is_starting()
     }
 
     pub(super) fn is_nothing(&self) -> bool {
@@ -152,14 +156,10 @@ fn installed(output: &Output) -> Installed {
     }
 }
 
-/// Whether k3s failed, or systemd starts it again and again. `output` has `state` and `restarts`.
+/// Whether k3s failed, or systemd starts it again and again. `output` has `ActiveState` and `NRestarts`.
 pub(super) fn has_failed(output: &Output) -> bool {
-    let restarts = output.value("restarts").and_then(|count| count.parse::<u32>().ok());
-    match output.value("state") {
-        Some("failed") => true,
-        Some("active") => false,
-        _ => restarts.is_some_and(|count| count >= 4),
-    }
+    let service = ServiceState::of(output, "");
+    service.has_failed() || (!service.is_active() && service.restarts().is_some_and(|count| count >= 4))
 }
 
 /// The checksum of a local program.

@@ -11,10 +11,10 @@ use crate::shared::schema::k3s::K3S_SERVER;
 
 /// Writes the observed state into the attributes.
 pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
-    let service = match seen.active.as_deref() {
-        Some("active" | "reloading") => ServiceState::Running,
-        Some("activating") => ServiceState::Starting,
-        Some("failed") => ServiceState::Failed,
+    let service = match seen.service() {
+        unit if unit.is_up() => ServiceState::Running,
+        unit if unit.is_starting() => ServiceState::Starting,
+        unit if unit.has_failed() => ServiceState::Failed,
         _ => ServiceState::Stopped,
     };
     service.set(state);

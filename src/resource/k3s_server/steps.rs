@@ -8,7 +8,7 @@ use super::errors::BringUpError;
 use super::install::{self, Permit};
 use crate::etcd::api::{ApiError, Member, TlsMaterial};
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{Host, PRIVILEGE, Script, Secret};
+use crate::host::{Host, PRIVILEGE, Script, Secret, ServiceState};
 use crate::shared::k3s::{DATA, directory, etcd_client};
 use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::shared::members::list_changes::{Unlisted, until_listed};
@@ -75,8 +75,7 @@ impl<'a> BringUp<'a> {
             let output = host
                 .run_checked(&Script::new("waiting for k3s").line(include_str!("ready.sh")))
                 .await?;
-            let state = output.value("state").unwrap_or_default();
-            if state == "active" {
+            if ServiceState::of(&output, "").is_active() {
                 host.run_checked(&done).await?;
                 return Ok(());
             }

@@ -8,7 +8,7 @@ use futures::future::join_all;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
 use crate::etcd::api::Api;
-use crate::host::Script;
+use crate::host::{Script, ServiceState};
 use crate::membership::SeenVoters;
 use crate::membership::damage::{Damage, copied};
 use crate::shared::model::cluster::ClusterModel;
@@ -186,11 +186,11 @@ pub(crate) async fn who_is_down(
             .timeout(QUESTION)
             .set("unit", unit)
             .line("tell state \"$(service_value ActiveState \"$unit\" 2>/dev/null)\"");
-        let state = host.run_checked(&script).await.ok();
-        let state = state.and_then(|output| output.value("state").map(str::to_owned));
-        match (state.as_deref(), status_error) {
-            (Some("active" | "reloading"), None) => Part::Runs,
-            (Some("active" | "reloading"), Some(error)) => down(Why::Unresponsive(error)),
+        let output = host.run_checked(&script).await.ok();
+        let service = ServiceState::named(output.as_ref().and_then(|output| output.value("state")));
+        match (service.name(), status_error) {
+            (_, None) if service.is_up() => Part::Runs,
+            (_, Some(error)) if service.is_up() => down(Why::Unresponsive(error)),
             (Some(state), _) => down(Why::Service(state.to_owned())),
             (None, status_error) => down(Why::Unresponsive(status_error.unwrap_or_default())),
         }

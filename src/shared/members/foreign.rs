@@ -7,7 +7,7 @@ use crate::etcd::layout::Layout;
 use crate::etcd::program;
 use crate::etcd::version::Version;
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{Host, Output, PRIVILEGE, RunError, Script, by_hand};
+use crate::host::{Host, Output, PRIVILEGE, RunError, Script, ServiceState, by_hand};
 use crate::shared::model::server::ServerModel;
 use crate::shared::schema::server::SERVER;
 use crate::topology::ClusterName;
@@ -80,7 +80,7 @@ fn sight(output: &Output) -> Sight {
     let lines = |key: &str| decoded(key).map(|text| text.lines().map(str::to_owned).collect());
     Sight {
         token: text("token"),
-        loaded: output.value("load") == Some("loaded"),
+        loaded: ServiceState::of(output, "").is_loaded(),
         process: text("process"),
         executable: text("executable"),
         version: text("version").unwrap_or_default(),
