@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use strum::VariantNames as _;
 
-use crate::{ephemeral, etcd, list, membership, plugin, reconcile, resource, shared, topology};
+use crate::{access, ephemeral, etcd, list, membership, plugin, reconcile, resource, shared, topology};
 
 const CODES: &[&[&str]] = &[
+    access::AccessRefusal::VARIANTS,
     ephemeral::tunnel::warnings::Warning::VARIANTS,
+    etcd::foreign::Obstacle::VARIANTS,
     etcd::version::VersionRefusal::VARIANTS,
     etcd::version::VersionWarning::VARIANTS,
     list::cluster::warnings::Warning::VARIANTS,
@@ -21,6 +23,7 @@ const CODES: &[&[&str]] = &[
     membership::snapshot::SnapshotRefusal::VARIANTS,
     membership::vacating::VacatingRefusal::VARIANTS,
     plugin::diagnostics::ProtocolCode::VARIANTS,
+    reconcile::bring_up::Obstacle::<()>::VARIANTS,
     reconcile::establish::Obstacle::VARIANTS,
     reconcile::leave::Obstacle::<()>::VARIANTS,
     reconcile::recover::Obstacle::VARIANTS,
@@ -43,6 +46,7 @@ const NEVER_SHOWN: &[&str] = &[
     "founding-k3s",
     "leaving-refused",
     "leaving-superseded",
+    "member-refused",
     "recovery-refused",
 ];
 

@@ -67,22 +67,26 @@ pub enum Call {
     Enable,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "access-")]
 pub enum AccessRefusal {
     /// The user or role exists, and this configuration did not make it.
     #[error(
         "the {0} {1:?} exists already, and was made by other means. Import it to change it, or give this one another name. If this run replaces the {0} \
          and changes it too, change it first, and replace it in another apply"
     )]
+    #[strum(serialize = "already-exists")]
     SomebodyElses(&'static str, String),
     /// The last way in.
     #[error(
         "access control is on, and {0}: no user could administer the cluster any more. Switch it off first, or keep this one. If an etcd_auth is \
          removed in the same run, it must depend on this one (depends_on)"
     )]
+    #[strum(serialize = "lockout")]
     LocksOut(&'static str),
     /// The name is etcd's own.
     #[error("the role \"root\" allows everything, whatever its permissions are. Give it none, or another name")]
+    #[strum(serialize = "root-role-permissions")]
     RootAllows,
 }
 

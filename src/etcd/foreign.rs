@@ -80,16 +80,19 @@ impl Endpoint {
 }
 
 /// A reason why a member can't be adopted.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "adoption-")]
 pub enum Obstacle {
     /// It is not said, or not said well, where it listens.
     #[error("{option} is {value:?}, which is no list of http or https URLs with ports, all of one kind")]
+    #[strum(serialize = "invalid-urls")]
     Urls { option: &'static str, value: String },
     /// One with TLS, the other one without.
     #[error(
         "{} are served with TLS and {} without. This provider secures both or none. Change them to the same first, member by member",
         .with, .without
     )]
+    #[strum(serialize = "partial-tls")]
     HalfSecured {
         /// The side that has TLS.
         with: &'static str,
@@ -101,15 +104,18 @@ pub enum Obstacle {
         "{option} {problem}: only TLS with certificates from files and with client certificates can be taken over. That needs client-cert-auth, \
          peer-client-cert-auth, and the trusted-ca-file of each. Change the members to that first, one by one"
     )]
+    #[strum(serialize = "unsupported-tls")]
     Tls {
         option: &'static str,
         problem: &'static str,
     },
     /// A number that is none.
     #[error("{option} is {value:?}, which is no number of milliseconds")]
+    #[strum(serialize = "invalid-timing")]
     Milliseconds { option: &'static str, value: String },
     /// An option of which nothing could be taken over.
     #[error("it is started with {option}={value}, which can't be taken over: {why}{}", first(.option, .value))]
+    #[strum(serialize = "unsupported-option")]
     Option { option: String, value: String, why: String },
 }
 

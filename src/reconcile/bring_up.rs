@@ -53,19 +53,32 @@ pub struct Up<B: Backend> {
     pub verified: Option<B::Verified>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum Obstacle<E> {
     /// A rule forbids the next step. With what is wrong with the member's data, if that is the reason.
     Refused(MemberRefusal, Option<Damage>),
     /// The member of this server did not come back from its restart.
+    #[strum(serialize = "restarts-halted")]
     Halted(String),
     /// Its turn did not come.
+    #[strum(serialize = "turn-timeout")]
     Late(Late),
     /// Terraform asked to stop. `runs`: the member's process has been started.
-    Stopped {
-        runs: bool,
-    },
+    #[strum(serialize = "interrupted")]
+    Stopped { runs: bool },
+    #[strum(serialize = "step-failed")]
     Step(E),
+}
+
+impl<E> Obstacle<E> {
+    /// A refusal has the more exact code.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Refused(refusal, _) => refusal.into(),
+            other => other.into(),
+        }
+    }
 }
 
 impl<E> From<E> for Obstacle<E> {

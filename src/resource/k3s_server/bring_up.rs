@@ -125,6 +125,13 @@ impl BringUp<'_> {
 
     pub(super) async fn explain(&self, obstacle: Obstacle<BringUpError>) -> BringUpError {
         let server = self.server.server.clone();
+        let code = obstacle.code();
+        let not_now = |why: String, down: Vec<Down>| BringUpError::NotNow {
+            server: self.server.server.clone(),
+            why,
+            down,
+            code: Some(code),
+        };
         match obstacle {
             Obstacle::Step(error) => error,
             Obstacle::Stopped { .. } => ConnectionError::Stopped.into(),
@@ -132,9 +139,10 @@ impl BringUp<'_> {
                 server,
                 source: late.into(),
             },
-            Obstacle::Halted(failed) => self.not_now(format!(
-                "{failed} did not come back from its own restart, so no other server is restarted"
-            )),
+            Obstacle::Halted(failed) => {
+                let why = format!("{failed} did not come back from its own restart, so no other server is restarted");
+                not_now(why, Vec::new())
+            }
             Obstacle::Refused(_, Some(damage)) => {
                 let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &server).await;
                 self.not_itself(tls.as_ref(), &damage).await
@@ -152,27 +160,18 @@ impl BringUp<'_> {
                     other,
                     differences,
                     at,
+                    code,
                 }
             }
             // Of several servers that waited for the same members, the first one names them.
             Obstacle::Refused(refusal, _) if refusal.may_pass() => match self.session().refused_before(&server) {
-                Some(first) => self.not_now(format!("the error about server {first} says why")),
+                Some(first) => not_now(format!("the error about server {first} says why"), Vec::new()),
                 None => {
                     let down = self.others_down().await;
-                    BringUpError::NotNow {
-                        server,
-                        why: reason(&refusal, &down),
-                        down,
-                        code: Some(refusal.into()),
-                    }
+                    not_now(reason(&refusal, &down), down)
                 }
             },
-            Obstacle::Refused(refusal, _) => BringUpError::NotNow {
-                server,
-                why: refusal.to_string(),
-                down: Vec::new(),
-                code: Some(refusal.into()),
-            },
+            Obstacle::Refused(refusal, _) => not_now(refusal.to_string(), Vec::new()),
         }
     }
 }

@@ -6,8 +6,10 @@ use crate::membership::k3s::K3sRefusal;
 use crate::membership::k3s::shared::Difference;
 use crate::membership::k3s::tokens::Mismatch;
 use crate::membership::k3s::versions::Misstep;
+use crate::membership::member::MemberRefusal;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::path::Path;
+use crate::reconcile::bring_up::Obstacle;
 use crate::shared::members::down::{Down, not_well};
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::members::turn::TurnError;
@@ -68,7 +70,7 @@ pub(super) enum BringUpError {
         why: String,
         /// The members that it waits for.
         down: Vec<Down>,
-        /// That of the refusal, if a rule is the reason.
+        /// The code of the obstacle, unless a step failed.
         code: Option<&'static str>,
     },
     /// k3s would not have it join.
@@ -83,6 +85,8 @@ pub(super) enum BringUpError {
         differences: Vec<Difference>,
         /// Where the first of them is.
         at: Path,
+        /// The code of the refusal.
+        code: &'static str,
     },
     /// It was not its turn.
     #[error("server {server} was not changed: {source}. Apply again, or raise timeouts")]
@@ -126,19 +130,32 @@ impl BringUpError {
         Warning::MemberNotChanged { server, error }.into()
     }
 
+    /// The code of the refusal or obstacle behind this error.
+    fn code(&self) -> &'static str {
+        let obstacle = match self {
+            Self::Refused { refusal, .. } => return refusal.into(),
+            Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
+            Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
+            Self::Turn {
+                source: TurnError::Late(late),
+                ..
+            } => Obstacle::Late(*late),
+            Self::Connections(ConnectionError::Stopped) | Self::Unreached(ConnectionError::Stopped) => {
+                Obstacle::Stopped { runs: false }
+            }
+            other => Obstacle::Step(other),
+        };
+        obstacle.code()
+    }
+
     pub(super) fn diagnostic(&self, server: &str) -> Diagnostic {
         let path = match self {
             Self::Binary { .. } | Self::Version { .. } | Self::Skew { .. } => K3S_SERVER.install().to_path(),
             Self::Differs { at, .. } => at.clone(),
             _ => K3S_SERVER.server().to_path(),
         };
-        let code: Option<&'static str> = match self {
-            Self::Refused { refusal, .. } => Some(refusal.into()),
-            Self::NotNow { code, .. } => *code,
-            _ => None,
-        };
         Diagnostic::error(format!("k3s on server {server} is not up"), self.to_string())
             .at(path)
-            .coded(code)
+            .coded(Some(self.code()))
     }
 }

@@ -100,11 +100,13 @@ impl BringUp<'_> {
 
     /// The data directory of what runs, if that is the member which was imported and can still be taken over.
     async fn still_the_same(&self, host: &Host, survey: &Survey, service: &str) -> Result<String, BringUpError> {
-        let refuse = |why: String| BringUpError::Adoption {
+        let coded = |why: String, code: Option<&'static str>| BringUpError::Adoption {
             server: self.member.server.clone(),
             service: service.to_owned(),
             why,
+            code,
         };
+        let refuse = |why: String| coded(why, None);
         if survey.list.own != self.member.id() {
             let id = |id: Option<u64>| id.map_or_else(|| "none".to_owned(), |id| format!("{id:x}"));
             return Err(refuse(format!(
@@ -115,7 +117,9 @@ impl BringUp<'_> {
         }
         let sight = foreign::look(host, &self.member.cluster.name, service).await?;
         let server = self.member.cluster.server(&self.member.server)?;
-        let (_, version) = sight.member(service, server).map_err(|all| refuse(all.join("; ")))?;
+        let (_, version) = sight
+            .member(service, server)
+            .map_err(|refusal| coded(refusal.why, refusal.code))?;
         if version.minor() != self.version.minor() {
             return Err(refuse(format!(
                 "it runs etcd {version}, and {} is wanted. Take it over as it is, and change its version in a later apply",

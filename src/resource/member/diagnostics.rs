@@ -62,16 +62,13 @@ pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError)
     } else {
         "is not up"
     };
-    let (code, detail): (Option<&'static str>, String) = match error {
-        BringUpError::Refused { refusal, .. } => (
-            Some(refusal.into()),
-            format!("{error}{}", more(member, existed, refusal)),
-        ),
-        _ => (None, error.to_string()),
+    let detail = match error {
+        BringUpError::Refused { refusal, .. } => format!("{error}{}", more(member, existed, refusal)),
+        _ => error.to_string(),
     };
     Diagnostic::error(format!("Member {} {what}", member.server), detail)
         .at(at)
-        .coded(code)
+        .coded(Some(error.code()))
 }
 
 /// Where that is on the server which a refusal speaks of, and what the state adds to it.

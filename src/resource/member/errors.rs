@@ -8,7 +8,7 @@ use crate::etcd::layout::PathError;
 use crate::host::RunError;
 use crate::membership::member::MemberRefusal;
 use crate::plugin::path::Path;
-use crate::reconcile::bring_up::MOST_INSTALLS;
+use crate::reconcile::bring_up::{MOST_INSTALLS, Obstacle};
 use crate::shared::members::down::{Down, not_well};
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::members::turn::TurnError;
@@ -72,6 +72,8 @@ pub(crate) enum BringUpError {
         server: String,
         /// The server of which it was said.
         first: String,
+        /// The code of the refusal.
+        code: &'static str,
     },
     /// The service failed while it was waited for.
     #[error("the member's service on server {server} failed. The last lines of its log:\n{log}")]
@@ -139,6 +141,8 @@ pub(crate) enum BringUpError {
         server: String,
         service: String,
         why: String,
+        /// The code of the first option that is in the way, if one is.
+        code: Option<&'static str>,
     },
     /// Others can't dial it by its name.
     #[error(
@@ -160,6 +164,24 @@ pub(crate) enum BringUpError {
 }
 
 impl BringUpError {
+    /// The code of the refusal or obstacle behind this error.
+    pub(super) fn code(&self) -> &'static str {
+        let obstacle = match self {
+            Self::Refused { refusal, .. } => return refusal.into(),
+            Self::AsAnother { code, .. } | Self::Adoption { code: Some(code), .. } => return code,
+            Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
+            Self::Halted { failed, .. } => Obstacle::Halted(failed.clone()),
+            Self::Turn {
+                source: TurnError::Late(late),
+                ..
+            } => Obstacle::Late(*late),
+            Self::Stopped { runs } => Obstacle::Stopped { runs: *runs },
+            Self::Connections(ConnectionError::Stopped) => Obstacle::Stopped { runs: false },
+            other => Obstacle::Step(other),
+        };
+        obstacle.code()
+    }
+
     /// Whether its server was not reached, or no longer.
     pub(crate) fn is_of_the_connection(&self) -> bool {
         match self {

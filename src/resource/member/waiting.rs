@@ -27,7 +27,8 @@ impl BringUp<'_> {
             return BringUpError::Refused { server, refusal, down };
         }
         if let Some(first) = self.session().refused_before(&server) {
-            return BringUpError::AsAnother { server, first };
+            let code: &'static str = refusal.into();
+            return BringUpError::AsAnother { server, first, code };
         }
         let down = self.who_is_down().await.down;
         BringUpError::Refused { server, refusal, down }

@@ -55,6 +55,16 @@ pub enum AccessError {
     Stopped,
 }
 
+impl AccessError {
+    /// Only a refusal has a code.
+    fn code(&self) -> Option<&'static str> {
+        match self {
+            Self::Refused(refusal) => Some(refusal.into()),
+            _ => None,
+        }
+    }
+}
+
 /// A cluster whose users and roles are looked at or changed.
 pub struct Cluster<'a> {
     connections: &'a Connections,
@@ -357,7 +367,10 @@ pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (
             let of_cluster = matches!(error, AccessError::Nobody(_) | AccessError::Cluster(_));
             let path = if of_cluster { AUTH.cluster().to_path() } else { path };
             let summary = format!("{what} could not be created or changed");
-            Diagnostic::error(summary, sentence(&error)).at(path).into()
+            Diagnostic::error(summary, sentence(&error))
+                .at(path)
+                .coded(error.code())
+                .into()
         }
     };
     ApplyResponse {
@@ -377,8 +390,8 @@ pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), Acc
             (Value::Null, Diagnostic::from(Warning::AccessLeft { what, why }).into())
         }
         Err(error) => {
-            let error = Diagnostic::error(format!("{what} could not be removed"), sentence(&error));
-            (prior, error.at(AUTH.cluster()).into())
+            let said = Diagnostic::error(format!("{what} could not be removed"), sentence(&error));
+            (prior, said.at(AUTH.cluster()).coded(error.code()).into())
         }
     };
     ApplyResponse {

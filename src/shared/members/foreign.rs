@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::etcd::foreign::{ForeignMember, StartedWith};
+use crate::etcd::foreign::{ForeignMember, Obstacle, StartedWith};
 use crate::etcd::layout::Layout;
 use crate::etcd::program;
 use crate::etcd::version::Version;
@@ -98,29 +98,51 @@ fn sight(output: &Output) -> Sight {
     }
 }
 
+/// Why a member can't be adopted.
+#[derive(Debug)]
+pub struct NotAdoptable {
+    /// All reasons, as part of a sentence.
+    pub why: String,
+    /// The code of the first [`Obstacle`], if its options are the reason.
+    pub code: Option<&'static str>,
+}
+
+impl NotAdoptable {
+    fn because(why: String) -> Self {
+        Self { why, code: None }
+    }
+
+    fn of_options(obstacles: Vec<Obstacle>) -> Self {
+        let all: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
+        Self {
+            why: all.join("; "),
+            code: obstacles.first().map(Into::into),
+        }
+    }
+}
+
 impl Sight {
     /// The member, if it can be adopted.
     ///
     /// # Errors
-    /// A message for each obstacle.
-    pub fn member(&self, service: &str, server: &ServerModel) -> Result<(ForeignMember, Version), Vec<String>> {
+    /// [`NotAdoptable`].
+    pub fn member(&self, service: &str, server: &ServerModel) -> Result<(ForeignMember, Version), NotAdoptable> {
         if !self.loaded && !self.ours {
-            return Err(vec![format!("there is no service {service}")]);
+            return Err(NotAdoptable::because(format!("there is no service {service}")));
         }
         let Some(executable) = &self.executable else {
-            return Err(vec![format!("the service {service} does not run")]);
+            return Err(NotAdoptable::because(format!("the service {service} does not run")));
         };
         if self.version.is_empty() {
             let problem = format!("the service {service} runs {executable}, which does not say that it is etcd");
-            return Err(vec![problem]);
+            return Err(NotAdoptable::because(problem));
         }
-        let version = Version::parse(&self.version).map_err(|error| vec![error.to_string()])?;
+        let version = Version::parse(&self.version).map_err(|error| NotAdoptable::because(error.to_string()))?;
         let options = self
             .started_with
             .options()
-            .map_err(|error| vec![format!("its configuration file is no YAML ({error})")])?;
-        let foreign_member = ForeignMember::of(&options, &version)
-            .map_err(|obstacles| obstacles.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+            .map_err(|error| NotAdoptable::because(format!("its configuration file is no YAML ({error})")))?;
+        let foreign_member = ForeignMember::of(&options, &version).map_err(NotAdoptable::of_options)?;
         let mut obstacles = misplaced(&foreign_member, server);
         if !self.ours && !self.tied.is_empty() {
             obstacles.push(format!(
@@ -133,7 +155,7 @@ impl Sight {
         if obstacles.is_empty() {
             Ok((foreign_member, version))
         } else {
-            Err(obstacles)
+            Err(NotAdoptable::because(obstacles.join("; ")))
         }
     }
 }
@@ -241,7 +263,7 @@ mod tests {
     }
 
     fn said(sight: &Sight, server: &ServerModel) -> String {
-        sight.member("etcd.service", server).unwrap_err().join("; ")
+        sight.member("etcd.service", server).unwrap_err().why
     }
 
     #[test]
@@ -281,6 +303,14 @@ mod tests {
             said.contains("for peers neither on the server's private_address 10.0.0.12"),
             "{said}"
         );
+    }
+
+    #[test]
+    fn an_option_that_is_in_the_way_gives_its_code() {
+        let mut sight = sight();
+        sight.started_with.arguments.push("--election-timeout=soon".to_owned());
+        let refusal = sight.member("etcd.service", &server()).unwrap_err();
+        assert_eq!(refusal.code, Some("adoption-invalid-timing"), "{}", refusal.why);
     }
 
     #[test]

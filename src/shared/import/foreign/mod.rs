@@ -127,7 +127,11 @@ async fn on_servers(
         match outcome {
             Err(error) => diagnostics.append(refuse(&format!("it could not be asked: {error}"))),
             Ok((keys, sight)) => match sight.member(service, &models[&server]) {
-                Err(obstacles) => diagnostics.append(refuse(&obstacles.join("; "))),
+                Err(refusal) => {
+                    for error in refuse(&refusal.why) {
+                        diagnostics.push(error.coded(refusal.code));
+                    }
+                }
                 Ok((foreign_member, version)) => {
                     let one = Seen {
                         keys,
