@@ -1,4 +1,4 @@
-//! Codes are derived from the names of variants. Users rely on them, so their page pins them against a rename.
+//! A code is the name of a variant, or its `serialize`. Users rely on them, so their page pins them against a rename.
 
 use std::collections::BTreeSet;
 

@@ -53,6 +53,7 @@ pub enum VersionWarning {
     /// Newer than what is known here.
     NewerThanKnown { version: Version },
     /// Below the patch level that peers on the internet should have (GHSA-6vch-q96h-7gc3).
+    #[strum(serialize = "vulnerable")]
     BelowFloor {
         version: Version,
         /// The first good patch level of its minor version; none if there is no known one.

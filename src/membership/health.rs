@@ -369,13 +369,15 @@ fn is_too_far(round_trip: f64, election: u32) -> bool {
 
 /// A warning about a member that passed verification.
 #[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "remark-")]
+#[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum Remark {
     /// Its disk is slow: ms for a synchronous write.
     SlowDisk(f64),
     /// Its server's clock differs from that of the machine that runs Terraform: by so many ms at least.
+    #[strum(serialize = "clock-offset")]
     Clock(i64),
     /// A peer is too far for its election timeout: who, and both in ms.
+    #[strum(serialize = "peer-too-far")]
     Far(String, f64, u32),
 }
 

@@ -61,14 +61,19 @@ pub enum K3sRefusal {
         id: String,
     },
     /// It holds data of etcd's, and no cluster of this provider's.
+    #[strum(serialize = "unmanaged-data")]
     Data,
     /// It holds data of another datastore.
+    #[strum(serialize = "other-datastore")]
     OtherData(String),
     /// The server has a k3s that was installed by other means.
+    #[strum(serialize = "foreign-installation")]
     Foreign(String),
     /// It can't translate addresses.
+    #[strum(serialize = "no-address-translation")]
     Lacks(String),
     /// Its member was removed from the cluster, and no other server holds data.
+    #[strum(serialize = "member-removed")]
     Removed,
     /// No server has data or the founding permit.
     NoPermit,

@@ -72,6 +72,7 @@ pub enum Leaving {
 #[strum(serialize_all = "kebab-case", prefix = "leaving-")]
 pub enum LeavingRefusal {
     /// The members that would stay healthy are no quorum of those that would remain.
+    #[strum(serialize = "breaks-quorum")]
     Quorum {
         /// Voters that would remain.
         voters: usize,
@@ -80,10 +81,12 @@ pub enum LeavingRefusal {
     /// No member answers, and others may still run.
     NoQuorum,
     /// It is the last one, and its cluster is to stay: a new member would find nothing to join.
+    #[strum(serialize = "last-member")]
     LastOne,
     /// It is to be replaced, and no other server of its cluster runs.
     LastServer,
     /// It is the last one, and the members of these servers are to be there, and have not joined yet.
+    #[strum(serialize = "successors-pending")]
     Awaited {
         /// Their names.
         coming: Vec<String>,

@@ -50,15 +50,18 @@ pub enum Recovery {
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum RecoveryRefusal {
     /// It is said to be lost, and answers.
+    #[strum(serialize = "lost-server-answers")]
     Answers,
     /// It is not said to be lost, and does not answer.
     Unreached(String),
     /// Its member knows a leader.
+    #[strum(serialize = "leader-exists")]
     Leader,
     /// There is nothing to go on from.
     NoData,
     OtherCluster(Option<String>),
     /// It and others hold the data of a quorum.
+    #[strum(serialize = "quorum-remains")]
     Quorum {
         with_data: usize,
         members: usize,

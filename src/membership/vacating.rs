@@ -50,15 +50,19 @@ pub enum Vacating {
 
 /// Why a server may not leave the map.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "vacating-")]
+#[strum(prefix = "server-removal-")]
 pub enum VacatingRefusal {
     /// The cluster lists its member.
+    #[strum(serialize = "member-listed")]
     Listed(u64),
     /// Its member runs, and no quorum says whether the cluster lists it.
+    #[strum(serialize = "member-running")]
     Runs,
     /// It holds data, and no quorum says whether the cluster lists its member.
+    #[strum(serialize = "holds-data")]
     Holds(String),
     /// It was not reached, and no quorum says whether the cluster lists its member.
+    #[strum(serialize = "unreached")]
     Unknown,
 }
 

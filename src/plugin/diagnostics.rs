@@ -12,6 +12,7 @@ pub enum Severity {
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum ProtocolCode {
+    #[strum(serialize = "private-state-missing")]
     NotRemembered,
     MessagesLeftOut,
 }

@@ -154,13 +154,16 @@ pub struct Before {
 #[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "change-")]
 pub enum Obstacle {
+    #[strum(serialize = "snapshot-unusable")]
     Snapshot(String),
     /// Servers are at the machines or addresses of others.
+    #[strum(serialize = "servers-misplaced")]
     Misplaced(BTreeMap<String, Vec<Misplaced>>),
     /// The cluster can't be founded.
     Founding(BTreeMap<String, Vec<founding::FoundingRefusal>>),
     Vacating(BTreeMap<String, vacating::VacatingRefusal>),
     /// The preflight refuses: see [`Established::verdict`] and [`Backend::last_checks`].
+    #[strum(serialize = "preflight-failed")]
     Preflight,
 }
 

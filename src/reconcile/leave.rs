@@ -83,10 +83,13 @@ pub struct DesiredState {
 pub enum Obstacle<E> {
     Refused(LeavingRefusal),
     /// Its turn did not come.
+    #[strum(serialize = "turn-timeout")]
     Late(Late),
+    #[strum(serialize = "interrupted")]
     Stopped,
     /// The member belongs to another object of Terraform's, and stays as it is.
     Superseded,
+    #[strum(serialize = "step-failed")]
     Step(E),
 }
 

@@ -33,6 +33,7 @@ pub enum Obstacle {
     /// These members may still run. The survivor was not touched.
     NotFenced(BTreeMap<String, Failure>),
     /// A step failed on the survivor.
+    #[strum(serialize = "survivor-failed")]
     Survivor(String),
 }
 

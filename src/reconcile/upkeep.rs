@@ -36,14 +36,19 @@ pub enum Obstacle<E> {
     /// No member of a quorum answers.
     NoQuorum,
     /// The turn did not come.
+    #[strum(serialize = "turn-timeout")]
     Late(Late),
+    #[strum(serialize = "interrupted")]
     Stopped,
     /// A rule forbids the restart of this server's member.
     Refused(String, MemberRefusal),
     /// An apply has to finish a change of the member list before this server's member restarts.
+    #[strum(serialize = "change-unfinished")]
     Unfinished(String),
     /// A rule forbids the next defragmentation.
+    #[strum(serialize = "defragment-unsafe")]
     Unsafe(Unsafe),
+    #[strum(serialize = "step-failed")]
     Step(E),
 }
 

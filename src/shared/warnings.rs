@@ -27,6 +27,7 @@ pub(crate) enum Warning<'a> {
         well: usize,
         down: String,
     },
+    #[strum(serialize = "cluster-split")]
     Split {
         kind: Kind,
         name: &'a str,
@@ -45,6 +46,7 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         ended: &'a BTreeMap<&'static str, OffsetDateTime>,
     },
+    #[strum(serialize = "member-crash-loop")]
     ProcessEnds {
         kind: Kind,
         server: &'a str,
@@ -56,6 +58,7 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         cluster: &'a str,
     },
+    #[strum(serialize = "owned-by-another-resource")]
     OwnedByAnother {
         what: &'a str,
         server: &'a str,
@@ -84,6 +87,7 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
     },
     /// An error if the user has `given` the authority, since the provider can't replace that one.
+    #[strum(serialize = "authority-expired")]
     AuthorityEnded {
         subject: &'a str,
         kind: String,
@@ -92,6 +96,7 @@ pub(crate) enum Warning<'a> {
         given: bool,
         runs: bool,
     },
+    #[strum(serialize = "authority-expires-soon")]
     AuthorityEndsSoon {
         subject: &'a str,
         kind: String,
@@ -100,6 +105,7 @@ pub(crate) enum Warning<'a> {
         given: bool,
         days: i64,
     },
+    #[strum(serialize = "authority-shared")]
     AuthorityInCommon {
         reason: String,
         severity: Severity,
@@ -112,6 +118,7 @@ pub(crate) enum Warning<'a> {
         member: &'a str,
         revision: i64,
     },
+    #[strum(serialize = "old-snapshots-not-deleted")]
     OldSnapshotsStay {
         file: &'a str,
         error: &'a std::io::Error,
@@ -120,6 +127,7 @@ pub(crate) enum Warning<'a> {
         what: &'a str,
         why: String,
     },
+    #[strum(serialize = "access-not-deleted")]
     AccessLeft {
         what: &'a str,
         why: String,

@@ -19,6 +19,7 @@ pub enum FoundingRefusal {
     /// Another process has a port of the member.
     PortTaken(u16, String),
     /// Some founders have started and are no quorum. Other servers are wanted than those that found the cluster, or other peer ports.
+    #[strum(serialize = "incomplete")]
     HalfFounded {
         /// How many were seen to have started.
         started: usize,

@@ -8,10 +8,12 @@ use crate::membership::quorum;
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
 pub enum MemberRefusal {
+    #[strum(serialize = "k3s-rule")]
     K3s(NotNow),
     /// The data directory holds files that are not this member's.
     ForeignData,
     /// There is a member's data, and the file with its cluster's token is gone.
+    #[strum(serialize = "token-missing")]
     TokenGone,
     /// Its data is in another directory. With an empty one, or older data, it would not go on from that.
     DataElsewhere(String),
@@ -22,16 +24,13 @@ pub enum MemberRefusal {
     /// It has no permit and no data, and there is no cluster that it could join.
     NoCluster,
     /// Its data is lost, and without it too few of the others are healthy to take it out of the cluster.
-    Quorum {
-        others: usize,
-        healthy: usize,
-    },
+    #[strum(serialize = "replacement-unsafe")]
+    Quorum { others: usize, healthy: usize },
     /// Too few of the voters are healthy for another member.
-    NoRoom {
-        voters: usize,
-        healthy: usize,
-    },
+    #[strum(serialize = "join-unsafe")]
+    NoRoom { voters: usize, healthy: usize },
     /// A restart would leave too few healthy members.
+    #[strum(serialize = "restart-unsafe")]
     Restart {
         /// All voters, this one included.
         voters: usize,
@@ -41,16 +40,22 @@ pub enum MemberRefusal {
     /// The member must restart, but no member reports a leader.
     NoQuorum,
     /// The same, and this run has started it as it was.
+    #[strum(serialize = "started-unchanged")]
     StartedOnly,
     /// An authority that it trusts has ended, and it gets more than another one.
+    #[strum(serialize = "authority-expired")]
     AuthorityEnded,
     /// It runs at its wanted peer URL, the list has others too, and no member answers as one of a cluster with a leader.
+    #[strum(serialize = "peer-url-change-unfinished")]
     Unsettled,
     /// It runs, and the member list does not have it.
+    #[strum(serialize = "not-listed")]
     Unlisted,
     /// Its data is another server's member's, or another server runs as this one.
+    #[strum(serialize = "data-copied")]
     Copied,
     /// It does not run, and its data was written by a minor version that the wanted one can't go on from.
+    #[strum(serialize = "version-incompatible")]
     Version {
         /// The minor version that is wanted.
         minor: u64,
@@ -62,6 +67,7 @@ pub enum MemberRefusal {
     /// The service from which the members are taken over runs one here too, which was not imported.
     NotImported,
     /// It would be too far from the minor version of another member.
+    #[strum(serialize = "version-skew")]
     Skew {
         /// The minor version that is wanted.
         minor: u64,
@@ -69,6 +75,7 @@ pub enum MemberRefusal {
         other: u64,
     },
     /// It is to join with a minor version that none of the others runs.
+    #[strum(serialize = "join-version-mismatch")]
     JoinsApart {
         /// The minor version that is wanted.
         minor: u64,

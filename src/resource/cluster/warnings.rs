@@ -7,6 +7,7 @@ use crate::shared::schema::cluster::CLUSTER;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
     WithoutTls,
+    #[strum(serialize = "all-members-restart")]
     AllRestarted,
     AuthoritiesReplaced {
         issuing: bool,
@@ -20,12 +21,15 @@ pub(crate) enum Warning<'a> {
         chosen: i64,
         advised: u32,
     },
+    #[strum(serialize = "restore-ignored")]
     NothingRestored,
+    #[strum(serialize = "preflight-warnings")]
     Preflight {
         cluster: &'a str,
         lines: Vec<String>,
         codes: String,
     },
+    #[strum(serialize = "failed-after-recovery")]
     Recovered {
         cluster: &'a str,
         survivor: &'a str,
@@ -57,6 +61,7 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         foreign: bool,
     },
+    #[strum(serialize = "certificate-names-dropped")]
     NamesLost {
         list: Vec<String>,
     },

@@ -8,6 +8,7 @@ use crate::shared::schema::k3s::K3S_SERVER;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    #[strum(serialize = "upgrade-irreversible")]
     NoWayBack {
         cluster: &'a str,
         before: String,
@@ -17,6 +18,7 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         one: &'a Difference,
     },
+    #[strum(serialize = "secrets-encryption-disabled")]
     SecretsEncryptionEnded {
         server: &'a str,
         one: &'a Difference,
@@ -25,6 +27,7 @@ pub(crate) enum Warning<'a> {
         name: &'a str,
         error: String,
     },
+    #[strum(serialize = "member-data-invalid")]
     MemberNotItself {
         server: &'a str,
         advice: String,

@@ -10,11 +10,13 @@ use crate::shared::schema::member::MEMBER;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    #[strum(serialize = "checksum-not-pinned")]
     ChecksumOfSameSource {
         version: Version,
         arch: Arch,
     },
     /// `from` and `to` are minor versions.
+    #[strum(serialize = "upgrade-irreversible")]
     NoWayBack {
         cluster: &'a str,
         from: String,
@@ -25,11 +27,13 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         error: String,
     },
+    #[strum(serialize = "member-unresponsive")]
     MemberSilent {
         server: &'a str,
         has_quorum_without: bool,
         log: String,
     },
+    #[strum(serialize = "member-data-invalid")]
     MemberNotItself {
         server: &'a str,
         advice: String,
@@ -46,6 +50,7 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         others: &'a [String],
     },
+    #[strum(serialize = "peers-not-connected")]
     PeersNotDialled {
         server: &'a str,
         left: &'a [String],

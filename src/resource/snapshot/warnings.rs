@@ -5,9 +5,18 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub(crate) enum Warning<'a> {
-    FileStays { file: &'a str },
-    NotProtected { file: &'a str, error: std::io::Error },
-    NotChecked { file: &'a str, error: std::io::Error },
+    #[strum(serialize = "file-not-deleted")]
+    FileStays {
+        file: &'a str,
+    },
+    NotProtected {
+        file: &'a str,
+        error: std::io::Error,
+    },
+    NotChecked {
+        file: &'a str,
+        error: std::io::Error,
+    },
 }
 
 impl From<Warning<'_>> for Diagnostic {
