@@ -254,7 +254,7 @@ impl ClusterResource {
                         }
                         "It has not got its view yet."
                     } else {
-                        "Its last known view is kept."
+                        "Keeping the last known state."
                     };
                     let unseen = Unseen {
                         connections: &self.connections,

@@ -44,7 +44,7 @@ impl K3sClusterResource {
                     if unwritten.contains(name) {
                         rules.insert(name.clone(), "".into());
                     }
-                    let what = "The last known state of its translation is kept.".to_owned();
+                    let what = "Keeping the last known state.".to_owned();
                     let unseen = Unseen {
                         connections: &self.connections,
                         name,

@@ -172,7 +172,7 @@ impl K3sServerResource {
                 {
                     return (state, blind.into());
                 }
-                let what = "The last known state of k3s there is kept.".to_owned();
+                let what = "Keeping the last known state.".to_owned();
                 let (connections, server) = (&*self.connections, Some(server));
                 let unseen = Unseen {
                     connections,

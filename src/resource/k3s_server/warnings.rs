@@ -77,7 +77,7 @@ impl From<Warning<'_>> for Diagnostic {
                 of_option(code, server, one, advice)
             }
             Warning::MemberNotObserved { name, error } => {
-                let detail = format!("The last known state is kept. {error}");
+                let detail = format!("Keeping the last known state. {error}");
                 Diagnostic::warning(code, format!("k3s on server {name} could not be observed"), detail)
             }
             Warning::MemberNotItself { server, advice } => {
