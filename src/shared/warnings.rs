@@ -244,8 +244,8 @@ impl From<Warning<'_>> for Diagnostic {
                 let places =
                     { aside.iter() }.map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
                 let previous = match kind {
-                    Kind::Etcd => "a former cluster of this name",
-                    Kind::K3s => "a former k3s",
+                    Kind::Etcd => "a previous cluster of this name",
+                    Kind::K3s => "a previous k3s",
                 };
                 let detail = format!(
                     "Data of {previous} was set aside ({}). The new cluster does not have it. If you want it back, \

@@ -25,7 +25,7 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
     night.refused(
         &moved,
         &[
-            "it runs with its former settings",
+            "it runs with its previous settings",
             "Start the other members, and apply again",
         ],
     )?;

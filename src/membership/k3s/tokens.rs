@@ -40,8 +40,8 @@ pub struct Peer {
 pub enum Mismatch {
     /// The cluster has a newer one.
     #[error(
-        "The token was rotated on server {0}, and k3s would not start with the former one. Nothing was changed. Write the new one into `token` or \
-         `token_wo`, and apply. It is in /var/lib/rancher/k3s/server/token there. If the rotation failed, write the former token into that file"
+        "The token was rotated on server {0}, and k3s would not start with the previous one. Nothing was changed. Write the new one into `token` or \
+         `token_wo`, and apply. It is in /var/lib/rancher/k3s/server/token there. If the rotation failed, write the previous token into that file"
     )]
     Rotated(String),
     /// An earlier apply has replaced it.

@@ -151,12 +151,12 @@ impl fmt::Display for MemberRefusal {
                 quorum(*voters)
             ),
             MemberRefusal::Unsettled => f.write_str(
-                "it runs with its new peer port, and the member list still has its former peer URL. No member of the cluster answers and knows a \
+                "it runs with its new peer port, and the member list still has its previous peer URL. No member of the cluster answers and knows a \
                  leader. Bring a quorum back, and apply again",
             ),
             MemberRefusal::StartedOnly => f.write_str(
-                "it runs with its former settings, because no member of the cluster answers and knows a leader. Start the other members, and apply \
-                 again. If this member fails with its former settings, put its `peer_port` and `version` back as they were. Apply, and change them \
+                "it runs with its previous settings, because no member of the cluster answers and knows a leader. Start the other members, and apply \
+                 again. If this member fails with its previous settings, put its `peer_port` and `version` back as they were. Apply, and change them \
                  afterwards",
             ),
             MemberRefusal::NoQuorum => f.write_str(

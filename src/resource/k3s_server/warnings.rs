@@ -67,7 +67,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::FlannelBackendChanged { server, one } => {
                 let advice = "The servers' k3s is restarted, one at a time. Meanwhile pods on servers with different backends \
-                     don't reach each other. Restart the agents too. A reboot removes the interfaces of the former \
+                     don't reach each other. Restart the agents too. A reboot removes the interfaces of the previous \
                      backend.";
                 of_option(code, server, one, advice)
             }
@@ -85,7 +85,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, advice).at(K3S_SERVER.server())
             }
             Warning::TokenRotated => {
-                let detail = "k3s does not start again with the former token. Write the new one into `token` or `token_wo`, \
+                let detail = "k3s does not start again with the previous token. Write the new one into `token` or `token_wo`, \
                      and apply. The servers restart one at a time.";
                 Diagnostic::warning(code, "The token of k3s was rotated", detail)
             }

@@ -56,7 +56,7 @@ impl BringUp<'_> {
     /// Brings the files into place, stops the foreign service, and starts the member's own with the same data, in one script.
     pub(super) async fn adopt(&self, host: &Host, survey: Option<&Survey>, seen: &Seen) -> Result<Seen, BringUpError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
-        let mut script = Script::new("taking the member over from its former service")
+        let mut script = Script::new("taking the member over from its previous service")
             .timeout(self.remaining().min(Duration::from_secs(90)))
             .set("user", self.layout.user())
             .set("directory", self.layout.etc_dir().as_str())

@@ -43,7 +43,7 @@ impl BringUp<'_> {
     pub(super) async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
         let Some(own) = own_entry(survey) else { return Ok(()) };
         let urls = [self.own_peer_url()?];
-        self.update_urls("taking out its former peer URL", survey, own.id, &urls)
+        self.update_urls("taking out its previous peer URL", survey, own.id, &urls)
             .await
     }
 

@@ -44,7 +44,7 @@ pub struct Sight {
 /// # Errors
 /// If the script can't run.
 pub async fn look(host: &Host, cluster: &str, service: &str) -> Result<Sight, RunError> {
-    let script = Script::new("looking at the member's former service")
+    let script = Script::new("looking at the member's previous service")
         .set("cluster", cluster)
         .set("former", service)
         .line(PRIVILEGE)
