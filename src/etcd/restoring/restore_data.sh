@@ -29,7 +29,7 @@ restore_data() {
   # shellcheck disable=SC2016 # for the other shell
   as_user "$user" 300 sh -c 'printf "%s\n" "$1" >"$2/restored" && { sync -f "$2" 2>/dev/null || sync; }' sh "$token" "$work/member"
 }
-# put_restored: puts what restore_data made in the place of data that there is none of.
+# put_restored: renames the result of restore_data to "$data/member". The member must have no data yet.
 put_restored() {
   # shellcheck disable=SC2016 # for the other shell
   as_user "$user" 300 sh -c 'mv -T "$1/restoring/member" "$1/member" && rmdir "$1/restoring" && { sync -f "$1" 2>/dev/null || sync; }' sh "$data"

@@ -1,10 +1,10 @@
-# Takes the member over from its former service. All files are in place; it stands still from here to its start. Safe to repeat.
+# Adopts the member from its previous service. All files are in place. The member is down from here until its start. Safe to repeat.
 # Given: former, unit, user, data, note, adopting. Needs host/privilege.sh.
 #
-# Folders on the way may belong to the former user, who can put others in their place: all is done in a folder that was entered and looked at.
+# Folders on the way may belong to the previous user, who can replace them. So each step enters its folder and checks it first.
 from=$(sed -n 's/^data=//p' "$note")
 owner=$(stat -c %u "$from")
-# The former service says where its data is. If it is not root's, it could name the data of others. An earlier try may have given the data to $user.
+# The previous service says where its data is. If it is not root's, it could name the data of others. An earlier try may have given the data to $user.
 runs_as=$(service_value User "$former")
 if [ -n "$runs_as" ] && [ "$runs_as" != root ] && [ -d "$from/member" ]; then
   case $(stat -c %u "$from/member") in
@@ -12,7 +12,7 @@ if [ -n "$runs_as" ] && [ "$runs_as" != root ] && [ -d "$from/member" ]; then
     *) echo "$from/member does not belong to $runs_as, who runs $former. Nothing was changed" >&2; exit 4 ;;
   esac
 fi
-# its_own FOLDER: enters a folder of the former user's or the new one's, as it was when it was imported: no link leads elsewhere meanwhile.
+# its_own FOLDER: enters a folder of the previous user or the new one, as it was when it was imported: no link leads elsewhere meanwhile.
 its_own() {
   cd -P -- "$1" || exit 4
   if [ "$(pwd -P)" != "$1" ] && [ -n "$(others_write "${1%/*}")" ]; then
@@ -57,7 +57,7 @@ if [ -n "$moves" ]; then
   chown "$user:$user" "$data"
 fi
 (its_own "$data"; chown -hR "$user:$user" .; chmod 0700 .)
-# The way there may have been for the former user alone: it is opened for the new one, and for no other.
+# The way there may have been for the previous user alone: it is opened for the new one, and for no other.
 above=$(dirname "$data")
 while [ "$above" != / ]; do
   case $(stat -c '%A %G' "$above") in

@@ -4,14 +4,14 @@ report_ports() {
   for port in $1; do any="${any:+$any or }sport = :$port"; done
   if [ -z "$any" ]; then return 0; fi
   if command -v ss >/dev/null 2>&1; then
-    # Mostly nobody listens, and one process less is to be started for that.
+    # Usually no process listens. One call for all ports shows that.
     listening=$(ss -Hltnp "( $any )" 2>/dev/null)
     if [ -z "$listening" ]; then return 0; fi
   fi
   for port in $1; do
     if command -v ss >/dev/null 2>&1; then
       listening=$(ss -Hltnp "sport = :$port" 2>/dev/null | head -n 1)
-      # A process may call itself anything: what it says stands before the last number.
+      # A process can choose any name. The name comes before the process ID, so only the last match counts.
       pid=$(printf '%s' "$listening" | sed -n 's/.*",pid=\([0-9]*\),fd=[0-9]*))[^"]*$/\1/p')
       process=
       preflight=
