@@ -85,7 +85,6 @@ const WANTED: &[&str] = &[
     "left to its new object",
     "data copied",
     "copy replaced",
-    "copy moved back",
     "adopted",
     "recovered",
     "k3s founded",
@@ -283,4 +282,27 @@ fn members_go_on_in_a_block_with_another_name() {
         left_running += seen.get("left running").copied().unwrap_or_default();
     }
     assert!(left_running > 0, "no story came to that");
+}
+
+/// A stopped member's data is copied to another server, and runs there. Random stories come to this once in thousands.
+#[test]
+fn data_that_runs_on_another_server_is_moved_back() {
+    let mut moved_back = 0;
+    for seed in 0..20 {
+        let founds = Act {
+            parallelism: 5,
+            ..Act::default()
+        };
+        let faults = [Fault::Stop(0), Fault::Copy(0, 1), Fault::Down(1), Fault::Up(1)];
+        let copies = Act {
+            faults: faults.into_iter().map(|fault| (0, fault)).collect(),
+            ..founds.clone()
+        };
+        let story = story(seed, 5, vec![founds, copies]);
+        let mut stage = Stage::new(&story);
+        let end = stage.play(&story);
+        assert!(matches!(end, Ok(End::Converged | End::ConvergedAfter(_))), "{end:?}");
+        moved_back += stage.world.lock().seen.get("copy moved back").copied().unwrap_or(0);
+    }
+    assert!(moved_back > 0, "no story came to that");
 }
