@@ -179,7 +179,9 @@ pub enum Problem {
         voters: usize,
     },
     /// Not all follow one leader.
+    #[strum(serialize = "leaders-differ")]
     Leaders,
+    #[strum(serialize = "unreachable")]
     Unreached(String, String),
     /// A member's service does not run.
     Stopped(String, String),
@@ -188,14 +190,17 @@ pub enum Problem {
     /// A disk is slow: milliseconds for a synchronous write.
     SlowDisk(String, f64),
     /// The longest round trip is too long for an election timeout: milliseconds, both.
+    #[strum(serialize = "election-timeout-short")]
     Timing(Pair, f64, u32),
     /// Packets are lost on the way: percent, on the worst of the ways.
+    #[strum(serialize = "packet-loss")]
     Lossy(Pair, f64),
     /// A member does not answer, or takes part in no quorum.
     Unhealthy(String, String),
     /// The member list doesn't have a server's member.
     NotListed(String),
     /// The member list has one that no server runs.
+    #[strum(serialize = "foreign-member")]
     Foreign(String),
     Alarm(String, String),
     /// An alarm is raised by one that no server runs, so that no server's member has it.
@@ -203,12 +208,16 @@ pub enum Problem {
     /// A backend is nearly full: percent.
     NearlyFull(String, u64),
     /// A certificate ends soon, or has: kind and days.
+    #[strum(serialize = "certificate-expiry")]
     Certificate(String, String, i64),
     /// A server takes no snapshots by itself, where it is to.
+    #[strum(serialize = "snapshots-not-taken")]
     Snapshots(String, String),
     /// Two servers whose clocks differ most.
+    #[strum(serialize = "clocks-differ")]
     Clocks(String, String, i64),
     /// A server has another address for a peer than it should.
+    #[strum(serialize = "wrong-address")]
     Address(Pair),
     Disconnected(Pair),
 }
