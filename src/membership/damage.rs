@@ -77,7 +77,8 @@ impl Damage {
         if let Self::Doubled { at } = self {
             return format!(
                 "{self} Do not replace it. Stop the service on {at}. Move the folder `member` out of the data directory here. Move the folder \
-                 `member` of {at} into its place, with the same owner. Start the service here. Then apply: the member of {at} joins again."
+                 `member` of {at} into its place, with the same owner. Start the service here. Then apply: the member of {at} joins again. \
+                 A copy from before an upgrade to 3.7 may not start here. Only in that case, replace this member after the move."
             );
         }
         if others == 0 {

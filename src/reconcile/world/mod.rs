@@ -306,3 +306,31 @@ fn data_that_runs_on_another_server_is_moved_back() {
     }
     assert!(moved_back > 0, "no story came to that");
 }
+
+/// The copy has entries of 3.5, and its original runs 3.7 by now.
+#[test]
+fn a_member_that_can_not_read_its_copy_is_replaced() {
+    let founds = Act {
+        parallelism: 4,
+        ..Act::default()
+    };
+    let upgrades = Act {
+        upgrade: true,
+        ..founds.clone()
+    };
+    let adopts = Act {
+        event: Some(Event::Adoption),
+        parallelism: 1,
+        ..Act::default()
+    };
+    let copies = Act {
+        without: 1,
+        parallelism: 3,
+        faults: vec![(56, Fault::Stop(4)), (7, Fault::Copy(4, 5))],
+        ..upgrades.clone()
+    };
+    let story = story(798_606_569_358_693_054, 7, vec![founds, upgrades, adopts, copies]);
+    let mut stage = Stage::new(&story);
+    assert_eq!(stage.play(&story), Ok(End::Converged));
+    assert_eq!(stage.world.lock().seen["copy too old for its member"], 1);
+}

@@ -109,28 +109,40 @@ impl Stage {
         let copies = self.copies();
         for (copy, original) in &copies {
             if self.goes_on_elsewhere(*copy, *original) {
-                let mut world = self.world();
-                world.note("copy moved back");
-                world.machines[*copy].end(Runs::Stopped);
-                world.machines[*original].log = world.machines[*copy].log.take();
-                world.start(*original)?;
+                let starts = {
+                    let mut world = self.world();
+                    world.note("copy moved back");
+                    world.machines[*copy].end(Runs::Stopped);
+                    world.machines[*original].log = world.machines[*copy].log.take();
+                    world.start(*original)?;
+                    world.machines[*original].runs()
+                };
+                if !starts {
+                    self.replace(*original, "copy too old for its member").await?;
+                }
             } else if !self.state.knows(*copy, *original) {
                 let mut world = self.world();
                 world.note("copy moved away");
                 wipe(&mut world, *copy);
             } else {
-                let replace = Replace {
-                    members: Servers::from([*copy]),
-                    ..Replace::default()
-                };
-                if let Ok(run) = self.plan(&replace, 10, false) {
-                    self.world().note("copy replaced");
-                    self.state = self.run(run).await?.state;
-                }
+                self.replace(*copy, "copy replaced").await?;
             }
             self.wait()?;
         }
         Ok(self.copies() != copies)
+    }
+
+    /// `-replace`, if the plan allows it.
+    async fn replace(&mut self, server: Server, note: &'static str) -> Result<(), Violation> {
+        let replace = Replace {
+            members: Servers::from([server]),
+            ..Replace::default()
+        };
+        if let Ok(run) = self.plan(&replace, 10, false) {
+            self.world().note(note);
+            self.state = self.run(run).await?.state;
+        }
+        Ok(())
     }
 
     /// An object whose successor was not created any more is deleted first, and that may need members that are down. They are mended alone
