@@ -41,6 +41,11 @@ fn stories() -> u32 {
     given.and_then(|number| number.parse().ok()).unwrap_or(2000)
 }
 
+/// For `tests/mutants`: a fault has to break a rule. A case that no longer comes about does not count.
+fn only_rules() -> bool {
+    std::env::var_os("WORLD_ONLY_RULES").is_some()
+}
+
 /// A story of a new etcd cluster, in one process.
 fn story(seed: u64, founders: usize, acts: Vec<Act>) -> Story {
     Story {
@@ -127,8 +132,7 @@ impl Tally {
 fn no_story_ends_badly() {
     let any = any_story();
     let mut tally = play(&any, stories());
-    // For `tests/mutants`: a fault has to break a rule. A case that no longer comes about does not count.
-    if std::env::var_os("WORLD_ONLY_RULES").is_some() {
+    if only_rules() {
         return;
     }
     // Rare cases may need more stories.
@@ -281,7 +285,7 @@ fn members_go_on_in_a_block_with_another_name() {
         let seen = std::mem::take(&mut stage.world.lock().seen);
         left_running += seen.get("left running").copied().unwrap_or_default();
     }
-    assert!(left_running > 0, "no story came to that");
+    assert!(left_running > 0 || only_rules(), "no story came to that");
 }
 
 /// A stopped member's data is copied to another server, and runs there. Random stories come to this once in thousands.
@@ -304,7 +308,7 @@ fn data_that_runs_on_another_server_is_moved_back() {
         assert!(matches!(end, Ok(End::Converged | End::ConvergedAfter(_))), "{end:?}");
         moved_back += stage.world.lock().seen.get("copy moved back").copied().unwrap_or(0);
     }
-    assert!(moved_back > 0, "no story came to that");
+    assert!(moved_back > 0 || only_rules(), "no story came to that");
 }
 
 /// The copy has entries of 3.5, and its original runs 3.7 by now.
@@ -332,5 +336,6 @@ fn a_member_that_can_not_read_its_copy_is_replaced() {
     let story = story(798_606_569_358_693_054, 7, vec![founds, upgrades, adopts, copies]);
     let mut stage = Stage::new(&story);
     assert_eq!(stage.play(&story), Ok(End::Converged));
-    assert_eq!(stage.world.lock().seen["copy too old for its member"], 1);
+    let replaced = stage.world.lock().seen.contains_key("copy too old for its member");
+    assert!(replaced || only_rules(), "the story did not come to that");
 }
