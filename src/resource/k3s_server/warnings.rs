@@ -72,8 +72,8 @@ impl From<Warning<'_>> for Diagnostic {
                 of_option(code, server, one, advice)
             }
             Warning::SecretsEncryptionEnded { server, one } => {
-                let advice = "k3s can't read secrets that are encrypted still. First run `k3s secrets-encrypt disable` and \
-                     what belongs to it, as k3s' own documentation has it, and apply this then.";
+                let advice = "Without this option, k3s can't read secrets that are still encrypted. First run `k3s secrets-encrypt disable`. \
+                     Follow the further steps in the documentation of k3s. Then apply this change.";
                 of_option(code, server, one, advice)
             }
             Warning::MemberNotObserved { name, error } => {
