@@ -81,7 +81,7 @@ fn answers_are_told() {
     only_in(
         "an answer is printed without `tell`",
         // Their output goes into a file of root's, or is a line of another protocol.
-        &["resource/cluster/preflight/listen.sh", "resource/cluster/catch_up.sh"],
+        &["membership/preflight/network/listen.sh", "resource/cluster/catch_up.sh"],
         |line| printed(line),
     );
 }

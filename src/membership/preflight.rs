@@ -5,6 +5,7 @@ mod disk;
 mod firewall;
 mod folders;
 mod mtu;
+pub mod network;
 mod peer_ports;
 mod ports;
 mod round_trips;
@@ -36,7 +37,7 @@ pub struct Check {
     pub name: &'static str,
     /// The text of its switch in the schema.
     pub description: &'static str,
-    /// `None` if the observation of the servers, or the one connection of each pair, already has the facts.
+    /// `None` if the observation of the servers, or the probe in [`network`], already has the facts.
     pub probe: Option<Probe>,
     judge: Judge,
 }
@@ -51,13 +52,30 @@ pub struct Probe {
     pub parse: fn(&dyn Answers, &mut Server),
 }
 
+/// The shell function `is_free`. Probes and the listener run only on a server that has nothing of a member.
+pub const IS_FREE: &str = include_str!("preflight/is_free.sh");
+
+/// The facts that the probes of the checks found on a server.
+pub fn checked(answers: &dyn Answers) -> Server {
+    let mut server = Server::default();
+    for probe in CHECKS.iter().filter_map(|check| check.probe.as_ref()) {
+        (probe.parse)(answers, &mut server);
+    }
+    server
+}
+
+/// The output of a script. It also lends the rules of other rooms, which this one may not use.
 pub trait Answers {
     /// The value of a `tell`.
     fn one(&self, key: &str) -> Option<&str>;
     /// The values of a `tell_each` or `tell_lines`.
     fn each(&self, key: &str) -> Vec<&str>;
     /// Converts seconds of an answer to milliseconds, if the number makes sense.
-    fn milliseconds(&self, seconds: &str) -> Option<f64>;
+    fn seconds(&self, text: &str) -> Option<f64>;
+    /// Reads milliseconds of an answer, if the number makes sense.
+    fn milliseconds(&self, text: &str) -> Option<f64>;
+    /// Reads the exit code and the message of a shell that tried to connect.
+    fn attempt(&self, exit: &str) -> Option<network::Attempt>;
 }
 
 enum Judge {

@@ -44,7 +44,7 @@ fn parse(answers: &dyn Answers) -> Option<Disk> {
             .parse::<u16>()
             .ok()
             .filter(|count| (1..=MOST_WRITES).contains(count))?;
-        let each = answers.milliseconds(seconds)? / f64::from(count);
+        let each = answers.seconds(seconds)? / f64::from(count);
         Some(std::iter::repeat_n(each, usize::from(count)))
     });
     Some(Disk {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::{Findings, Outcome, Pair};
+use super::{Answers, Findings, Outcome, Pair};
 
 /// A program that filters a server's incoming connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,8 +19,16 @@ pub enum Firewall {
 }
 
 impl Firewall {
-    /// Reads a server's answer. A user may paste the chain's name into a root shell, so it has to be plain.
-    pub fn parse(answer: &str) -> Option<Self> {
+    /// Finds a server's firewall, and changes nothing.
+    pub const SCRIPT: &str = include_str!("firewall.sh");
+
+    /// Reads the answers of [`Self::SCRIPT`].
+    pub fn of(answers: &dyn Answers) -> Option<Self> {
+        Self::parse(answers.one("firewall")?)
+    }
+
+    /// A user may paste the chain's name into a root shell, so it has to be plain.
+    fn parse(answer: &str) -> Option<Self> {
         let is_plain = |word: &&str| {
             word.starts_with(char::is_alphabetic)
                 && word.len() <= 64

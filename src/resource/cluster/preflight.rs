@@ -9,14 +9,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use crate::shared::model::preflight::{PreflightModel, at_another_port, fresh};
-pub use reading::checked;
-use reading::{only_dialled, probed};
 
 use super::observation::Observation;
 use super::warnings::Warning;
 use crate::host::{Output, PLACES, PRIVILEGE, RunError, Script};
 use crate::membership::preflight::{
-    CHECKS, Findings, Firewall, Outcome, PORTS, Pair, Server, Severity, Verdict, table,
+    CHECKS, Findings, Firewall, IS_FREE, Outcome, PORTS, Pair, Server, Severity, Verdict, network, table,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::establish::Obstacle;
@@ -77,7 +75,7 @@ impl<'a> Preflight<'a> {
             return script;
         };
         let mut script = match fresh {
-            true => script.line(include_str!("preflight/is_free.sh")),
+            true => script.line(IS_FREE),
             // Its member runs at another port.
             false => script.line("is_free() { true; }"),
         };
@@ -99,18 +97,13 @@ impl<'a> Preflight<'a> {
         }
         if self.checks.dials() && self.topology.servers().len() > 1 {
             let place = place.peer_listener();
-            let answer = format!(
-                "name={server} port={}\n{}",
-                place.port(),
-                include_str!("preflight/answer.sh")
-            );
             script = script
                 .set("preflight_unit", unit(self.topology.cluster()))
                 .set("listen", place.to_string())
                 .set("port", place.port().to_string())
-                .set("answer", answer)
+                .set("answer", network::answer(server, place.port()))
                 .set("nonce", &self.nonce)
-                .line(include_str!("preflight/listen.sh"));
+                .line(network::LISTEN);
         }
         script.line("wait")
     }
@@ -202,14 +195,14 @@ impl<'a> Preflight<'a> {
         servers.retain(|name, _| pairs.iter().filter_map(Pair::stopped).any(|(_, to, _)| to == name));
         let script = &Script::new("looking for a firewall")
             .timeout(ENDING)
-            .line(include_str!("preflight/firewall.sh"));
+            .line(Firewall::SCRIPT);
         let answers = on_each(self.connections, &servers, within, false, |_, host| async move {
             host.run_checked(script).await
         })
         .await;
         answers
             .into_iter()
-            .filter_map(|(name, output)| Some((name, Firewall::parse(output.ok()?.value("firewall")?)?)))
+            .filter_map(|(name, output)| Some((name, Firewall::of(&output.ok()?)?)))
             .collect()
     }
 
@@ -281,7 +274,7 @@ impl<'a> Preflight<'a> {
             .set("probes", dialling::script_argument(probes))
             .set("nonce", &self.nonce)
             .set("seconds", DIALLING.to_string())
-            .line(include_str!("preflight/probe.sh"));
+            .line(network::PROBE);
         dialling::append_with(script, plain, "$plain", DIALLING, 1).line("wait")
     }
 
@@ -291,25 +284,8 @@ impl<'a> Preflight<'a> {
         for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
             let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
             let machine = listening.and_then(|seen| seen.listening.as_ref()?.as_ref().ok());
-            let lines = output.values("probe").filter_map(|line| {
-                let (to, rest) = line.split_once(' ')?;
-                (to == pair.to).then_some(rest)
-            });
-            let probed = probed(lines, &pair.to, machine.map_or("", String::as_str));
-            let listens = machine.is_some();
-            let plain = dialled.get(&pair.to).map(|dialled| only_dialled(dialled, listens));
-            if let Some(outcome) = probed.or(plain) {
-                pair.outcome = outcome;
-            }
-            if let Outcome::Open(trip) = &mut pair.outcome {
-                if pair.linked {
-                    // So near is only the end of the link, and the member sees its own server.
-                    (trip.round_trip_ms, trip.packets, trip.source) = (None, None, None);
-                }
-                if !times {
-                    (trip.round_trip_ms, trip.packets) = (None, None);
-                }
-            }
+            let plain = dialled.get(&pair.to).map(reading::attempt);
+            network::read(pair, output, machine.map(String::as_str), plain, times);
         }
     }
 
@@ -338,9 +314,7 @@ impl<'a> Preflight<'a> {
 
     /// Appends the end of what listens to a script.
     pub fn ending(&self, script: Script) -> Script {
-        script
-            .line(include_str!("preflight/end.sh"))
-            .line(end(self.topology.cluster()))
+        script.line(network::END).line(end(self.topology.cluster()))
     }
 }
 

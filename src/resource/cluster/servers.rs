@@ -13,6 +13,7 @@ use crate::etcd::wal::HAS_LOG;
 use crate::host::hosts_file::{self, look_up};
 use crate::host::{ClockOffset, Host, MOUNTS, Output, RunError, Script, said};
 use crate::membership::founding::{Holding, Seen};
+use crate::membership::preflight::{checked, network};
 use crate::reconcile::clear::{Cleared, Members};
 use crate::reconcile::establish::Permit;
 use crate::shared::REMOVE_MEMBER;
@@ -124,15 +125,13 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
     };
     let machine = whereabouts::machine(output, |name| Some(said::name(name)));
     let runs = output.value("pid").is_some_and(|pid| pid != "0");
-    let listening = output.value("listening").map(|machine| Ok(machine.to_owned()));
-    let not_listening = output.value("not-listening").map(|why| Err(why.to_owned()));
     Observation {
         holding,
         aside: output.values("aside").map(str::to_owned).collect(),
         runs,
         clock: ClockOffset::of(output, received),
-        listening: listening.or(not_listening),
-        checked: super::preflight::checked(output),
+        listening: network::listening(output),
+        checked: checked(output),
         machine,
         lent: Lent::of(output),
         addresses,

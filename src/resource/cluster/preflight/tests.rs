@@ -4,54 +4,35 @@ use std::process::{Command, Stdio};
 
 use super::*;
 use crate::host::{ANSWERS, PRIVILEGE, shells};
-use crate::membership::preflight::{Bulk, judge};
+use crate::membership::preflight::{Bulk, checked, judge};
 use crate::topology::Dialled;
 
-fn lines(text: &str, to: &str) -> Option<Outcome> {
-    probed(text.lines(), to, "x86_64")
+fn pair(to: &str, outcome: Outcome) -> Pair {
+    Pair {
+        from: "a1".to_owned(),
+        to: to.to_owned(),
+        address: "203.0.113.21:2380".to_owned(),
+        port: 2380,
+        linked: false,
+        expected_sources: vec!["203.0.113.11".parse().unwrap()],
+        outcome,
+    }
+}
+
+fn probed(said: &str, to: &str) -> Outcome {
+    let mut pair = pair(to, Outcome::Untried(String::new()));
+    network::read(&mut pair, &Output::of_answers(said), Some("x86_64"), None, true);
+    pair.outcome
 }
 
 #[test]
-fn a_whole_probe_is_read() {
-    let text = "open 25.812\nhello b1 0B00000A:094C 157100CB:A000\nback 28672 28672\nout 28672 28672\n\
-        kernel ESTAB 0 0 10.0.0.11:40960 203.0.113.21:2380 cubic rto:230 rtt:26.1/2 minrtt:25.1 retrans:0/3 segs_out:40 data_segs_out:30";
-    let Some(Outcome::Open(trip)) = lines(text, "b1") else {
-        panic!("{:?}", lines(text, "b1"));
-    };
-    let complete = Some(Bulk {
-        sent: 28672,
-        arrived: 28672,
-    });
-    assert_eq!((trip.out, trip.back), (complete, complete));
-    assert_eq!(trip.round_trip_ms, Some(25.1));
-    assert_eq!(trip.source, Some("203.0.113.21".parse().unwrap()));
-    assert_eq!(trip.packets, Some((30, 3)));
-}
-
-#[test]
-fn what_goes_wrong_is_told_apart() {
-    let closed = |text| match lines(text, "b1") {
-        Some(Outcome::Closed(why)) => why,
+fn a_failed_probe_has_a_reason() {
+    let closed = |exit: &str| match probed(&format!("probe[]=b1 code {exit}\n"), "b1") {
+        Outcome::Closed(why) => why,
         other => panic!("{other:?}"),
     };
-    assert_eq!(closed("code 124 "), "no answer within 5 s");
-    assert_eq!(closed("code 1 Connection refused"), "connection refused");
-    assert!(matches!(lines("open 1.0\nstranger", "b1"), Some(Outcome::Stranger)));
-    assert!(matches!(lines("open 1.0\nhello c1 x y", "b1"), Some(Outcome::Other(name)) if name == "c1"));
-    let Some(Outcome::Open(trip)) = lines("open 1.0\nhello b1 x y\nback 0 65536", "b1") else {
-        panic!("not open");
-    };
-    assert_eq!(
-        (trip.back, trip.out),
-        (
-            Some(Bulk {
-                sent: 65536,
-                arrived: 0
-            }),
-            None
-        )
-    );
-    assert!(lines("", "b1").is_none());
+    assert_eq!(closed("124 "), "no answer within 5 s");
+    assert_eq!(closed("1 Connection refused"), "connection refused");
 }
 
 #[test]
@@ -97,15 +78,7 @@ fn disks_are_measured_in_every_shell_and_nothing_is_left() {
 
 #[test]
 fn the_error_is_a_table_and_words() {
-    let pair = Pair {
-        from: "a1".to_owned(),
-        to: "b1".to_owned(),
-        address: "203.0.113.21:2380".to_owned(),
-        port: 2380,
-        linked: false,
-        expected_sources: vec!["203.0.113.11".parse().unwrap()],
-        outcome: Outcome::Closed("no answer within 5 s".to_owned()),
-    };
+    let pair = pair("b1", Outcome::Closed("no answer within 5 s".to_owned()));
     let ahead = Server {
         new: true,
         clock: Some((20_000, 0)),
@@ -139,10 +112,7 @@ fn answered_by(text: impl Fn(u16) -> String) -> u16 {
 }
 
 fn answer(name: &'static str) -> impl Fn(u16) -> String {
-    move |port| {
-        let text = include_str!("answer.sh");
-        format!("PREFLIGHT_NONCE=n1 name={name} port={port}\n{text}")
-    }
+    move |port| format!("PREFLIGHT_NONCE=n1 {}", network::answer(name, port))
 }
 
 /// Others can connect to the port too. They get nothing without the word, and little with it.
@@ -188,7 +158,7 @@ fn probes_and_answers_understand_each_other() {
     let text = format!(
         "LC_ALL=C; probes='{}' seconds=5 nonce=n1\n{ANSWERS}{}\nwait",
         targets.join(" "),
-        include_str!("probe.sh")
+        network::PROBE
     );
     let ran = Command::new("sh")
         .arg("-euc")
@@ -196,19 +166,9 @@ fn probes_and_answers_understand_each_other() {
         .output()
         .expect("the shell runs");
     let said = String::from_utf8_lossy(&ran.stdout).into_owned();
-    let outcome = |to: &str| {
-        let prefix = format!("probe[]={to} ");
-        lines(
-            &said
-                .lines()
-                .filter_map(|line| line.strip_prefix(&prefix))
-                .collect::<Vec<_>>()
-                .join("\n"),
-            to,
-        )
-    };
+    let outcome = |to: &str| probed(&said, to);
     for to in ["b1", "g1"] {
-        let Some(Outcome::Open(trip)) = outcome(to) else {
+        let Outcome::Open(trip) = outcome(to) else {
             panic!("{said}");
         };
         // How large it is depends on how long the handshake took.
@@ -216,20 +176,24 @@ fn probes_and_answers_understand_each_other() {
         assert!(complete(trip.out) && complete(trip.back), "{said}");
         assert_eq!(trip.source, Some("127.0.0.1".parse().unwrap()), "{said}");
     }
+    assert!(matches!(outcome("c1"), Outcome::Other(name) if name == "d1"), "{said}");
+    assert!(matches!(outcome("e1"), Outcome::Stranger), "{said}");
     assert!(
-        matches!(outcome("c1"), Some(Outcome::Other(name)) if name == "d1"),
-        "{said}"
-    );
-    assert!(matches!(outcome("e1"), Some(Outcome::Stranger)), "{said}");
-    assert!(
-        matches!(outcome("f1"), Some(Outcome::Closed(why)) if why == "connection refused"),
+        matches!(outcome("f1"), Outcome::Closed(why) if why == "connection refused"),
         "{said}"
     );
 }
 
 #[test]
 fn a_member_that_is_being_restarted_is_no_closed_port() {
-    assert!(matches!(only_dialled(&Dialled::Refused, false), Outcome::Untried(_)));
-    assert!(matches!(only_dialled(&Dialled::Refused, true), Outcome::Closed(_)));
-    assert!(matches!(only_dialled(&Dialled::TimedOut(5), false), Outcome::Closed(_)));
+    let plain = |dialled: Dialled, machine: Option<&str>| {
+        let mut pair = pair("b1", Outcome::Stranger);
+        let attempt = Some(reading::attempt(&dialled));
+        network::read(&mut pair, &Output::of_answers(""), machine, attempt, true);
+        pair.outcome
+    };
+    assert!(matches!(plain(Dialled::Refused, None), Outcome::Untried(_)));
+    assert!(matches!(plain(Dialled::Refused, Some("x86_64")), Outcome::Closed(_)));
+    assert!(matches!(plain(Dialled::TimedOut(5), None), Outcome::Closed(_)));
+    assert!(matches!(plain(Dialled::NoProgram, None), Outcome::Untried(_)));
 }
