@@ -347,8 +347,8 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
         "etcd/api/reason.rs",
         "host/carried.rs",
         "host/framing.rs",
-        // Old states have sentences without a code.
-        "resource/member/drift/difference.rs",
+        // The upgrade of old states, which have sentences without a code.
+        "resource/member/drift/sentences.rs",
         "topology/dialled.rs",
     ];
     assert_eq!(files_with(reads), readers);

@@ -5,14 +5,17 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use serde_json::Value as Json;
-use terraform_provider_etcd::plugin::codec::{attributes_type, decode};
-use terraform_provider_etcd::plugin::proto::tfplugin6::{self as pb, upgrade_resource_state};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value as Json, json};
+use terraform_provider_etcd::plugin::block::Provider;
+use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
+use terraform_provider_etcd::plugin::proto::tfplugin6::{self as pb, apply_resource_change, upgrade_resource_state};
 use terraform_provider_etcd::plugin::service::Service;
-use terraform_provider_etcd::plugin::value::from_value;
+use terraform_provider_etcd::plugin::value::{Value, from_value};
 use terraform_provider_etcd::provider::provider;
 
-use crate::client::client_of;
+use crate::client::{client_of, summaries};
 use crate::terraform::{Workspace, text};
 
 fn states() -> Vec<PathBuf> {
@@ -53,7 +56,7 @@ async fn nothing_of_an_older_state_is_lost() {
             .filter(|one| one["mode"] == "managed")
         {
             let name = resource["type"].as_str().unwrap();
-            let schema = terraform_provider_etcd::plugin::block::Provider::resources(&provider)
+            let schema = Provider::resources(&provider)
                 .iter()
                 .find(|block| block.name() == name)
                 .unwrap_or_else(|| panic!("there is no {name} any more"))
@@ -105,4 +108,85 @@ async fn a_plan_for_an_older_state_is_empty() {
         let plan = workspace.terraform(&plan).await;
         assert_eq!(plan.status.code(), Some(0), "{}: {}", folder.display(), text(&plan));
     }
+}
+
+const MEMBER: &str = "etcd_member";
+/// Its members have schema version 0.
+const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states/0.1.0");
+
+fn first_state() -> Json {
+    serde_json::from_str(&std::fs::read_to_string(format!("{FIRST}/terraform.tfstate")).unwrap()).unwrap()
+}
+
+/// The members a1, b1 and c1.
+fn members(state: &mut Json) -> &mut Json {
+    let mut resources = state["resources"].as_array_mut().unwrap().iter_mut();
+    &mut resources.find(|one| one["type"] == MEMBER).unwrap()["instances"]
+}
+
+#[tokio::test]
+async fn a_sentence_of_an_older_state_refuses_the_delete() {
+    let provider = provider();
+    let blocks = Provider::resources(&provider);
+    let schema = blocks.iter().find(|block| block.name() == MEMBER).unwrap().schema();
+    let r#type = attributes_type(&schema.attributes);
+    let mut client = client_of(self::provider()).await;
+    let mut member = members(&mut first_state())[0].take();
+    for (sentence, code) in [
+        ("runs the member; it was not taken over yet", "not-adopted"),
+        ("ran the member; it is being taken over", "adoption-begun"),
+        ("says something that no version wrote", "not-adopted"),
+    ] {
+        member["attributes"]["drift"] = json!({ "etcd.service": sentence });
+        let request = upgrade_resource_state::Request {
+            type_name: MEMBER.into(),
+            version: 0,
+            raw_state: Some(pb::RawState {
+                json: member["attributes"].to_string().into(),
+                ..Default::default()
+            }),
+        };
+        let answer = client.upgrade_resource_state(request).await.unwrap().into_inner();
+        assert_eq!(answer.diagnostics, []);
+        let after = decode(answer.upgraded_state.as_ref().unwrap(), &r#type).unwrap();
+        assert_eq!(
+            from_value::<Json>(&after).unwrap()["drift"],
+            json!({ "etcd.service": format!("{code}: {sentence}") })
+        );
+
+        // No refresh comes between, as with `-refresh=false`.
+        let request = apply_resource_change::Request {
+            type_name: MEMBER.into(),
+            prior_state: answer.upgraded_state,
+            planned_state: Some(encode(&Value::Null, &r#type).unwrap()),
+            config: Some(encode(&Value::Null, &r#type).unwrap()),
+            planned_private: STANDARD.decode(member["private"].as_str().unwrap()).unwrap().into(),
+            ..Default::default()
+        };
+        let answer = client.apply_resource_change(request).await.unwrap().into_inner();
+        assert_eq!(summaries(&answer.diagnostics), ["Member a1 is not this provider's yet"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sentence_of_an_older_state_lets_a_member_join_again() {
+    let Some(workspace) = Workspace::of("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
+        return;
+    };
+    let mut state = first_state();
+    let all = members(&mut state);
+    all[0]["attributes"]["drift"] = json!({ "member list": "was removed from the cluster" });
+    all[1]["attributes"]["drift"] = json!({ "/var/lib/etcd/main": "holds no data of a member" });
+    all[2]["attributes"]["drift"] = json!({ "/var/lib/etcd/main": "says something that no version wrote" });
+    let ids = [0, 1, 2].map(|index| all[index]["attributes"]["member_id"].to_string());
+    let folder = workspace.folder.path();
+    std::fs::copy(format!("{FIRST}/main.tf"), folder.join("main.tf")).unwrap();
+    std::fs::write(folder.join("terraform.tfstate"), state.to_string()).unwrap();
+
+    let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];
+    let plan = text(&workspace.terraform(&plan).await);
+    assert!(plan.contains("0 to add, 3 to change, 0 to destroy"), "{plan}");
+    let joins = ids.map(|id| plan.contains(&format!("{id} -> (known after apply)")));
+    assert_eq!(joins, [true, true, false], "{plan}");
+    assert!(plan.contains("unknown: says something"), "{plan}");
 }

@@ -1,9 +1,11 @@
 //! The attribute `drift`: changes on a server since the last apply that no other attribute shows. A plan shows it, and an apply empties it.
 
 pub(super) mod difference;
+mod sentences;
 
 pub(super) use difference::{Difference, Drift, Kind, add};
 use difference::{has, kinds};
+pub(super) use sentences::upgrade;
 
 use super::Decoded;
 use super::binary;

@@ -289,6 +289,10 @@ impl Resource for MemberResource {
         model::schema()
     }
 
+    fn upgrade(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+        Ok(drift::upgrade(state))
+    }
+
     fn identity(&self) -> Vec<Attribute> {
         import::identity()
     }

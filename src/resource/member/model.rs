@@ -92,7 +92,7 @@ pub fn default_data_dir(cluster: &str) -> String {
 
 pub fn schema() -> Schema {
     Schema {
-        version: 0,
+        version: 1,
         description: "The etcd that runs on one server of a cluster.",
         attributes: remember_cluster(MEMBER.attributes()),
     }

@@ -53,7 +53,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 21] = [
+    pub(super) const ALL: [Self; 21] = [
         Self::Missing,
         Self::Differs,
         Self::NotWanted,
@@ -119,46 +119,11 @@ impl Kind {
         })
     }
 
-    fn read(part: &str, text: &str) -> Option<Self> {
-        let code = text.split_once(": ").map_or(text, |(code, _)| code);
-        let known = Self::ALL.into_iter().find(|kind| kind.code() == code);
-        // The earlier form has this word for certificates too. Today's form never has it for them.
-        known
-            .filter(|kind| *kind != Self::Differs || !is_certificate(part))
-            .or_else(|| of_legacy_text(part, text))
+    /// The kind whose code begins a value of the attribute.
+    pub(super) fn read(value: &str) -> Option<Self> {
+        let code = value.split_once(": ").map_or(value, |(code, _)| code);
+        Self::ALL.into_iter().find(|kind| kind.code() == code)
     }
-}
-
-fn is_certificate(part: &str) -> bool {
-    part.contains("/pki/")
-}
-
-/// The earlier form had sentences without a code. States that were not refreshed since have them. Never changed, and nothing is added.
-fn of_legacy_text(part: &str, text: &str) -> Option<Kind> {
-    Some(match (part, text) {
-        (_, "runs the member; it was not taken over yet") => Kind::NotAdopted,
-        (_, "ran the member; it is being taken over") => Kind::AdoptionBegun,
-        (_, "holds no data of a member") => Kind::NoData,
-        (_, "can be changed by another user than root") => Kind::ProgramWritable,
-        (_, "is another program than the last apply left there" | "is no etcd") => Kind::ProgramDiffers,
-        (_, text) if text.starts_with("is etcd ") => Kind::ProgramDiffers,
-        ("member list", _) => Kind::Removed,
-        ("member ID", _) => Kind::Copied,
-        ("peer URL", _) => Kind::OtherPeerUrl,
-        ("object", _) => Kind::OtherObject,
-        ("server", _) => Kind::Unreached,
-        ("process", _) => Kind::ProcessDiffers,
-        ("start at boot", _) | ("snapshot timer", "does not start at boot") => Kind::NotEnabled,
-        ("snapshot timer", _) => Kind::Stopped,
-        (part, _) if part.ends_with("/revoked.crl") => Kind::RevocationList,
-        (part, "is missing") if is_certificate(part) => Kind::CertificateMissing,
-        (part, "differs") if is_certificate(part) => Kind::CertificateDiffers,
-        (part, _) if is_certificate(part) => Kind::CertificateDue,
-        (part, "is missing") if part.ends_with("/etcd") => Kind::ProgramMissing,
-        (_, "is missing") => Kind::Missing,
-        (_, "is there, and is not wanted") => Kind::NotWanted,
-        _ => return None,
-    })
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -224,10 +189,10 @@ pub(crate) fn add(state: &mut Value, part: &str, difference: impl Into<Differenc
     state.set(MEMBER.drift(), drift);
 }
 
-/// The kinds that a state has; `None` for one that only a newer provider knows.
+/// The kinds that a state has; `None` for the code `unknown`, and for the codes of a newer provider.
 pub(super) fn kinds(state: &Value) -> impl Iterator<Item = Option<Kind>> {
     let drift = state.known(MEMBER.drift()).into_iter().flatten();
-    drift.map(|(part, text)| Kind::read(part, text.as_str().unwrap_or_default()))
+    drift.map(|(_, value)| value.as_str().and_then(Kind::read))
 }
 
 /// Whether a state has one of these.
@@ -246,11 +211,7 @@ mod tests {
                 Difference::from(kind),
                 Difference::with(kind, "is etcd 3.5.1: no, \"it\" is"),
             ] {
-                let part = match kind {
-                    Kind::CertificateDiffers => "/etc/etcd/main/pki/peer-ca.crt",
-                    _ => "/usr/local/lib/etcd/3.6.16/etcd",
-                };
-                assert_eq!(Kind::read(part, &one.to_string()), Some(kind), "{one}");
+                assert_eq!(Kind::read(&one.to_string()), Some(kind), "{one}");
             }
         }
         assert_eq!(Difference::from(Kind::Differs).to_string(), "differs");
@@ -258,25 +219,7 @@ mod tests {
             Difference::from(Kind::NoData).to_string(),
             "no-data: holds no data of a member"
         );
-        assert_eq!(Kind::read("a file", "of-tomorrow: and more"), None);
-    }
-
-    /// The form that versions before the codes wrote, with each sentence that they had.
-    #[test]
-    fn sentences_of_earlier_providers_are_read() {
-        let states: serde_json::Value =
-            serde_json::from_str(include_str!("fixtures/sentences.json")).expect("a fixture");
-        let states = states.as_object().expect("kinds");
-        let mut seen = Vec::new();
-        for (code, drift) in states {
-            for (part, text) in drift.as_object().expect("a map") {
-                let kind = Kind::read(part, text.as_str().expect("a sentence"));
-                assert_eq!(kind.map(Kind::code), Some(code.as_str()), "{part}: {text}");
-                seen.push(code.as_str());
-            }
-        }
-        for kind in Kind::ALL {
-            assert!(seen.contains(&kind.code()), "{kind:?} has no sentence in the fixture");
-        }
+        assert_eq!(Kind::read("of-tomorrow: and more"), None);
+        assert_eq!(Kind::read("holds no data of a member"), None);
     }
 }
