@@ -1,7 +1,12 @@
 # Makes the server what it was before, whoever installed the member, and frees the memory that its data takes.
 user=$(sed -n 's/^User=//p' /etc/systemd/system/etcd-main.service 2>/dev/null)
+# The watcher stops first, or it would put the block back into /etc/hosts.
+systemctl disable --now --quiet etcd-hosts@main.path 2>/dev/null
+systemctl stop etcd-hosts@main.service 2>/dev/null
 systemctl disable --now --quiet etcd-main.service 2>/dev/null
 rm -rf /etc/systemd/system/etcd-main.service /etc/etcd /var/lib/etcd /tmp/install-member
+# The next provider must not find the units of this one, or the results that it keeps in /run.
+rm -rf /etc/systemd/system/etcd-hosts@main.* /run/terraform-provider-etcd.*
 if [ -n "$user" ]; then userdel "$user"; fi
 hosts=$(sed '/^# BEGIN etcd cluster main /,/^# END etcd cluster main/d' /etc/hosts)
 printf '%s\n' "$hosts" >/etc/hosts

@@ -8,6 +8,7 @@ mod table;
 mod terraform;
 
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -18,6 +19,8 @@ use serde_json::{Map, json};
 use crate::pushed::Gathered;
 use crate::table::Times;
 use crate::terraform::Terraform;
+
+const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
 
 /// Measures how long it takes to form a cluster in the lab, in three ways.
 #[derive(Parser)]
@@ -37,7 +40,10 @@ struct Arguments {
     /// The minor version of Terraform.
     #[arg(long, default_value = "1.11")]
     terraform: String,
-    /// Fail when the provider's median is more than this many times OpenSSH's.
+    /// Another build of the provider. If it is given more than once, the builds run by turns.
+    #[arg(long, default_value = PROVIDER)]
+    provider: Vec<PathBuf>,
+    /// Fail when a provider's median is more than this many times OpenSSH's.
     #[arg(long)]
     at_most: Option<f64>,
     /// What cargo says to every benchmark.
@@ -57,7 +63,7 @@ fn main() -> Result<()> {
     );
     let bench = Bench::new(&lab, &arguments)?;
     let mut slow = Vec::new();
-    say(&table::head(hosts.len(), &arguments.etcd))?;
+    say(&table::head(hosts.len(), &arguments.etcd, &arguments.provider))?;
     for rtt in &arguments.rtt {
         lab.wan_everywhere(Delay::ms(rtt / 2.0))?;
         let times = bench.measure(arguments.rounds)?;
@@ -78,15 +84,14 @@ fn main() -> Result<()> {
 struct Bench<'a> {
     lab: &'a Lab,
     etcd: &'a str,
-    provider: Terraform<'a>,
+    providers: Vec<Terraform<'a>>,
     provisioners: Terraform<'a>,
     gathered: Vec<Gathered>,
 }
 
 impl<'a> Bench<'a> {
-    /// Prepares the three ways. The provider forms a cluster once, uncounted: its files are what the others push.
+    /// Prepares the three ways. The first provider forms a cluster once, uncounted: its files are what the others push.
     fn new(lab: &'a Lab, arguments: &'a Arguments) -> Result<Self> {
-        let provider = Terraform::new(lab, &arguments.terraform, include_str!("provider.tf"))?;
         let mut servers = Map::new();
         for host in lab.hosts() {
             let server = json!({
@@ -96,16 +101,27 @@ impl<'a> Bench<'a> {
             });
             servers.insert(host.to_owned(), server);
         }
-        provider.prepare(&json!({
+        let variables = json!({
             "servers": servers,
             "private_key_file": private_key_file(),
             "known_hosts_file": lab.known_hosts_file(),
             "etcd_version": arguments.etcd,
             "etcd_folder": format!("/opt/etcd/{}", arguments.etcd),
-        }))?;
-        provider.apply()?;
+        });
+        let mut providers = Vec::new();
+        for path in &arguments.provider {
+            let provider = Terraform::new(lab, &arguments.terraform, path, include_str!("provider.tf"))?;
+            provider.prepare(&variables)?;
+            providers.push(provider);
+        }
+        providers[0].apply()?;
         let gathered = pushed::gather(lab)?;
-        let provisioners = Terraform::new(lab, &arguments.terraform, include_str!("provisioners.tf"))?;
+        let provisioners = Terraform::new(
+            lab,
+            &arguments.terraform,
+            &arguments.provider[0],
+            include_str!("provisioners.tf"),
+        )?;
         let mut scripts = Map::new();
         for member in &gathered {
             let file = provisioners.write(&format!("install-{}.sh", member.host), &member.script)?;
@@ -116,7 +132,7 @@ impl<'a> Bench<'a> {
         let bench = Self {
             lab,
             etcd: &arguments.etcd,
-            provider,
+            providers,
             provisioners,
             gathered,
         };
@@ -126,14 +142,18 @@ impl<'a> Bench<'a> {
 
     /// Takes the ways in turn, so that what else the machine does meets all of them alike.
     fn measure(&self, rounds: usize) -> Result<Times> {
-        let mut times = Times::default();
+        let mut times = Times {
+            providers: vec![Vec::new(); self.providers.len()],
+            ..Times::default()
+        };
         for _ in 0..rounds {
             times
                 .openssh
                 .push(self.time("OpenSSH", || pushed::push(self.lab, &self.gathered))?);
-            times
-                .provider
-                .push(self.time("the provider", || self.provider.apply())?);
+            for (index, provider) in self.providers.iter().enumerate() {
+                let way = table::provider_name(index, self.providers.len());
+                times.providers[index].push(self.time(&way, || provider.apply())?);
+            }
             times
                 .provisioners
                 .push(self.time("provisioners", || self.provisioners.apply())?);
@@ -153,7 +173,7 @@ impl<'a> Bench<'a> {
 
     fn clear(&self) -> Result<()> {
         pushed::clear(self.lab)?;
-        self.provider.forget()?;
+        self.providers.iter().try_for_each(Terraform::forget)?;
         self.provisioners.forget()
     }
 }

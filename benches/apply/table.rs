@@ -1,46 +1,59 @@
 //! What was measured, as lines to read.
 
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use crate::PROVIDER;
 
 /// The times of each way at one round-trip time, in the order in which they were measured.
 #[derive(Default)]
 pub(crate) struct Times {
     /// The files pushed by parallel OpenSSH.
     pub openssh: Vec<Duration>,
-    /// `terraform apply` with this provider.
-    pub provider: Vec<Duration>,
+    /// `terraform apply` with each build of the provider.
+    pub providers: Vec<Vec<Duration>>,
     /// `terraform apply` with `file` and `remote-exec` provisioners.
     pub provisioners: Vec<Duration>,
 }
 
-/// The title and the columns' names.
-pub(crate) fn head(members: usize, etcd: &str) -> String {
-    let profile = if cfg!(debug_assertions) {
+/// A row has a number only if there are several providers.
+pub(crate) fn provider_name(index: usize, count: usize) -> String {
+    if count == 1 {
+        "provider".to_owned()
+    } else {
+        format!("provider {}", index + 1)
+    }
+}
+
+/// The providers' paths, the title and the columns' names.
+pub(crate) fn head(members: usize, etcd: &str, providers: &[PathBuf]) -> String {
+    let mut paths = String::new();
+    for (index, path) in providers.iter().enumerate() {
+        let _ = writeln!(paths, "{}: {}", provider_name(index, providers.len()), path.display());
+    }
+    let profile = if cfg!(debug_assertions) && providers.iter().any(|path| path == Path::new(PROVIDER)) {
         ", UNOPTIMIZED BUILD"
     } else {
         ""
     };
     format!(
-        "{members} members, etcd {etcd}, binaries on the servers{profile}; seconds\n\
+        "{paths}{members} members, etcd {etcd}, binaries on the servers{profile}; seconds\n\
          {:>8}  {:<14} {:>8} {:>8} {:>8} {:>10}\n",
         "RTT", "way", "least", "median", "most", "× OpenSSH"
     )
 }
 
 impl Times {
-    /// How many times OpenSSH's median the provider's is.
+    /// How many times OpenSSH's median the slowest provider's is.
     pub(crate) fn ratio(&self) -> f64 {
-        median(&self.provider) / median(&self.openssh)
+        let medians = self.providers.iter().map(|times| median(times));
+        medians.fold(0.0, f64::max) / median(&self.openssh)
     }
 
     /// A line for each way.
     pub(crate) fn render(&self, rtt: f64) -> String {
-        let ways = [
-            ("OpenSSH", &self.openssh),
-            ("provider", &self.provider),
-            ("provisioners", &self.provisioners),
-        ];
-        let line = |(way, times): (&str, &Vec<Duration>)| {
+        let line = |way: &str, times: &[Duration]| {
             let sorted = sorted(times);
             let (least, most) = (
                 sorted.first().copied().unwrap_or(f64::NAN),
@@ -52,7 +65,12 @@ impl Times {
                 median / self::median(&self.openssh)
             )
         };
-        ways.map(line).concat()
+        let mut lines = vec![line("OpenSSH", &self.openssh)];
+        for (index, times) in self.providers.iter().enumerate() {
+            lines.push(line(&provider_name(index, self.providers.len()), times));
+        }
+        lines.push(line("provisioners", &self.provisioners));
+        lines.concat()
     }
 }
 

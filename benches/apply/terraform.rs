@@ -1,15 +1,13 @@
 //! A working directory in which real Terraform runs, in the network of the lab's controller.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context, Result, bail, ensure};
 use etcd_lab::{Lab, cache_folder};
 use serde_json::Value;
 use tempfile::TempDir;
-
-const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
 
 /// One configuration and its state.
 pub(crate) struct Terraform<'a> {
@@ -19,8 +17,11 @@ pub(crate) struct Terraform<'a> {
 }
 
 impl<'a> Terraform<'a> {
-    /// A fresh directory with `configuration` as its `main.tf`, and the provider in a filesystem mirror beside it.
-    pub(crate) fn new(lab: &'a Lab, minor: &str, configuration: &str) -> Result<Self> {
+    /// A fresh directory with `configuration` as its `main.tf`, and `provider` in a filesystem mirror beside it.
+    pub(crate) fn new(lab: &'a Lab, minor: &str, provider: &Path, configuration: &str) -> Result<Self> {
+        let provider = provider
+            .canonicalize()
+            .with_context(|| format!("--provider {}", provider.display()))?;
         let program = cache_folder().join("terraform").join(minor).join("terraform");
         ensure!(program.exists(), "there is no {}: run tests/setup", program.display());
         let terraform = Self {
@@ -40,7 +41,7 @@ impl<'a> Terraform<'a> {
         ));
         fs::create_dir_all(&package)?;
         let name = format!("terraform-provider-etcd_v{}", env!("CARGO_PKG_VERSION"));
-        std::os::unix::fs::symlink(PROVIDER, package.join(name))?;
+        std::os::unix::fs::symlink(provider, package.join(name))?;
         let settings = format!(
             "disable_checkpoint = true\nprovider_installation {{\n  filesystem_mirror {{\n    path = {:?}\n  }}\n}}\n",
             mirror.display().to_string()
