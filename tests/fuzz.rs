@@ -1,7 +1,6 @@
-//! The fuzz targets, for a moment each: all seeds, and the same changes to them in every run. A long run: `cargo +nightly fuzz run`, see
-//! CONTRIBUTING.md.
+//! The fuzz targets, for a moment each: all seeds, and the same changes to them in every run. CONTRIBUTING.md has the command for a long run.
 
-#[path = "../fuzz/targets.rs"]
+#[path = "fuzz/targets.rs"]
 mod targets;
 
 use std::collections::BTreeSet;
@@ -14,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const RUNS: usize = 5000;
 
 fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz").join(name)
 }
 
 fn names(folder: &Path) -> Vec<PathBuf> {

@@ -1,5 +1,5 @@
 //! How long `terraform plan` takes for a fresh configuration of many servers that nobody reaches, and how much memory the provider
-//! takes for it. See `benches/README.md`.
+//! takes for it. See `tests/benches/README.md`.
 //!
 //!     cargo bench --bench plan
 

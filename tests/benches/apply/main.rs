@@ -1,5 +1,5 @@
 //! How long `terraform apply` takes to form a cluster, beside the same files pushed by parallel OpenSSH (the floor) and by
-//! Terraform's own provisioners. In the lab: it needs root and what `tests/setup` installs. See `benches/README.md`.
+//! Terraform's own provisioners. In the lab: it needs root and what `tests/setup` installs. See `tests/benches/README.md`.
 //!
 //!     cargo bench --features acceptance --bench apply
 

@@ -1,5 +1,5 @@
 //! How long the provider takes from its start to the answered schema, as Terraform asks for it (handshake line, mutual TLS with a
-//! P-521 certificate, `GetProviderSchema`), and how much memory it has taken by then. See `benches/README.md`.
+//! P-521 certificate, `GetProviderSchema`), and how much memory it has taken by then. See `tests/benches/README.md`.
 //!
 //!     cargo bench --bench start
 
