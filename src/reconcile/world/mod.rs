@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
-use proptest::test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner};
+use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestError, TestRng, TestRunner};
 
 use etcd::Violation;
 use story::{Act, End, Event, Fault, Stage, Story, any_action, any_story};
@@ -161,7 +161,7 @@ fn play(any: &impl Strategy<Value = Story>, cases: u32) -> Tally {
             .filter(|given| *given > 0)
             .unwrap_or(20_000),
         source_file: Some(file!()),
-        ..Config::default()
+        ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel("tests/proptest-regressions"))
     };
     // The same stories each time, unless more are asked for: those are new ones.
     let mut runner = match std::env::var_os("WORLD_STORIES") {

@@ -1,6 +1,7 @@
 //! Random members and clusters: it ends wherever it is interrupted, and what is foreign is never touched.
 
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
 
 use super::*;
 
@@ -336,7 +337,10 @@ fn is_end(step: &Step) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4096))]
+    #![proptest_config(ProptestConfig {
+        cases: 4096,
+        ..ProptestConfig::with_failure_persistence(FileFailurePersistence::SourceParallel("tests/proptest-regressions"))
+    })]
 
     /// Interrupted after any steps and begun again, it ends, founds once at most, and a second run changes nothing.
     #[test]
