@@ -336,12 +336,12 @@ fn no_place_breaks_more_rules_than_before() {
     );
 }
 
-/// The sentences in a Rust file's comment lines that begin with one of [`BEGINNINGS`], capitalized.
-fn clauses_in_comments(source: &str) -> Vec<String> {
+/// The sentences in a file's comment lines that begin with one of [`BEGINNINGS`], capitalized.
+fn clauses_in_comments(source: &str, mark: &str) -> Vec<String> {
     let mut page = String::new();
     for line in source.lines() {
         // A line of code becomes an empty line, which ends the paragraph.
-        let comment = line.trim_start().strip_prefix("//").unwrap_or_default();
+        let comment = line.trim_start().strip_prefix(mark).unwrap_or_default();
         page.push_str(comment.trim_start_matches(['/', '!']));
         page.push('\n');
     }
@@ -356,14 +356,24 @@ fn clauses_in_comments(source: &str) -> Vec<String> {
     all
 }
 
+/// Servers store these scripts with their comments. If a comment changed, the next apply would rewrite files on every server.
+const STORED_ON_SERVERS: [&str; 3] = [
+    "src/etcd/unit/guard.sh",
+    "src/host/privilege.sh",
+    "src/shared/k3s/translation.sh",
+];
+
 #[test]
 fn no_comment_begins_a_sentence_with_what_or_who() {
-    let mut sources = Vec::new();
-    files(&root().join("src"), ".rs", &mut sources);
     let mut wrong = String::new();
-    for source in sources {
-        for sentence in clauses_in_comments(&std::fs::read_to_string(&source).unwrap()) {
-            let _ = writeln!(wrong, "{}: {sentence}", source.display());
+    for (ending, mark) in [(".rs", "//"), (".sh", "#")] {
+        let mut sources = Vec::new();
+        files(&root().join("src"), ending, &mut sources);
+        sources.retain(|source| !STORED_ON_SERVERS.iter().any(|stored| source.ends_with(stored)));
+        for source in sources {
+            for sentence in clauses_in_comments(&std::fs::read_to_string(&source).unwrap(), mark) {
+                let _ = writeln!(wrong, "{}: {sentence}", source.display());
+            }
         }
     }
     assert!(wrong.is_empty(), "Name the actor or the thing first:\n{wrong}");
@@ -373,7 +383,9 @@ fn no_comment_begins_a_sentence_with_what_or_who() {
 fn clauses_in_comments_are_found() {
     let source =
         "//! What runs\nf(\"Who\");\n  /// It waits. Whoever\n  /// comes joins.\n// `What` says\n// what runs.";
-    assert_eq!(clauses_in_comments(source), ["What runs", "Whoever comes joins."]);
+    assert_eq!(clauses_in_comments(source, "//"), ["What runs", "Whoever comes joins."]);
+    let script = "#!/bin/sh\necho What\n  # It waits. Who\n  # comes joins.";
+    assert_eq!(clauses_in_comments(script, "#"), ["Who comes joins."]);
 }
 
 #[test]
