@@ -1,5 +1,6 @@
 //! Questions and requests to the members of a running cluster, for etcd and for k3s.
 
+pub mod agreement;
 pub mod borrowing;
 pub mod complaints;
 pub mod down;

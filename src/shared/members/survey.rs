@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
+use super::agreement::{Answer, agreed, has_voice};
 use super::etcd_client::EtcdClient;
 use crate::etcd::api::{Api, Member, Status};
 use crate::etcd::lock::Servers;
@@ -116,9 +117,9 @@ pub async fn survey_as(
     let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
     answers.retain(|(_, _, status)| status.has_leader());
     etcd_client.know(answers.iter().map(|(name, _, status)| (status.member_id, name)));
-    // A member's own list may be old; one that a quorum confirms is not. Learners can't confirm.
+    // A member's own list may be old; one that a quorum confirms is not.
     let mut voters: Vec<_> = { answers.iter() }
-        .filter(|(_, _, status)| !status.is_learner)
+        .filter(|(_, _, status)| has_voice(status))
         .cloned()
         .collect();
     // The newest leader is named by those that have heard of it.
@@ -200,22 +201,17 @@ async fn confirmed_list(
             };
             let members = api.members(QUESTION).await.ok()?;
             let copy = copied(name, status.member_id, &etcd_client.names_of(&members)).is_some();
-            Some((copy, at, Answer { leader, members }))
+            Some((at, Answer { leader, members, copy }))
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
-        let (mut answers, mut counted) = (BTreeMap::new(), voters.len());
+        let mut answers: BTreeMap<usize, Answer> = BTreeMap::new();
         while let Some(answer) = asked.next().await {
-            match answer {
-                // It has another member's data, and so no voice.
-                Some((true, ..)) => counted -= 1,
-                Some((false, at, answer)) => drop(answers.insert(at, answer)),
-                None => {}
-            }
-            if let Some(at) = agreed(&answers, counted) {
+            answers.extend(answer);
+            if let Some(at) = agreed(&answers, voters.len()) {
                 return answers.remove(&at).map(|answer| (at, answer.members));
             }
         }
-        if answers.is_empty() {
+        if answers.values().all(|answer| answer.copy) {
             return None;
         }
     }
@@ -228,73 +224,9 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// How often all are asked if no list has a majority.
 const TRIES: usize = 3;
 
-#[derive(Debug)]
-struct Answer {
-    leader: u64,
-    members: Vec<Member>,
-}
-
-impl Answer {
-    /// Whether both have the same leader and list. The list has no order.
-    fn agrees(&self, other: &Self) -> bool {
-        let sorted = |answer: &Self| {
-            let mut members = answer.members.clone();
-            for one in &mut members {
-                one.peer_urls.sort_unstable();
-                one.client_urls.sort_unstable();
-            }
-            members.sort_unstable_by_key(|one| one.id);
-            members
-        };
-        self.leader == other.leader && sorted(self) == sorted(other)
-    }
-}
-
-/// The first voter with whom more than half of those that were `asked` agree.
-fn agreed(answers: &BTreeMap<usize, Answer>, asked: usize) -> Option<usize> {
-    let agree = |answer: &Answer| answers.values().filter(|other| answer.agrees(other)).count();
-    { answers.iter() }
-        .find(|(_, answer)| agree(answer) * 2 > asked)
-        .map(|(at, _)| *at)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn answer(leader: u64, ids: &[u64]) -> Answer {
-        let member = |id: &u64| Member {
-            id: *id,
-            name: String::new(),
-            peer_urls: Vec::new(),
-            client_urls: Vec::new(),
-            is_learner: false,
-        };
-        Answer {
-            leader,
-            members: ids.iter().map(member).collect(),
-        }
-    }
-
-    #[test]
-    fn one_member_does_not_speak_for_the_others() {
-        let (honest, alone) = (|| answer(2, &[1, 2, 3]), || answer(2, &[2]));
-        let said = |all: Vec<Answer>| -> BTreeMap<usize, Answer> { all.into_iter().enumerate().collect() };
-        assert_eq!(agreed(&said(vec![honest()]), 3), None, "one of three");
-        assert_eq!(agreed(&said(vec![honest(), honest()]), 3), Some(0));
-        for lie in [alone(), answer(2, &[1, 2, 9]), answer(1, &[1, 2, 3])] {
-            assert_eq!(agreed(&said(vec![lie, honest(), honest()]), 3), Some(1));
-        }
-        let mut elsewhere = honest();
-        elsewhere.members[0].peer_urls = vec!["https://x:2380".to_owned()];
-        assert_eq!(agreed(&said(vec![elsewhere, honest(), honest()]), 3), Some(1));
-        assert_eq!(agreed(&said(vec![alone()]), 1), Some(0), "a cluster of one");
-        let mut unstarted = honest();
-        unstarted.members[2].client_urls = vec!["https://x:2379".to_owned()];
-        assert_eq!(agreed(&said(vec![unstarted, honest(), honest()]), 3), Some(1));
-        assert_eq!(agreed(&said(vec![honest(), alone()]), 2), None, "no two agree");
-        assert_eq!(agreed(&BTreeMap::new(), 0), None);
-    }
 
     #[test]
     fn a_peer_url_names_its_server() {
