@@ -14,9 +14,11 @@ use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled;
 use crate::host::{ClockOffset, Output, Script, ServiceState, hosts_file};
+use crate::membership::damage::copied;
 use crate::membership::health::Fsyncs;
 use crate::membership::sockets::{Socket, is_big_endian};
-use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError, Lent};
+use crate::shared::members::agreement::{Answer, agreed, has_voice};
+use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError, Lent, names_of};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::dialling::{self, Target};
@@ -55,6 +57,29 @@ pub(super) struct Look {
     pub fsyncs: Option<Fsyncs>,
     /// The results of connecting from the server to each peer just now.
     pub dialled: BTreeMap<String, Dialled>,
+}
+
+impl Look {
+    /// Whether a quorum confirms its reads, and its list lacks this member, as after `--force-new-cluster`.
+    pub(super) fn has_quorum_without(&self, id: u64) -> bool {
+        let members = self.members.as_ref().filter(|_| self.confirmed);
+        members.is_some_and(|members| members.iter().all(|member| member.id != id))
+    }
+}
+
+/// The look at a voter with whom most voters agree, by the rule of the survey.
+pub(super) fn agreement<'a>(topology: &Topology, looks: &'a BTreeMap<ServerName, Look>) -> Option<&'a Look> {
+    let voters: Vec<(&ServerName, &Look)> = { looks.iter() }
+        .filter(|(_, look)| look.status.as_ref().is_some_and(has_voice))
+        .collect();
+    let answers = voters.iter().enumerate().filter_map(|(at, (name, look))| {
+        let status = look.status.as_ref().filter(|_| look.confirmed)?;
+        let (leader, members) = (status.leader, look.members.clone()?);
+        let copy = copied(name.as_str(), status.member_id, &names_of(topology, &members)).is_some();
+        Some((at, Answer { leader, members, copy }))
+    });
+    let answers: BTreeMap<usize, Answer> = answers.collect();
+    agreed(&answers, voters.len()).map(|at| voters[at].1)
 }
 
 /// Facts about a member that come from its server, not from etcd's API.

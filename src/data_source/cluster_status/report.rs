@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::look::{Look, Rejected};
+use super::look::{Look, Rejected, agreement};
 use super::schema::{LINK_STATUS, MEMBER_STATUS, REJECTED, STATUS};
 use super::snapshots::ScheduledLook;
 use super::steady;
@@ -43,8 +43,10 @@ struct Seen<'a> {
     looks: &'a BTreeMap<ServerName, Look>,
     /// The names of the servers by the IDs of their members.
     names: BTreeMap<u64, String>,
-    /// The member list of one whom a quorum confirms; else of anybody.
+    /// The member list that most voters give. If they give none, it is one that a quorum confirms, or else any.
     members: Option<&'a [Member]>,
+    /// The leader that most voters name.
+    leader: Option<u64>,
     now: OffsetDateTime,
 }
 
@@ -63,12 +65,13 @@ pub(super) fn report(
         .map(|(name, look)| (name.to_string(), seen.judged(name, look)))
         .collect();
     let health = judge(&judged, &pairs, &seen.elsewhere());
-    let leader = looks.values().find_map(|look| {
-        let status = look.status.as_ref()?;
-        seen.names
-            .get(&status.leader)
-            .filter(|_| health.has_quorum() == Some(true))
-    });
+    let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader));
+    let leader = seen
+        .leader
+        .into_iter()
+        .chain(followed)
+        .find_map(|id| seen.names.get(&id));
+    let leader = leader.filter(|_| health.has_quorum() == Some(true));
     let cluster_id = looks
         .values()
         .find_map(|look| look.status.as_ref())
@@ -126,7 +129,12 @@ impl<'a> Seen<'a> {
         now: OffsetDateTime,
     ) -> Self {
         let confirmed = looks.values().filter(|look| look.confirmed);
-        let members = confirmed.chain(looks.values()).find_map(|look| look.members.as_deref());
+        let agreed = agreement(topology, looks);
+        let members = agreed
+            .into_iter()
+            .chain(confirmed)
+            .chain(looks.values())
+            .find_map(|look| look.members.as_deref());
         Self {
             topology,
             measured,
@@ -134,6 +142,7 @@ impl<'a> Seen<'a> {
             looks,
             names: names_of(topology, members.unwrap_or_default()),
             members,
+            leader: agreed.and_then(|look| look.status.as_ref()).map(|status| status.leader),
             now,
         }
     }
@@ -193,6 +202,8 @@ impl<'a> Seen<'a> {
         let unhealthy = copied.map(|damage| damage.to_string());
         let unhealthy = unhealthy.or_else(|| look.status_error.clone()).or_else(no_quorum);
         let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it knows no leader".to_owned()));
+        let apart = id.is_some() && self.leader.is_some_and(|leader| look.has_quorum_without(leader));
+        let unhealthy = unhealthy.or_else(|| apart.then(|| "it has a quorum of its own".to_owned()));
         let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
             let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;
             Some((

@@ -1,4 +1,4 @@
-//! A member's malformed answer makes only that member's values unknown.
+//! A member's malformed or deviating answer changes only that member's values.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::look::{self, Look};
 use super::{report, schema};
+use crate::etcd::api::{Member, Status};
 use crate::etcd::metrics::Metrics;
 use crate::host::Output;
 use crate::membership::health::Fsyncs;
@@ -15,6 +16,10 @@ use crate::plugin::value::Value;
 use crate::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 
 fn topology() -> Topology {
+    topology_of(&[("a1", "10.0.0.11"), ("b1", "10.0.0.21")])
+}
+
+fn topology_of(servers: &[(&str, &str)]) -> Topology {
     let server = |name: &str, address: &str| Server {
         name: ServerName::parse(name).unwrap(),
         network: NetworkName::parse("net").unwrap(),
@@ -28,8 +33,8 @@ fn topology() -> Topology {
     };
     let cluster = ClusterName::parse("main").unwrap();
     let domain = Domain::of_cluster(&cluster);
-    let servers = vec![server("a1", "10.0.0.11"), server("b1", "10.0.0.21")];
-    Topology::new(cluster, domain, Scheme::Https, servers).unwrap()
+    let servers = servers.iter().map(|&(name, address)| server(name, address));
+    Topology::new(cluster, domain, Scheme::Https, servers.collect::<Vec<_>>()).unwrap()
 }
 
 /// A look at a server that measures these numbers, and whose kernel and clock say these.
@@ -104,6 +109,63 @@ fn what_could_not_be_asked_is_null_and_not_unhealthy() {
     );
     assert!(!state.get("problems").as_list().unwrap().is_empty());
     assert!(!state.get("problem_codes").as_list().unwrap().is_empty());
+}
+
+/// The status of three members with the IDs 1 to 3. Each names a leader, and has so many of them in its list.
+fn of_three(answers: [(u64, usize); 3]) -> Value {
+    let servers = [("a1", "10.0.0.11"), ("b1", "10.0.0.21"), ("c1", "10.0.0.31")];
+    let topology = topology_of(&servers);
+    let member = |(id, (name, _)): (u64, (&str, &str))| Member {
+        id,
+        name: name.to_owned(),
+        peer_urls: vec![format!("https://{name}.main.etcd.internal:2380")],
+        client_urls: Vec::new(),
+        is_learner: false,
+    };
+    let members: Vec<Member> = (1..).zip(servers).map(member).collect();
+    let looks = members.iter().zip(answers).map(|(own, (leader, listed))| {
+        let status = Status {
+            member_id: own.id,
+            cluster_id: 7,
+            leader,
+            raft_term: 2,
+            raft_index: 9,
+            raft_applied_index: 9,
+            version: "3.6.0".to_owned(),
+            db_size: None,
+            db_size_in_use: None,
+            is_learner: false,
+            errors: Vec::new(),
+        };
+        let look = Look {
+            status: Some(status),
+            confirmed: leader != 0,
+            members: Some(members[..listed].to_vec()),
+            ..seen("25", "1700000000.000000000")
+        };
+        (ServerName::parse(&own.name).unwrap(), look)
+    });
+    let looks: BTreeMap<ServerName, Look> = looks.collect();
+    report::report(Value::object([]), &topology, &looks, &BTreeMap::new())
+}
+
+#[test]
+fn the_first_member_does_not_speak_for_the_others() {
+    let state = of_three([(1, 1), (2, 3), (2, 3)]);
+    assert_eq!(state.get("voters"), &Value::from(3_i64));
+    assert_eq!(state.get("healthy_voters"), &Value::from(2_i64));
+    assert_eq!(state.get("leader").as_str(), Some("b1"));
+    let error = state.at(&["members", "a1", "error"]).as_str();
+    assert_eq!(error, Some("it has a quorum of its own"));
+}
+
+#[test]
+fn without_a_quorum_each_member_has_its_own_error() {
+    let state = of_three([(0, 2); 3]);
+    assert_eq!(state.get("voters"), &Value::from(2_i64), "by a member's own list");
+    assert_eq!(state.get("has_quorum").as_bool(), Some(false));
+    let error = state.at(&["members", "b1", "error"]).as_str();
+    assert_eq!(error, Some("it knows no leader"));
 }
 
 proptest! {
