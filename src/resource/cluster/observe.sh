@@ -4,7 +4,7 @@ etc=/etc/etcd/$cluster
 locate_data "$cluster"
 await_start "etcd-$cluster.service" "$etc" "$data"
 tell_first_line token "$etc/token"
-if [ -f "$etc/founding-permit" ]; then tell permit "$(sed -n 2p "$etc/founding-permit")"; fi
+tell_permit "$etc"
 if [ -f "$etc/founded" ] && [ -f "$etc/token" ] && [ "$(cat "$etc/founded")" = "$(cat "$etc/token")" ]; then tell founded yes; fi
 if [ -f "$etc/founding.yaml" ]; then
   tell founding "$(config_value initial-cluster "$etc/founding.yaml")"

@@ -63,6 +63,7 @@ pub async fn observe_and_borrow(
         .line(ports::SCRIPT)
         .line(HAS_LOG)
         .line(include_str!("../../shared/scripts/await_start.sh"))
+        .line(include_str!("../../shared/scripts/permit.sh"))
         .line(CONFIG_VALUE)
         .line(include_str!("observe.sh"))
         .line(hosts_file::TELL)
@@ -115,9 +116,10 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
     let holding = Holding {
         token: output.value("token").map(str::to_owned),
         // Earlier versions of the provider did not write down for which peer URLs it is.
-        permit: output
-            .value("permit")
-            .is_some_and(|peers| peers.is_empty() || peers == topology.name_form()),
+        permit: output.value("permit").is_some()
+            && output
+                .value("permit-peers")
+                .is_none_or(|peers| peers == topology.name_form()),
         data: output.value("data").map(str::to_owned),
         founders: output.value("founding").map(names_in),
         founded: output.value("founded").is_some(),

@@ -118,6 +118,7 @@ pub(super) async fn look(host: &Host, server: &K3sServerModel, wanted: &str) -> 
         .line(program::SCRIPT)
         .line(include_str!("../../shared/k3s/program.sh"))
         .line(wal::HAS_LOG)
+        .line(wal::TELL_HEAD)
         .line(TRUST)
         .line(PROBES)
         .line(include_str!("look.sh"));

@@ -1,4 +1,4 @@
-# Observes k3s on the server. Needs shared/k3s/program.sh, shared/k3s/probes.sh, place.sh, wal/has_log.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
+# Observes k3s on the server. Needs shared/k3s/program.sh, shared/k3s/probes.sh, place.sh, wal/has_log.sh, wal/tell_head.sh. Given: cluster, wanted (the program that is to be there), head (how much of a log says whose it is).
 etc=/etc/etcd-k3s/$cluster
 tell_options
 tell_unit unit k3s.service
@@ -15,8 +15,7 @@ if [ ! -f "$etc/external" ]; then
   tell_file certificate-peer "$server/tls/etcd/peer-server-client.crt"
   tell_file certificate-server "$server/tls/etcd/server-client.crt"
   tell_file certificate-client "$server/tls/etcd/client.crt"
-  log=$(log_of "$server/db/etcd")
-  if [ -n "$log" ]; then tell log-head "$(head -c "$head" "$log" | od -An -v -tx1 | tr -d ' \n')"; fi
+  tell_log_head "$server/db/etcd"
 fi
 if has_unit k3s.service; then service_values ActiveState,NRestarts k3s.service | tell_pairs ''; fi
 wanted=$(place_of "$wanted")

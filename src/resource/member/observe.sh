@@ -6,12 +6,7 @@ etc=/etc/etcd/$cluster
 await_start "$unit" "$etc" "$data"
 tell_first_line token "$etc/token"
 tell_first_line object "$etc/object"
-peers=
-# The guard may remove the permit at any moment.
-if [ -f "$etc/founding-permit" ] && { read -r line && read -r peers || true; } 2>/dev/null <"$etc/founding-permit"; then
-  tell permit "$line"
-  if [ -n "$peers" ]; then tell permit-peers "$peers"; fi
-fi
+tell_permit "$etc"
 if [ -f "$etc/restore" ]; then tell_pairs restore. <"$etc/restore"; fi
 if [ -f "$data/member/restored" ]; then tell restored "$(as_user "$user" 20 head -c 200 "$data/member/restored")"; fi
 if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi
@@ -58,7 +53,7 @@ if [ "$main" = 0 ] && [ $content = member ] && [ ! -f "$etc/restart-pending" ]; 
 fi
 # The start of the log names the member that this data belongs to.
 if [ "$main" = 0 ] && [ $content = member ]; then
-  tell log-head "$(as_user "$user" 20 head -c "$head" "$(log_of "$data")" 2>/dev/null | od -An -v -tx1 | tr -d ' \n')"
+  tell_log_head "$data" as_user "$user" 20
 fi
 report_ports "$ports" "$main"
 # The sha256sum of uutils 0.0.30 ends at the first missing file.
