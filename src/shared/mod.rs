@@ -10,6 +10,7 @@ pub mod linking;
 pub mod members;
 pub mod model;
 pub mod ownership;
+pub(crate) mod refusals;
 pub mod schema;
 pub mod servers;
 pub mod snapshot;

@@ -36,7 +36,8 @@ pub struct Peer {
 }
 
 /// Why the configuration's token is not the cluster's.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "k3s-token-")]
 pub enum Mismatch {
     /// The cluster has a newer one.
     #[error(

@@ -1,18 +1,22 @@
 //! Which version of k3s may follow another one. The rules are those of Kubernetes and of etcd (<https://docs.k3s.io/upgrades>).
 
 /// Why one can't follow the other.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "k3s-version-")]
 pub enum Misstep {
     /// An earlier minor version.
     #[error("k3s does not go back to an earlier minor version: it could not read what the newer one wrote")]
+    #[strum(serialize = "downgrade")]
     Back,
     /// <https://github.com/k3s-io/k3s/issues/13485>, <https://etcd.io/blog/2025/zombie_members_upgrade/>.
     #[error(
         "k3s v1.34 has etcd 3.6, and removed members come back unless etcd 3.5.26 ran before. Install v1.33.8 or a later v1.33 on all servers first"
     )]
+    #[strum(serialize = "source-too-old")]
     OldEtcd,
     /// Minor versions would be left out.
     #[error("k3s takes one minor version at a time. Install {next} on all servers first")]
+    #[strum(serialize = "skips-minor")]
     TooFar { next: String },
 }
 

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use super::clearing::Before;
 use super::establishing::Establishing;
 use super::preflight;
+use super::refusals::Refusal;
 use super::restoring::{Restoring, unusable};
 use super::warnings::Warning;
 use crate::etcd::layout::Layout;
@@ -21,7 +22,6 @@ use crate::reconcile::establish::{Established, Obstacle};
 use crate::shared::members::kind::Kind;
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::previous::{how_to_keep, set_aside};
-use crate::shared::ownership::refounding::TAINTED;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::server::SERVER;
 use crate::shared::servers::{mounted, whereabouts};
@@ -221,21 +221,9 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let mounted = mounted::refusal(name, &cleared.mounted, "Nothing was changed there.");
     if cleared.runs {
-        let detail = format!(
-            "Its member runs, and holds data of a cluster that was founded. It was left as it is. If its etcd_member is in the state, keep server \
-             {name} in `servers`. Remove the member in an apply of its own, and then the server. With `create_before_destroy` Terraform deletes \
-             members last. If no state has the member, keep server {name} in `servers` and add its etcd_member: `terraform apply` takes it \
-             over.{TAINTED}",
-        );
-        diagnostics
-            .push(Diagnostic::error(format!("The cluster is still in use on server {name}"), detail).at(at(name)));
+        diagnostics.push(Refusal::ServerStillInUse { name }.into());
     } else if let Some(directory) = &cleared.holds {
-        let detail = format!(
-            "{directory} there holds the data of a member that did not leave this cluster. It is the last one that ran, or one that no state has. \
-             Bring server {name} back into `servers` with a member on it, and apply. Remove it after others have joined. If the data is not needed, \
-             move it away.{TAINTED}"
-        );
-        diagnostics.push(Diagnostic::error(format!("The cluster has data on server {name}"), detail).at(at(name)));
+        diagnostics.push(Refusal::ServerStillHoldsData { name, directory }.into());
     } else if let Some(detail) = mounted {
         diagnostics.push(Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(at(name)));
     }

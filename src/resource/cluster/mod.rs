@@ -13,6 +13,7 @@ mod observation;
 pub mod plan;
 pub mod preflight;
 mod recovering;
+pub(crate) mod refusals;
 pub mod renaming;
 mod restoring;
 mod revoked;

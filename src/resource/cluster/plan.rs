@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
+use super::refusals::Refusal;
 use super::warnings::Warning;
 use super::{authorities, failure_domains, measured, recovering};
 use crate::plugin::declare::object;
@@ -123,10 +124,12 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
     // If in doubt, treat the cluster as founded.
     if founded != Some(false) {
         diagnostics.append(refuse_refounding(prior, planned));
+        // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
         if let (Some(before), Some(after)) = (&before, &after)
             && !before.iter().any(|name| after.contains(name))
         {
-            diagnostics.push(nobody_stays(before, renames(prior, planned)));
+            let renames = renames(prior, planned);
+            diagnostics.push(Refusal::ClusterAllServersChanged { before, renames }.into());
         }
     }
     if founded != Some(true) && before != after {
@@ -159,22 +162,6 @@ pub fn note_founded(prior: &Value, planned: &mut Value, founded: Option<bool>) {
     }
 }
 
-/// Terraform destroys before it creates: the last of the old members would be gone before the first of the new ones comes.
-fn nobody_stays(before: &[String], renames: bool) -> Diagnostic {
-    let way = if renames {
-        "Machines that stay get new names here: rename one server in each apply, while others keep theirs. If the cluster has one server \
-         alone, add another one first."
-    } else {
-        "Add the new servers in one apply, and remove the old ones in the next."
-    };
-    let detail = format!(
-        "None of its servers would stay: {} would go. No member would be left to pass the data to the new ones, and the cluster would end. Nothing \
-         was changed. {way}",
-        before.join(", ")
-    );
-    Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
-}
-
 /// Refuses to change the cluster's identity. That would found a new cluster on servers with the old one's data.
 pub(super) fn refuse_refounding(prior: &Value, planned: &Value) -> Diagnostics {
     let tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
@@ -191,15 +178,8 @@ pub(super) fn refuse_refounding(prior: &Value, planned: &Value) -> Diagnostics {
         attributes.push(CLUSTER.tls().enabled().any());
     }
     let refuse = |path: Field| {
-        let detail = format!(
-            "Its members run and hold data. With another {path} it would be another cluster, and empty. Nothing was changed. Write {path} as it \
-             was{before}. For another cluster next to it, add another etcd_cluster, with its own name, servers and ports.",
-            before = prior
-                .get(path)
-                .as_str()
-                .map_or_else(String::new, |before| format!(" ({before:?})")),
-        );
-        Diagnostic::error("A running cluster can't become another one", detail).at(path)
+        let before = prior.get(path).as_str();
+        Diagnostic::from(Refusal::ClusterIdentityChanged { path, before })
     };
     attributes.into_iter().map(refuse).collect()
 }

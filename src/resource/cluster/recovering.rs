@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use async_trait::async_trait;
 use sha2::{Digest as _, Sha256};
 
+use super::refusals::Refusal;
 use super::servers::observe;
 use super::survivor::{self, QUESTION, Recovering};
 use super::warnings::Warning;
@@ -16,7 +17,6 @@ use crate::etcd::put_away::{self, Further};
 use crate::host::{Host, PRIVILEGE, RunError, Script};
 use crate::membership::recovery::{Holding, RecoveryRefusal, Seen, Wanted, acknowledgement};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 use crate::reconcile::clear::Failure;
@@ -52,36 +52,17 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     }
     let model = model_of(config)?;
     let cluster = config.known(CLUSTER.name())?;
-    let wrong = |attribute: Field, text: String| {
-        Some(Diagnostic::error("This can't be recovered", text).at(at().join(attribute)))
-    };
-    let servers = config.known(CLUSTER.servers());
-    if let Some(servers) = servers {
-        if !servers.contains_key(&model.survivor) {
-            let text = format!(
-                "{:?} has to be one of `servers`: the cluster continues with its data.",
-                model.survivor
-            );
-            return wrong(RECOVERY.survivor().any(), text);
+    let survivor = model.survivor.as_str();
+    if let Some(servers) = config.known(CLUSTER.servers()) {
+        if !servers.contains_key(survivor) {
+            return Some(Refusal::RecoverySurvivorMissing { survivor }.into());
         }
         if let Some(name) = model.lost.iter().find(|name| servers.contains_key(*name)) {
-            let text = format!(
-                "{name:?} is gone for good, by this, and it is in `servers` too. If the cluster is still to be recovered, take it out of `servers`, with its \
-                 `etcd_server` and `etcd_member`. If the cluster has been recovered, take `recovery` out of the configuration."
-            );
-            return wrong(RECOVERY.lost().any(), text);
+            return Some(Refusal::RecoveryLostServerStays { name }.into());
         }
     }
-    let phrase = acknowledgement(cluster, &model.survivor, &model.lost);
-    if model.accept_data_loss != phrase {
-        let text = format!(
-            "This makes a new cluster of what {} has. Data that never reached it is lost for good. No server of the old cluster can come back. If \
-             that is what you want, write: accept_data_loss = {phrase:?}",
-            model.survivor
-        );
-        return wrong(RECOVERY.accept_data_loss().any(), text);
-    }
-    None
+    let phrase = &acknowledgement(cluster, &model.survivor, &model.lost);
+    (model.accept_data_loss != *phrase).then(|| Refusal::RecoveryLossNotAccepted { survivor, phrase }.into())
 }
 
 pub(super) struct Planned {
@@ -143,15 +124,10 @@ fn next_token(before: &str, model: &RecoveryModel) -> String {
 pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Option<Planned>, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     if prior.is_null() && !planned.get(CLUSTER.recovery()).is_null() {
-        let text = "The plan creates this cluster, so there is nothing to recover. Take `recovery` out. To found a cluster from a snapshot, use \
-            `restore`.";
-        diagnostics.push(Diagnostic::error("There is nothing to recover", text).at(at()));
+        diagnostics.push(Refusal::RecoveryNoCluster.into());
     }
     let Some(recovery) = of(prior, planned) else {
         return (None, diagnostics);
-    };
-    let mut refuse = |attribute: Field, text: String| {
-        diagnostics.push(Diagnostic::error("This can't be recovered", text).at(at().join(attribute)));
     };
     let names = |block: &Value| {
         block
@@ -159,35 +135,25 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
             .map(|servers| servers.keys().cloned().collect::<BTreeSet<String>>())
     };
     if !prior.get(CLUSTER.adopted_from()).is_null() {
-        let text =
-            "The cluster was made by other means, and its members have other identities than this provider gives.";
-        refuse(RECOVERY.survivor().any(), text.to_owned());
+        diagnostics.push(Refusal::RecoveryAdoptedCluster.into());
     }
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
         let wanted = &recovery.wanted;
         if !before.contains(&wanted.survivor) {
-            refuse(
-                RECOVERY.survivor().any(),
-                format!("{:?} was not a server of the cluster.", wanted.survivor),
-            );
+            let (name, at) = (wanted.survivor.as_str(), CLUSTER.recovery().survivor().to_path());
+            diagnostics.push(Refusal::RecoveryUnknownServer { name, at }.into());
         }
         if let Some(name) = wanted.lost.difference(&before).next() {
-            refuse(
-                RECOVERY.lost().any(),
-                format!("{name:?} was not a server of the cluster."),
-            );
+            let at = CLUSTER.recovery().lost().to_path();
+            diagnostics.push(Refusal::RecoveryUnknownServer { name, at }.into());
         }
         if let Some(name) = before.difference(&after).find(|name| !wanted.lost.contains(*name)) {
-            let text = format!(
-                "{name:?} is to leave `servers` too, and is not named here. If it is gone for good, name it. If not, remove it in a later apply."
-            );
-            refuse(RECOVERY.lost().any(), text);
+            diagnostics.push(Refusal::RecoveryLeavingServerUnnamed { name }.into());
         }
     }
     let own = config.known(CLUSTER.token());
     if own.is_some_and(|token| token == recovery.wanted.before) {
-        let text = "The recovered cluster is a new one, so that no member of the old one can come back into it. Set another token.";
-        diagnostics.push(Diagnostic::error("The token has to be another one", text).at(CLUSTER.token()));
+        diagnostics.push(Refusal::RecoverySameToken.into());
     } else {
         planned.set(CLUSTER.token(), recovery.wanted.after.as_str());
     }
@@ -459,6 +425,7 @@ mod tests {
         prior.set("recovery", Value::Null);
         let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);
         let (_, diagnostics) = refine(&prior, &mut planned, &Value::Null);
-        assert!(diagnostics.iter().any(|one| one.detail.contains("\"e\" is to leave")));
+        let refusal = diagnostics.iter().find(|one| one.detail.contains("\"e\" is to leave"));
+        assert_eq!(refusal.unwrap().code, Some("recovery-leaving-server-unnamed"));
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::refusals::Refusal;
 use super::warnings::Warning;
 use crate::etcd::restoring::{Order, snapshot_folder};
 use crate::etcd::snapshot::Facts;
@@ -12,6 +13,7 @@ use crate::host::{Host, Script, Upload};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
+use crate::reconcile::establish::Obstacle;
 use crate::shared::model::cluster::{ClusterModel, RestoreModel};
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::schema::cluster::{CLUSTER, RESTORED};
@@ -62,20 +64,16 @@ fn changed(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
         return (!after.is_null()).then(|| Warning::NothingRestored.into());
     }
-    let text = "Its servers know what to found it from, and may have begun. Put `restore` back as it was and apply. Nothing was changed.";
-    Some(
-        Diagnostic::error(
-            "A cluster that is being founded can't be founded from something else",
-            text,
-        )
-        .at(CLUSTER.restore()),
-    )
+    Some(Refusal::ClusterRestoreChanged.into())
 }
 
 /// Says why a snapshot can't be used.
 pub(super) fn unusable(why: &str) -> Diagnostic {
     let text = format!("{why}. Nothing was changed on any server.");
-    Diagnostic::error("This snapshot can't be restored", text).at(CLUSTER.restore().snapshot_file())
+    let code: &'static str = Obstacle::Snapshot(why.to_owned()).into();
+    Diagnostic::error("This snapshot can't be restored", text)
+        .at(CLUSTER.restore().snapshot_file())
+        .coded(Some(code))
 }
 
 /// A snapshot that a cluster is founded from.

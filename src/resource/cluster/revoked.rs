@@ -1,5 +1,6 @@
 //! Certificates that no member accepts any more.
 
+use super::refusals::Refusal;
 use super::rotation;
 use crate::etcd::certificates::{Serial, parse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -50,17 +51,13 @@ pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) ->
                 .and_then(|pem| parse(pem).ok())
                 .map(|info| info.serial);
             if let Some(serial) = serial.filter(|serial| revoked.contains(serial)) {
-                let detail = format!(
-                    "Server {server} belongs to the cluster, and its member uses the certificate {serial} (/etc/etcd/{cluster}/pki/{file}.crt). \
-                     Without it the other members would cut it off. If the server is lost, take it out of the configuration first. If only the key \
-                     is known to others, delete that file on the server, and apply without this entry. The apply issues another certificate. Then \
-                     add the entry again, and apply. Nothing was changed.",
-                    cluster = cluster.name,
-                );
-                diagnostics.push(
-                    Diagnostic::error("A certificate that is in use can't be revoked", detail)
-                        .at(CLUSTER.tls().revoked()),
-                );
+                let refusal = Refusal::CertificateInUse {
+                    cluster: &cluster.name,
+                    server,
+                    file,
+                    serial,
+                };
+                diagnostics.push(refusal.into());
             }
         }
     }

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::refusals::Refusal;
 use super::warnings::Warning;
 use super::{Decoded, FOUNDED, K3sClusterResource, decoded};
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{MOUNTS, Script, ServiceState, by_hand};
+use crate::host::{MOUNTS, Script, ServiceState};
 use crate::membership::k3s::Data;
 use crate::membership::vacating::VacatingRefusal;
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
@@ -23,7 +24,6 @@ use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::renamed;
-use crate::shared::ownership::refounding::TAINTED;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, on_each, stamp};
@@ -182,14 +182,7 @@ impl K3sClusterResource {
             .into_iter()
             .filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| !ServiceState::of(seen, "").is_stopped()));
         let running: Vec<String> = running.map(|(name, _)| name).collect();
-        let detail = format!(
-            "{service} runs on {}. Without the translation it would lose its peers. Nothing was changed. Run `{}` there, \
-             and repeat the command.",
-            running.join(", "),
-            by_hand::disable(service)
-        );
-        (!running.is_empty())
-            .then(|| Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service()))
+        (!running.is_empty()).then(|| Refusal::ServiceRunning { service, running }.into())
     }
 }
 
@@ -265,26 +258,13 @@ pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Dia
 fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
     let mut all = Vec::new();
     if cleared.runs {
-        let detail = format!(
-            "k3s runs there, and would not reach the others any more. It was left as it is. If its etcd_k3s_server is in the state, \
-             take it out in an apply of its own, and then the server. With `create_before_destroy` Terraform deletes k3s last. If no \
-             state knows it, leave the server in `servers` and add its etcd_k3s_server: `terraform apply` takes it over.{TAINTED}"
-        );
-        all.push(error(
-            name,
-            format!("The cluster is still in use on server {name}"),
-            detail,
-        ));
+        all.push(Refusal::ServerStillInUse { name }.into());
     }
     if let Some(detail) = mounted::refusal(name, &cleared.mounted, "k3s is stopped there.") {
         all.push(error(name, format!("Server {name} could not be cleared"), detail));
     }
     if cleared.holds.is_some() {
-        let detail = format!(
-            "It did not leave the cluster, and may be the last that has its data. Bring its etcd_k3s_server back, apply, and take it \
-             out when others have joined. If the data is not needed, move /var/lib/rancher/k3s away there.{TAINTED}"
-        );
-        all.push(error(name, format!("The cluster has data on server {name}"), detail));
+        all.push(Refusal::ServerStillHoldsData { name }.into());
     }
     if let Some(path) = &cleared.data_left_at {
         all.push(Warning::DataKept { name, path }.into());

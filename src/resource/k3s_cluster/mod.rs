@@ -10,6 +10,7 @@ mod import;
 mod links;
 mod prepare;
 mod refresh;
+pub(crate) mod refusals;
 mod rules;
 mod schema;
 pub(crate) mod warnings;
@@ -51,6 +52,7 @@ use crate::topology::{FailureDomainWarning, ServerName, Topology, Translation};
 use clearing::{Before, Clearing};
 use establishing::Establishing;
 use founded::is_at_stake;
+use refusals::Refusal;
 use warnings::Warning;
 
 const CREATE: Duration = Duration::from_secs(60);
@@ -315,10 +317,7 @@ impl Resource for K3sClusterResource {
             }
             requires_replace.push(name.to_path());
             if founded && after.is_wholly_known() {
-                let detail = "It would be another cluster, on servers that hold the data of this one. Nothing was changed. Write it as it was. For \
-                              another cluster add another etcd_k3s_cluster, on other servers.";
-                let summary = format!("The {name} of a running k3s cluster can't be changed");
-                diagnostics.push(Diagnostic::error(summary, detail).at(name));
+                diagnostics.push(Refusal::ClusterIdentityChanged { name }.into());
             }
         }
         let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));
@@ -326,13 +325,7 @@ impl Resource for K3sClusterResource {
             (founded && before.is_some() && before != after, after, to_model(&prior))
             && !tokens::is_stored(token, &peers(&self.connections, &cluster).await)
         {
-            diagnostics.push(
-                Diagnostic::error(
-                    "The token of a running cluster can't be changed",
-                    tokens::Mismatch::NotRotated.to_string(),
-                )
-                .at(K3S_CLUSTER.token()),
-            );
+            diagnostics.push(refusals::of_token(&tokens::Mismatch::NotRotated));
         }
         let (before, after) = (blind::servers_of(&prior), blind::servers_of(&planned));
         diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));

@@ -134,6 +134,8 @@ impl BringUpError {
     fn code(&self) -> &'static str {
         let obstacle = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
+            Self::Version { misstep, .. } | Self::Skew { misstep, .. } => return misstep.into(),
+            Self::Token(mismatch) => return mismatch.into(),
             Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
             Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
             Self::Turn {
@@ -157,5 +159,23 @@ impl BringUpError {
         Diagnostic::error(format!("k3s on server {server} is not up"), self.to_string())
             .at(path)
             .coded(Some(self.code()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_version_or_token_has_its_own_code() {
+        let version = BringUpError::Version {
+            server: "a1".to_owned(),
+            from: "v1.33.8".to_owned(),
+            to: "v1.32.9".to_owned(),
+            misstep: Misstep::Back,
+        };
+        assert_eq!(version.diagnostic("a1").code, Some("k3s-version-downgrade"));
+        let token = BringUpError::Token(Mismatch::NotRotated);
+        assert_eq!(token.diagnostic("a1").code, Some("k3s-token-not-rotated"));
     }
 }

@@ -11,6 +11,7 @@ mod leave;
 pub mod model;
 mod object;
 mod plan;
+pub(crate) mod refusals;
 mod shared_options;
 mod state;
 mod steps;
@@ -332,8 +333,7 @@ impl Resource for K3sServerResource {
             version(&planned, K3S_SERVER.version()),
         ) {
             if let Err(misstep) = upgrades(&from, &to, cluster.get(K3S_CLUSTER.datastore()).is_null()) {
-                let summary = format!("k3s {from} can't be followed by {to}");
-                diagnostics.push(Diagnostic::error(summary, misstep.to_string()).at(K3S_SERVER.version()));
+                diagnostics.push(refusals::of_version(&from, &to, &misstep));
             }
             if let (Some(id), Some(warning)) = (
                 request.prior.known(K3S_SERVER.cluster().id()),

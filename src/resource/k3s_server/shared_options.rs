@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Decoded;
 use super::model::shared;
+use super::refusals::Refusal;
 use super::warnings::Warning;
 use crate::membership::k3s::shared::{Difference, Shared};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -56,24 +57,20 @@ fn compare(
     let mut diagnostics = Diagnostics::new();
     let at = |difference: &Difference| place(config, difference.option);
     for one in before.map(|before| own.impossible(before)).into_iter().flatten() {
-        let detail = format!(
-            "On server {server} {one}, with which the cluster was made. Addresses of pods and services, names and tokens follow from it, and no \
-             restart changes those. Write what it was. Another one needs another cluster, on other servers."
-        );
-        diagnostics
-            .push(Diagnostic::error(format!("{} of a k3s cluster can't be changed", one.option), detail).at(at(&one)));
+        let refusal = Refusal::FixedOptionChanged { server, one: &one };
+        diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
     }
     if let Some((other, differences)) = { others.iter() }
         .map(|(other, theirs)| (other, own.differences(theirs)))
         .find(|(_, differences)| !differences.is_empty())
     {
         for one in differences {
-            let detail = format!(
-                "On server {server} {one} as on server {other}. All servers of a k3s cluster must have the same value. k3s refuses a new server that \
-                 differs. Of a server that has joined, it says nothing."
-            );
-            let summary = format!("k3s servers {other} and {server} differ in {}", one.option);
-            diagnostics.push(Diagnostic::error(summary, detail).at(at(&one)));
+            let refusal = Refusal::OptionsDiffer {
+                server,
+                other,
+                one: &one,
+            };
+            diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
         }
     }
     for one in before.map(|before| own.differences(before)).into_iter().flatten() {
@@ -106,6 +103,7 @@ mod tests {
         let said: Vec<&Diagnostic> = said.iter().collect();
         assert_eq!(said.len(), 1, "{said:?}");
         assert_eq!(said[0].path, Some(Path::of("config").key("service-cidr")));
+        assert_eq!(said[0].code, Some("k3s-fixed-option-changed"));
 
         let differs = config("flannel-backend", "host-gw");
         let said = compare("b1", Some(&differs), &of(&differs), None, &others);

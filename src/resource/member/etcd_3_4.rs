@@ -1,7 +1,8 @@
 //! The plan's checks for etcd 3.4, which compares a peer's source address with that peer's certificate.
 
+use super::refusals::Refusal;
 use crate::etcd::version::{Minor, Version};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::schema::member::MEMBER;
 use crate::shared::schema::server::SERVER;
@@ -31,13 +32,7 @@ fn refuse_source(planned: &Value, diagnostics: &mut Diagnostics) {
     if sources.is_empty() || !tls || version.minor() > Minor::V3_4 {
         return;
     }
-    let detail = format!(
-        "Other servers see {server} connect from {}. Its certificate does not have that address, so etcd 3.4 would reject its connections. Set \
-         egress_addresses = [\"{}\"] of the server {server}, or use etcd 3.5 or later, which accepts them.",
-        sources.join(", "),
-        sources.join("\", \"")
-    );
-    diagnostics.push(Diagnostic::error("A NAT sends this member out by another address", detail).at(MEMBER.version()));
+    diagnostics.push(Refusal::VersionRejectsSourceAddress { server, sources }.into());
 }
 
 /// etcd 3.4 compares the address that a connection comes from with the certificate. By a link that is the own server's, and one that changes is in no
@@ -57,8 +52,6 @@ fn refuse_links(planned: &Value, diagnostics: &mut Diagnostics) {
     if let (Some(Ok(version)), Some((name, why))) = (version, found)
         && version.minor() == Minor::V3_4
     {
-        let detail = format!("The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers.");
-        let summary = "etcd 3.4 does not work with this server";
-        diagnostics.push(Diagnostic::error(summary, detail).at(MEMBER.version()));
+        diagnostics.push(Refusal::VersionUnsupportedServer { name, why }.into());
     }
 }

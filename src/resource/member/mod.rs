@@ -24,6 +24,7 @@ mod observe;
 mod plan;
 mod redial;
 mod refresh;
+pub(crate) mod refusals;
 mod revoked;
 pub(super) mod scheduled;
 mod service_files;

@@ -6,6 +6,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::model::{self, MemberModel};
+use super::refusals::{Refusal, of_version};
 use super::wanted::{configurations, issued};
 use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
@@ -136,9 +137,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         && let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse)
         && version.is_newer_than_known()
     {
-        let text = "This provider can't configure revoked certificates for this version of etcd. Use an older version of etcd, or a newer one of the \
-                    provider.";
-        diagnostics.push(Diagnostic::error("Certificates can't be revoked here", text).at(MEMBER.version()));
+        diagnostics.push(Refusal::VersionRevocationUnknown.into());
     }
     if { measured.iter().chain(&written).chain([&revoked]) }.any(|value| !value.is_wholly_known()) {
         planned.set(MEMBER.configuration(), Value::Unknown);
@@ -302,9 +301,7 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
         && let Err(refusal) = before.change_to(&after)
     {
-        let text = format!("{refusal}. Nothing was changed.");
-        let error = Diagnostic::error("The member can't go to this version", text).at(MEMBER.version());
-        diagnostics.push(error.coded(Some(refusal.into())));
+        diagnostics.push(of_version(&refusal));
     }
     if let (Some(before), Some(after), true) = (
         version(prior, MEMBER.running_version()),
@@ -312,24 +309,13 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
         drift::is_to_be_adopted(prior),
     ) && before.minor() != after.minor()
     {
-        let text = format!(
-            "It runs etcd {before} and is still to be taken over. Take it over with a version of {}, and go to {after} in a later \
-             apply. Nothing was changed.",
-            before.minor()
-        );
-        diagnostics
-            .push(Diagnostic::error("Cannot take over and upgrade in the same apply", text).at(MEMBER.version()));
+        diagnostics.push(Refusal::AdoptionWithUpgrade { before, after }.into());
     }
     diagnostics.append(another_server::refuse("etcd_member", prior, planned));
     if let (Some(before), Some(after)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
         && before != after
     {
-        let detail = format!(
-            "The member has data_dir {before:?}, and {after:?} is wanted. That would replace it. If all members change, it would replace all \
-             at once, and set the cluster's data aside. Nothing was changed. Remove the member and add it again in two applies instead, one \
-             member after the other."
-        );
-        diagnostics.push(Diagnostic::error("A member can't be moved", detail).at(MEMBER.data_dir()));
+        diagnostics.push(Refusal::MemberDataDirChanged { before, after }.into());
     }
 }
 

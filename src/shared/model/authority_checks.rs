@@ -8,6 +8,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
+use crate::shared::refusals::Refusal;
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority, CLUSTER, TLS};
 use crate::shared::warnings::Warning;
 
@@ -71,14 +72,7 @@ fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]
     let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]
         .into_iter()
         .find_map(|(now, own, others)| now.iter().find(|one| is_in(one, others) && !is_in(one, own)));
-    let refused = was_others.map(|one| {
-        let text = format!(
-            "{} is an authority of this cluster already, for the other of the two. Every client could act as a member of the cluster. Give a new \
-             authority.",
-            one.subject
-        );
-        Diagnostic::error("Peers and clients need authorities of their own", text).at(CLUSTER.tls())
-    });
+    let refused = was_others.map(|one| Diagnostic::from(Refusal::AuthoritySwapped { subject: &one.subject }));
     refused.into_iter().collect()
 }
 

@@ -8,6 +8,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::private_state::{Note, PrivateState};
+use crate::shared::refusals::Refusal;
 use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 
@@ -64,13 +65,7 @@ pub fn refuse_twice(
         connections.new_run();
         return Diagnostics::new();
     }
-    let detail = format!(
-        "The state has it at two addresses, probably because of an import. The plan deletes one of them, and that would delete {name} itself. \
-         Nothing was changed. If the old address shall go, write this block. Terraform then forgets that address, and changes no server:\n\n  \
-         removed {{\n    from = {block}.<old>\n    lifecycle {{\n      destroy = false\n    }}\n  }}"
-    );
-    let summary = format!("The plan would delete {name}, which has two addresses");
-    Diagnostic::error(summary, detail).into()
+    Diagnostic::from(Refusal::ResourceAtTwoAddresses { block, name }).into()
 }
 
 /// An object that is being created. Unless it is kept, what was known before counts again.

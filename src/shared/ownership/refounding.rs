@@ -1,4 +1,4 @@
-//! The plan's messages if a new cluster would replace a founded one. The decisions are in [`crate::membership::refounding`].
+//! Refuses a plan in which a new cluster would replace a founded one. The decisions are in [`crate::membership::refounding`].
 
 use super::objects::refuse_twice;
 use super::other_aliases::{Event, opposite};
@@ -8,6 +8,7 @@ use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::model::private_state::PrivateState;
+use crate::shared::refusals::Refusal;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::schema::server::SERVER;
@@ -69,13 +70,8 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
     let mut diagnostics = refuse_twice_cluster(connections, kind, prior, true);
     let cluster = planned(prior);
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
-        let detail = format!(
-            "Its `deletion_protection` is true. Nothing was changed. If the cluster is to go, set `deletion_protection = false` in \
-             {}, run `terraform apply`, and repeat this.",
-            kind.cluster
-        );
-        let summary = format!("The cluster {} is protected from being destroyed", cluster.name);
-        diagnostics.push(Diagnostic::error(summary, detail).at(CLUSTER.deletion_protection()));
+        let (block, name) = (kind.cluster, &cluster.name);
+        diagnostics.push(Refusal::ClusterDeletionProtected { block, name }.into());
     }
     if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
         let new = connections.clusters(kind.cluster, |clusters| {
@@ -127,27 +123,11 @@ fn token(kind: Kind, block: &Value) -> &str {
 }
 
 fn refusal(kind: Kind, old: &Planned, new: &Planned) -> Diagnostic {
-    let Kind { cluster, member, .. } = kind;
-    let renamed = if old.name == new.name {
-        String::new()
-    } else {
-        format!(
-            "The new cluster is called {}, and the old one {}: a cluster keeps its name. Write `name = {:?}` again. ",
-            new.name, old.name, old.name
-        )
-    };
-    let detail = format!(
-        "The plan takes the founded cluster {old} away and makes the cluster {new} in its place. Its members would be stopped, and the new cluster \
-         would be empty. Nothing was changed.\n\n\
-         {renamed}If these are the same resources at other addresses, say so. Write one block for each {cluster}, {member} and etcd_server that the \
-         plan destroys and creates. Use the plan's addresses:\n\n\
-         moved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\n\
-         moved {{\n  from = {member}.<old>\n  to   = {member}.<new>\n}}\n\n\
-         For a module: `from = module.<old>`, `to = module.<new>`. If `-replace` was given, leave it out: it would found an empty cluster. If the \
-         data may be lost, remove the old cluster in one apply. Add the new one in the next apply.",
-        old = old.name,
-        new = new.name,
-    );
-    let summary = format!("The founded cluster {} would be replaced by an empty one", old.name);
-    Diagnostic::error(summary, detail).at(CLUSTER.name())
+    Refusal::ClusterReplacedByEmpty {
+        cluster: kind.cluster,
+        member: kind.member,
+        old: &old.name,
+        new: &new.name,
+    }
+    .into()
 }

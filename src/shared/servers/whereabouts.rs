@@ -8,6 +8,7 @@ use crate::host::Output;
 use crate::host::said;
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
 use crate::plugin::diagnostics::Diagnostic;
+use crate::reconcile::establish::Obstacle;
 use crate::shared::model::server::{ServerModel, place_of};
 use crate::shared::schema::cluster::CLUSTER;
 use crate::topology::Topology;
@@ -95,5 +96,6 @@ pub fn refusal(
         );
     }
     let summary = format!("Servers of cluster {cluster} are at other servers' addresses");
-    Diagnostic::error(summary, text).at(CLUSTER.servers())
+    let code: &'static str = Obstacle::Misplaced(wrong.clone()).into();
+    Diagnostic::error(summary, text).at(CLUSTER.servers()).coded(Some(code))
 }

@@ -1,0 +1,67 @@
+//! The refusals that a member's plan makes. `docs/guides/codes.md` says what each means.
+
+use crate::etcd::version::{Version, VersionRefusal};
+use crate::plugin::diagnostics::Diagnostic;
+use crate::shared::schema::member::MEMBER;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum Refusal<'a> {
+    MemberDataDirChanged { before: &'a str, after: &'a str },
+    AdoptionWithUpgrade { before: Version, after: Version },
+    VersionRevocationUnknown,
+    VersionRejectsSourceAddress { server: &'a str, sources: Vec<&'a str> },
+    VersionUnsupportedServer { name: &'a str, why: &'a str },
+}
+
+impl From<Refusal<'_>> for Diagnostic {
+    fn from(refusal: Refusal<'_>) -> Self {
+        let code: &'static str = (&refusal).into();
+        let error = match refusal {
+            Refusal::MemberDataDirChanged { before, after } => {
+                let detail = format!(
+                    "The member has data_dir {before:?}, and {after:?} is wanted. That would replace it. If all \
+                     members change, it would replace all at once, and set the cluster's data aside. Nothing was \
+                     changed. Remove the member and add it again in two applies instead, one member after the other."
+                );
+                Diagnostic::error("A member can't be moved", detail).at(MEMBER.data_dir())
+            }
+            Refusal::AdoptionWithUpgrade { before, after } => {
+                let detail = format!(
+                    "It runs etcd {before} and is still to be taken over. Take it over with a version of {}, and go \
+                     to {after} in a later apply. Nothing was changed.",
+                    before.minor()
+                );
+                Diagnostic::error("Cannot take over and upgrade in the same apply", detail).at(MEMBER.version())
+            }
+            Refusal::VersionRevocationUnknown => {
+                let detail = "This provider can't configure revoked certificates for this version of etcd. Use an \
+                     older version of etcd, or a newer one of the provider.";
+                Diagnostic::error("Certificates can't be revoked here", detail).at(MEMBER.version())
+            }
+            Refusal::VersionRejectsSourceAddress { server, sources } => {
+                let detail = format!(
+                    "Other servers see {server} connect from {}. Its certificate does not have that address, so etcd \
+                     3.4 would reject its connections. Set egress_addresses = [\"{}\"] of the server {server}, or \
+                     use etcd 3.5 or later, which accepts them.",
+                    sources.join(", "),
+                    sources.join("\", \"")
+                );
+                Diagnostic::error("A NAT sends this member out by another address", detail).at(MEMBER.version())
+            }
+            Refusal::VersionUnsupportedServer { name, why } => {
+                let detail =
+                    format!("The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers.");
+                Diagnostic::error("etcd 3.4 does not work with this server", detail).at(MEMBER.version())
+            }
+        };
+        error.coded(Some(code))
+    }
+}
+
+pub(super) fn of_version(refusal: &VersionRefusal) -> Diagnostic {
+    let detail = format!("{refusal}. Nothing was changed.");
+    Diagnostic::error("The member can't go to this version", detail)
+        .at(MEMBER.version())
+        .coded(Some(refusal.into()))
+}

@@ -1,0 +1,108 @@
+//! The refusals that the plans of several blocks make. `docs/guides/codes.md` says what each means.
+
+use super::schema::cluster::CLUSTER;
+use super::schema::member::MEMBER;
+use crate::plugin::diagnostics::Diagnostic;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum Refusal<'a> {
+    ClusterDeletionProtected {
+        block: &'a str,
+        name: &'a str,
+    },
+    /// `cluster` and `member` are the types of the blocks.
+    ClusterReplacedByEmpty {
+        cluster: &'a str,
+        member: &'a str,
+        old: &'a str,
+        new: &'a str,
+    },
+    ResourceAtTwoAddresses {
+        block: &'a str,
+        name: &'a str,
+    },
+    MemberServerChanged {
+        block: &'a str,
+        before: &'a str,
+        after: &'a str,
+    },
+    AuthoritySwapped {
+        subject: &'a str,
+    },
+}
+
+impl From<Refusal<'_>> for Diagnostic {
+    fn from(refusal: Refusal<'_>) -> Self {
+        let code: &'static str = (&refusal).into();
+        let error = match refusal {
+            Refusal::ClusterDeletionProtected { block, name } => {
+                let detail = format!(
+                    "Its `deletion_protection` is true. Nothing was changed. If the cluster is to go, set \
+                     `deletion_protection = false` in {block}, run `terraform apply`, and repeat this."
+                );
+                let summary = format!("The cluster {name} is protected from being destroyed");
+                Diagnostic::error(summary, detail).at(CLUSTER.deletion_protection())
+            }
+            Refusal::ClusterReplacedByEmpty {
+                cluster,
+                member,
+                old,
+                new,
+            } => {
+                let renamed = if old == new {
+                    String::new()
+                } else {
+                    format!(
+                        "The new cluster is called {new}, and the old one {old}: a cluster keeps its name. Write \
+                         `name = {old:?}` again. "
+                    )
+                };
+                let detail = format!(
+                    "The plan takes the founded cluster {old} away and makes the cluster {new} in its place. Its \
+                     members would be stopped, and the new cluster would be empty. Nothing was changed.\n\n\
+                     {renamed}If these are the same resources at other addresses, say so. Write one block for each \
+                     {cluster}, {member} and etcd_server that the plan destroys and creates. Use the plan's \
+                     addresses:\n\n\
+                     moved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\n\
+                     moved {{\n  from = {member}.<old>\n  to   = {member}.<new>\n}}\n\n\
+                     For a module: `from = module.<old>`, `to = module.<new>`. If `-replace` was given, leave it \
+                     out: it would found an empty cluster. If the data may be lost, remove the old cluster in one \
+                     apply. Add the new one in the next apply."
+                );
+                let summary = format!("The founded cluster {old} would be replaced by an empty one");
+                Diagnostic::error(summary, detail).at(CLUSTER.name())
+            }
+            Refusal::ResourceAtTwoAddresses { block, name } => {
+                let detail = format!(
+                    "The state has it at two addresses, probably because of an import. The plan deletes one of them, \
+                     and that would delete {name} itself. Nothing was changed. If the old address shall go, write \
+                     this block. Terraform then forgets that address, and changes no server:\n\n  \
+                     removed {{\n    from = {block}.<old>\n    lifecycle {{\n      destroy = false\n    }}\n  }}"
+                );
+                Diagnostic::error(format!("The plan would delete {name}, which has two addresses"), detail)
+            }
+            Refusal::MemberServerChanged { block, before, after } => {
+                let detail = format!(
+                    "It runs on server {before}, and the configuration has {after} for it. That would replace it. If \
+                     this happens to all members, it would replace all at once, and set the cluster's data aside. \
+                     Nothing was changed.\n\n\
+                     With `count`, the numbers change if a server is removed before others. Use `for_each` with the \
+                     names of the servers as keys. Then write this for each one that stays:\n\n  \
+                     moved {{\n    from = {block}.<name>[<number>]\n    \
+                     to   = {block}.<name>[\"<server>\"]\n  }}\n\n\
+                     To run it on another server, remove it in one apply, and add the new one in the next."
+                );
+                Diagnostic::error("A member can't move to another server", detail).at(MEMBER.server())
+            }
+            Refusal::AuthoritySwapped { subject } => {
+                let detail = format!(
+                    "{subject} is an authority of this cluster already, for the other of the two. Every client could \
+                     act as a member of the cluster. Give a new authority."
+                );
+                Diagnostic::error("Peers and clients need authorities of their own", detail).at(CLUSTER.tls())
+            }
+        };
+        error.coded(Some(code))
+    }
+}
