@@ -13,12 +13,14 @@
 //! * [`s3`]: objects in a bucket.
 //! * [`reconcile`]: the loops that observe, decide and perform.
 //! * [`shared`]: the code that more than one block uses.
+//! * [`backend`]: performs the steps of those loops on real servers. Knows nothing of Terraform.
 //! * [`resource`], [`data_source`], [`action`], [`ephemeral`], [`list`], [`function`]: one file per block.
 //! * [`provider`]: the provider's schema and the registry of blocks.
 
 pub mod access;
 pub mod action;
 pub mod ambient;
+pub mod backend;
 pub mod data_source;
 pub mod ephemeral;
 pub mod etcd;

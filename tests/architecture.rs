@@ -15,12 +15,61 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("host", &["topology", "ambient", "platform"]),
     ("etcd", &["topology", "access", "ambient", "host"]),
     ("s3", &["host"]),
-    ("shared", BELOW_BLOCKS),
-    ("resource", BELOW_BLOCKS),
+    (
+        "shared",
+        &[
+            "topology",
+            "membership",
+            "reconcile",
+            "access",
+            "ambient",
+            "platform",
+            "host",
+            "etcd",
+            "s3",
+            "plugin",
+        ],
+    ),
+    (
+        "backend",
+        &[
+            "topology",
+            "membership",
+            "reconcile",
+            "ambient",
+            "host",
+            "etcd",
+            "shared",
+        ],
+    ),
+    (
+        "resource",
+        &[
+            "topology",
+            "membership",
+            "reconcile",
+            "access",
+            "ambient",
+            "host",
+            "etcd",
+            "plugin",
+            "shared",
+            "backend",
+        ],
+    ),
     ("function", &["topology", "plugin", "shared"]),
     (
         "data_source",
-        &["topology", "membership", "ambient", "host", "etcd", "plugin", "shared"],
+        &[
+            "topology",
+            "membership",
+            "ambient",
+            "host",
+            "etcd",
+            "plugin",
+            "shared",
+            "backend",
+        ],
     ),
     (
         "action",
@@ -32,13 +81,14 @@ const ROOMS: &[(&str, &[&str])] = &[
             "etcd",
             "plugin",
             "shared",
+            "backend",
         ],
     ),
     (
         "ephemeral",
-        &["topology", "platform", "host", "etcd", "plugin", "shared"],
+        &["topology", "platform", "host", "etcd", "plugin", "shared", "backend"],
     ),
-    ("list", &["topology", "host", "etcd", "plugin", "shared"]),
+    ("list", &["topology", "host", "etcd", "plugin", "shared", "backend"]),
     (
         "provider",
         &[
@@ -52,20 +102,6 @@ const ROOMS: &[(&str, &[&str])] = &[
             "function",
         ],
     ),
-];
-
-const BELOW_BLOCKS: &[&str] = &[
-    "topology",
-    "membership",
-    "reconcile",
-    "access",
-    "ambient",
-    "platform",
-    "host",
-    "etcd",
-    "s3",
-    "plugin",
-    "shared",
 ];
 
 fn sources(path: &Path, found: &mut Vec<PathBuf>) {
@@ -171,6 +207,31 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// A block has schema, validation, plan and messages. It calls a backend for all that runs on a server.
+#[test]
+fn no_block_has_a_script() {
+    let has_script = |code: &str| {
+        ["Script::", ".run_checked(", ".sh\")"]
+            .iter()
+            .any(|mark| code.contains(mark))
+    };
+    let mut files = files_with(has_script);
+    assert!(
+        files.iter().any(|file| file.starts_with("backend/")),
+        "the test sees no script"
+    );
+    let blocks = [
+        "resource/",
+        "data_source/",
+        "action/",
+        "ephemeral/",
+        "list/",
+        "function/",
+    ];
+    files.retain(|file| blocks.iter().any(|room| file.starts_with(room)));
+    assert!(files.is_empty(), "move the script to `backend`: {files:#?}");
 }
 
 #[test]
@@ -475,8 +536,8 @@ fn files_import_each_other_in_no_circle() {
     code.retain(|module, _| !module.iter().any(|part| part == "tests" || part == "world"));
     assert!(circles(&code).is_empty(), "{:#?}", circles(&code));
     code.insert(
-        "resource/member/model".into(),
-        "use super::{metrics, observe::Seen};".into(),
+        "backend/member/model".into(),
+        "use super::{file, observe::Seen};".into(),
     );
     assert!(!circles(&code).is_empty(), "the test sees no circle");
 }

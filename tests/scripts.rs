@@ -81,7 +81,7 @@ fn answers_are_told() {
     only_in(
         "an answer is printed without `tell`",
         // Their output goes into a file of root's, or is a line of another protocol.
-        &["membership/preflight/network/listen.sh", "resource/cluster/catch_up.sh"],
+        &["membership/preflight/network/listen.sh", "backend/cluster/catch_up.sh"],
         |line| printed(line),
     );
 }
@@ -184,7 +184,7 @@ fn settings_are_read_by_one_function() {
 fn one_function_says_whether_a_member_has_data() {
     let allowed = [
         "etcd/wal/has_log.sh",
-        "resource/member/old_entries.sh",
+        "backend/member/old_entries.sh",
         "etcd/foreign.rs",
     ];
     only_in("use has_log", &allowed, |line| {
@@ -247,7 +247,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     let others = [
         "etcd/release/fetch.sh",
         "host/hosts_file/edit.sh",
-        "resource/member/adopt.sh",
+        "backend/member/adopt.sh",
     ];
     only_in("root works in the data directory", &others, |line| {
         let touches = [

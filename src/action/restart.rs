@@ -7,10 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members};
-use crate::etcd::config::CONFIG_VALUE;
+use crate::backend::member::restart;
 use crate::etcd::metrics::active_peers;
-use crate::etcd::wal::HAS_LOG;
-use crate::host::Script;
 use crate::membership::links;
 use crate::membership::member_list::MemberList;
 use crate::plugin::block::{Action, Context, Progress};
@@ -68,16 +66,8 @@ impl Backend for Members<'_> {
             .map_err(|error| failed(invocation, name, &error))?;
         let host = invocation.connections.connect(server, QUESTION * 3, false).await;
         let host = host.map_err(|error| failed(invocation, name, &error))?;
-        let script = Script::new("restarting the member")
-            .timeout(invocation.remaining().min(Duration::from_secs(90)))
-            .set("cluster", &invocation.model.name)
-            .set("token", invocation.model.token())
-            .line(CONFIG_VALUE)
-            .line(include_str!("restart.sh"))
-            .line(HAS_LOG)
-            .line(include_str!("../shared/scripts/start.sh"));
-        let ran = host.run_checked(&script).await;
-        ran.map(drop).map_err(|error| failed(invocation, name, &error))
+        let ran = restart::restart(&host, &invocation.model, invocation.remaining()).await;
+        ran.map_err(|error| failed(invocation, name, &error))
     }
 
     async fn is_back(&self, name: &str, before: &Survey) -> Result<(), String> {

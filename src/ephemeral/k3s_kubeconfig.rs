@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::host::Script;
+use crate::backend::k3s_server::install::kubeconfig;
 use crate::plugin::block::{Context, Deferral, Ephemeral, Opened};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -62,12 +62,7 @@ impl K3sKubeconfig {
             .connect(server, WITHIN, false)
             .await
             .map_err(|error| failed(error.to_string()))?;
-        let script = Script::new("reading the kubeconfig").line("tell_file kubeconfig /etc/rancher/k3s/k3s.yaml");
-        let output = host
-            .run_checked(&script)
-            .await
-            .map_err(|error| failed(error.to_string()))?;
-        let text = output.text("kubeconfig").map(str::to_owned);
+        let text = kubeconfig(&host).await.map_err(|error| failed(error.to_string()))?;
         let text = text.ok_or_else(|| failed(
                 "/etc/rancher/k3s/k3s.yaml is not there: k3s has not run. If this very run brings it there, this block has to wait for it: \
                  server = etcd_k3s_server.<name>.id."

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 
-use crate::host::Script;
+use crate::backend::cluster::servers::clusters_on;
 use crate::plugin::block::{Context, Findings, Found, ImportRequest, List, ListRequest, Resource};
 use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -18,7 +18,6 @@ use crate::plugin::value::{Number, Value, from_value};
 use crate::shared::model::server::ServerModel;
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::servers::connections::Connections;
-use crate::topology::ClusterName;
 use warnings::Warning;
 
 /// How long a server may take to answer.
@@ -51,12 +50,7 @@ impl Clusters {
             .connect(&model, QUESTION, false)
             .await
             .map_err(|error| error.to_string())?;
-        let script = Script::new("looking for clusters")
-            .timeout(QUESTION)
-            .line(include_str!("clusters.sh"));
-        let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
-        let names = output.values("cluster").filter(|name| ClusterName::parse(name).is_ok());
-        Ok(names.map(str::to_owned).collect())
+        clusters_on(&host, QUESTION).await.map_err(|error| error.to_string())
     }
 }
 

@@ -1,6 +1,5 @@
 //! `etcd_cluster_status`: how a cluster is, member by member and link by link. It looks, and changes nothing.
 
-mod look;
 mod report;
 mod schema;
 mod snapshots;
@@ -15,6 +14,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use schema::STATUS;
 
+use crate::backend::status as look;
 use crate::plugin::block::{Context, DataResponse, DataSource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::look::{Look, Rejected, agreement};
 use super::schema::{LINK_STATUS, MEMBER_STATUS, REJECTED, STATUS};
-use super::snapshots::ScheduledLook;
+use super::snapshots;
 use super::steady;
 use crate::ambient::clock;
+use crate::backend::status::{Look, Rejected, agreement};
 use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::certificates::parse;
 use crate::membership::damage::copied;
@@ -366,7 +366,7 @@ impl<'a> Seen<'a> {
             clock_offset_ms: clock.map(|clock| steady::clock(clock.ms)),
             clock_uncertainty_ms: clock.map(|clock| steady::uncertainty(clock.uncertainty_ms)),
             rejected: rejected.collect::<Vec<_>>(),
-            snapshots: look.server.snapshots.as_ref().map_or(Value::Null, ScheduledLook::value)
+            snapshots: look.server.snapshots.as_ref().map_or(Value::Null, snapshots::value)
         })
     }
 

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use proptest::prelude::*;
 
-use super::look::{self, Look};
 use super::{report, schema};
+use crate::backend::status::{self as look, Look};
 use crate::etcd::api::{Member, Status};
 use crate::etcd::metrics::Metrics;
 use crate::host::Output;

@@ -239,7 +239,7 @@ impl Backend for Member<'_> {
         seen.log.filter(|_| !seen.runs()).map(|log| log.id.into())
     }
 
-    /// `resource/member/copied.rs`.
+    /// `backend/member/copied.rs`.
     fn copied(&self, seen: &Machine, survey: Option<&Survey>) -> Option<Damage> {
         let (server, own) = (name(self.plan.server), seen.log.filter(|_| !seen.runs()));
         let Some(survey) = survey else {

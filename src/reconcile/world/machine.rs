@@ -211,7 +211,7 @@ impl Machine {
         self.resting = false;
     }
 
-    /// `resource/cluster/clear.sh`: that, and everything else of the cluster.
+    /// `backend/cluster/clear.sh`: that, and everything else of the cluster.
     pub(super) fn clear(&mut self) {
         self.remove_member();
         self.token = None;

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use super::clearing::Before;
-use super::establishing::Establishing;
 use super::preflight;
 use super::refusals::Refusal;
-use super::restoring::{Restoring, unusable};
+use super::restoring::unusable;
 use super::warnings::Warning;
+use crate::backend::cluster::clearing::Before;
+use crate::backend::cluster::establishing::Establishing;
+use crate::backend::cluster::restoring::Restoring;
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away::{self, Further};
 use crate::host::by_hand;

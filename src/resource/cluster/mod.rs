@@ -2,16 +2,13 @@
 //! founding permit on each.
 
 mod authorities;
-mod clearing;
 mod diagnostics;
-mod establishing;
 mod failure_domains;
 mod founded;
 mod import;
 mod measured;
-mod observation;
 pub mod plan;
-pub mod preflight;
+mod preflight;
 mod recovering;
 pub(crate) mod refusals;
 pub mod renaming;
@@ -19,8 +16,6 @@ mod restoring;
 mod revoked;
 mod rotation;
 mod schema;
-pub mod servers;
-mod survivor;
 #[cfg(test)]
 mod tests;
 pub(crate) mod warnings;
@@ -29,6 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::backend::cluster::READ;
+use crate::backend::cluster::clearing::observed;
+use crate::backend::cluster::clearing::{Before, Previous};
+use crate::backend::cluster::establishing::Establishing;
+use crate::backend::cluster::servers::seen;
+use crate::backend::cluster::survivor::Recovering;
 use crate::membership::founding::{Founding, found_again, known};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -48,6 +49,7 @@ use crate::shared::model::founding::FOUNDED;
 use crate::shared::model::founding::PREPARED;
 use crate::shared::model::founding::STRANDED;
 use crate::shared::model::mocked::without_mocked_ports;
+use crate::shared::model::preflight::{at_another_port, fresh};
 use crate::shared::model::private_state::ClusterPrivateState;
 use crate::shared::model::{timeouts, unfinished};
 use crate::shared::ownership::founded::as_known;
@@ -58,12 +60,9 @@ use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
 use crate::topology::{ClusterName, Topology};
 use async_trait::async_trait;
-use clearing::{Before, Previous};
-use establishing::Establishing;
-use servers::seen;
+use founded::{before, is_founded};
 
 const CREATE: Duration = Duration::from_secs(60);
-const READ: Duration = Duration::from_secs(20);
 
 pub struct ClusterResource {
     connections: Arc<Connections>,
@@ -82,13 +81,13 @@ impl ClusterResource {
         let before = from_value::<ClusterModel>(&prior.unknown_as_null());
         match (before, topology) {
             (Ok(before), Some(topology)) => {
-                let recovering = survivor::Recovering {
+                let recovering = Recovering {
                     connections: &self.connections,
                     before: &before,
                     topology: &topology,
                     within,
                 };
-                recovering.run(recovery).await
+                recovering::run(&recovering, recovery).await
             }
             (Err(error), _) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
             (_, None) => diagnostics,
@@ -130,24 +129,25 @@ impl ClusterResource {
         state.set(CLUSTER.members(), plan::members(&topology));
         state.set(CLUSTER.failure_domains(), failure_domains::value(&topology));
         state.set(CLUSTER.links(), linking::value(&topology));
-        let fresh = preflight::fresh(&prior, &state).unwrap_or_default();
-        let before = match Before::of(&prior) {
+        let fresh = fresh(&prior, &state).unwrap_or_default();
+        let before = match before(&prior) {
             Ok(before) => before,
             Err(unreadable) => {
                 diagnostics.append(unreadable);
                 return refused(diagnostics);
             }
         };
-        let moved = preflight::at_another_port(&prior, &state);
+        let moved = at_another_port(&prior, &state);
         let establishing = || {
             let previous = before.as_ref().map(|before| Previous {
-                block: self,
-                prior: &prior,
+                connections: &self.connections,
                 before,
                 within,
             });
             let tried = (fresh.clone(), moved.clone());
-            Establishing::new(&self.connections, (&cluster, &topology), previous, tried, within)
+            random_text().map(|nonce| {
+                Establishing::new(&self.connections, (&cluster, &topology), previous, tried, within, nonce)
+            })
         };
         let (backend, trial) = match (establishing(), establishing()) {
             (Ok(backend), Ok(trial)) => (backend, trial),
@@ -231,7 +231,7 @@ impl ClusterResource {
         mut state: Value,
         unwritten: &BTreeSet<String>,
     ) -> (Value, Diagnostics) {
-        let observed = self.observed(cluster, topology).await;
+        let observed = observed(&self.connections, cluster, topology).await;
         let mut diagnostics = Diagnostics::new();
         let mut unreached = BTreeMap::new();
         let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();
@@ -465,10 +465,13 @@ impl Resource for ClusterResource {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);
         if let (Ok(cluster), Some(topology)) = (to_model(&request.prior), topology) {
-            let before = Before { cluster, topology };
+            let before = Before {
+                cluster,
+                topology,
+                founded: is_founded(&request.prior),
+            };
             let previous = Previous {
-                block: self,
-                prior: &request.prior,
+                connections: &self.connections,
                 before: &before,
                 within,
             };

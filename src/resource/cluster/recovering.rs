@@ -4,27 +4,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use async_trait::async_trait;
 use sha2::{Digest as _, Sha256};
 
 use super::refusals::Refusal;
-use super::servers::observe;
-use super::survivor::{self, QUESTION, Recovering};
 use super::warnings::Warning;
-use crate::etcd::config::CONFIG_VALUE;
-use crate::etcd::layout::{Layout, unit_name};
+use crate::backend::cluster::survivor::Recovering;
+use crate::etcd::layout::Layout;
 use crate::etcd::put_away::{self, Further};
-use crate::host::{Host, PRIVILEGE, RunError, Script};
-use crate::membership::recovery::{Holding, RecoveryRefusal, Seen, Wanted, acknowledgement};
+use crate::membership::recovery::{RecoveryRefusal, Wanted, acknowledgement};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
-use crate::reconcile::clear::Failure;
-use crate::reconcile::recover::{Backend, Obstacle, recover};
-use crate::shared::members::borrowing::borrow;
+use crate::reconcile::recover::{Obstacle, recover};
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
-use crate::shared::servers::each::{on_each, root_file, stamp};
 use crate::topology::ClusterName;
 
 fn at() -> Path {
@@ -164,118 +157,30 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
     (Some(recovery), diagnostics)
 }
 
-impl Recovering<'_> {
-    /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
-    pub(super) async fn run(&self, planned: &Planned) -> Diagnostics {
-        let Err(obstacle) = recover(self, &planned.wanted).await else {
-            return Diagnostics::new();
-        };
-        let errors: Diagnostics = match &obstacle {
-            Obstacle::Refused(reasons) => refusals(&self.before.name, reasons),
-            Obstacle::NotFenced(failed) => failed
-                .iter()
-                .map(|(name, failure)| not_ready(name, &failure.why))
-                .collect(),
-            Obstacle::Survivor(why) => survivor::failed(self, &planned.wanted, why),
-        };
-        errors.coded(obstacle.into())
-    }
-
-    /// The servers whose members say that they know a leader.
-    async fn knowing_a_leader(&self) -> BTreeSet<String> {
-        let Ok(etcd_client) = borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
-            return BTreeSet::new();
-        };
-        let servers: Vec<String> = self.before.servers.keys().cloned().collect();
-        let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
-        answers.retain(|(_, _, status)| status.has_leader());
-        answers.into_iter().map(|(name, ..)| name).collect()
-    }
+/// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
+pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned) -> Diagnostics {
+    let Err(obstacle) = recover(recovering, &planned.wanted).await else {
+        return Diagnostics::new();
+    };
+    let errors: Diagnostics = match &obstacle {
+        Obstacle::Refused(reasons) => refusals(&recovering.before.name, reasons),
+        Obstacle::NotFenced(failed) => failed
+            .iter()
+            .map(|(name, failure)| not_ready(name, &failure.why))
+            .collect(),
+        Obstacle::Survivor(why) => failed(recovering, &planned.wanted, why),
+    };
+    errors.coded(obstacle.into())
 }
 
-#[async_trait]
-impl Backend for Recovering<'_> {
-    type Reader = survivor::Reader;
-
-    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen> {
-        let (topology, after) = (self.topology, wanted.after.as_str());
-        let observed = on_each(
-            self.connections,
-            &self.before.servers,
-            self.within,
-            false,
-            |name, host| async move {
-                let observation = observe(&host, topology, name, None).await?;
-                let recovered = match &observation.holding.data {
-                    Some(data) => made_for(&host, &unit_name(topology.cluster()), data, after).await?,
-                    None => false,
-                };
-                Ok((observation, recovered))
-            },
-        );
-        let (observed, leaders) = tokio::join!(observed, self.knowing_a_leader());
-        let seen = observed.into_iter().map(|(name, outcome)| {
-            let seen = match outcome {
-                Ok((observation, recovered)) => Seen::Reached(Holding {
-                    token: observation.holding.token,
-                    data: observation.holding.data.is_some(),
-                    recovered,
-                    leader: leaders.contains(&name),
-                }),
-                Err(error) => Seen::Unreached(error.to_string()),
-            };
-            (name, seen)
-        });
-        seen.collect()
-    }
-
-    async fn fence(&self, wanted: &Wanted, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
-        let mut servers = self.before.servers.clone();
-        servers.retain(|name, _| fenced.contains(name));
-        let script = Script::new("stopping the member of the cluster that lost its quorum")
-            .set("cluster", &self.before.name)
-            .set("stamp", stamp())
-            .line(PRIVILEGE)
-            .line(CONFIG_VALUE)
-            .line(include_str!("fence.sh"))
-            .write_file(&root_file(
-                format!("/etc/etcd/{}/token", self.before.name),
-                &wanted.after,
-            ))
-            .line("sync \"$etc\"");
-        let script = &script;
-        let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
-            host.run_checked(script).await.map(drop)
-        });
-        let failed = done
-            .await
-            .into_iter()
-            .filter_map(|(name, outcome)| Some((name, outcome.err()?.into())));
-        failed.collect()
-    }
-
-    async fn read_log(&self, wanted: &Wanted) -> Result<Self::Reader, String> {
-        survivor::read_log(self, wanted).await
-    }
-
-    async fn remake(&self, wanted: &Wanted, reader: Self::Reader) -> Result<(), String> {
-        survivor::remake(self, wanted, reader).await
-    }
-
-    async fn until_it_leads(&self, wanted: &Wanted) -> Result<(), String> {
-        survivor::leads(self, &wanted.survivor).await
-    }
-}
-
-/// Whether data was made for the cluster with this token.
-async fn made_for(host: &Host, unit: &str, data: &str, token: &str) -> Result<bool, RunError> {
-    let script = Script::new("looking what the data was made for")
-        .set("data", data)
-        .set("unit", unit)
-        .line(PRIVILEGE)
-        .line("user=$(unit_user \"$unit\")")
-        .line("if [ -f \"$data/member/restored\" ]; then tell restored \"$(as_user \"$user\" 20 head -c 200 \"$data/member/restored\")\"; fi");
-    Ok(host.run_checked(&script).await?.value("restored") == Some(token))
+/// The error for a step that failed on the survivor.
+fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) -> Diagnostics {
+    let (cluster, name) = (&recovering.before.name, &wanted.survivor);
+    let text = format!("{why}. Its data was not deleted, and the next apply continues from here.");
+    let summary = format!("The cluster {cluster} is not recovered from server {name} yet");
+    Diagnostic::error(summary, text)
+        .at(CLUSTER.recovery().survivor())
+        .into()
 }
 
 fn not_ready(name: &str, why: &str) -> Diagnostic {

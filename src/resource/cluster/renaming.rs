@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 
-use super::clearing::Before;
-use super::servers::observe;
+use crate::backend::cluster::clearing::Before;
+use crate::backend::cluster::servers::observe;
 use crate::membership::whereabouts::Misplaced;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -30,7 +30,7 @@ pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -
     if prior.known(CLUSTER.founding()) != Some(FOUNDED) {
         return None;
     }
-    let before = Before::of(prior).ok()??;
+    let before = super::founded::before(prior).ok()??;
     let asked = shifted.into_iter().map(|(name, other)| {
         let before = &before;
         async move {

@@ -1,14 +1,13 @@
 //! Certificates that no member accepts any more.
 
 use super::refusals::Refusal;
-use super::rotation;
-use crate::etcd::certificates::{Serial, parse};
+use crate::backend::cluster::certificates;
+use crate::etcd::certificates::Serial;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::schema::cluster::{CLUSTER, TLS};
 use crate::shared::servers::connections::Connections;
-use crate::shared::servers::each::on_each;
 
 pub(super) fn validate(config: &Value) -> Diagnostics {
     let tls = config.get(CLUSTER.tls());
@@ -34,23 +33,12 @@ pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) ->
     if revoked.is_empty() {
         return Diagnostics::new();
     }
-    let seen = on_each(
-        connections,
-        &cluster.servers,
-        super::READ,
-        false,
-        |_, host| async move { rotation::observe(&host, &cluster.name).await },
-    )
-    .await;
+    let seen = certificates::observe(connections, cluster).await;
     let mut diagnostics = Diagnostics::new();
-    for (server, output) in &seen {
-        let Ok(output) = output else { continue };
-        for file in ["peer", "peer-client", "server", "operator"] {
-            let serial = output
-                .text(file)
-                .and_then(|pem| parse(pem).ok())
-                .map(|info| info.serial);
-            if let Some(serial) = serial.filter(|serial| revoked.contains(serial)) {
+    for (server, certificates) in &seen {
+        let Ok(certificates) = certificates else { continue };
+        for (file, serial) in certificates.serials() {
+            if revoked.contains(&serial) {
                 let refusal = Refusal::CertificateInUse {
                     cluster: &cluster.name,
                     server,

@@ -1,28 +1,34 @@
 //! The errors and warnings about a k3s cluster's servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::clearing;
+use super::refusals::Refusal;
 use super::warnings::Warning;
+use crate::backend::k3s_cluster::clearing::InUse;
+use crate::backend::k3s_cluster::establishing::FailedCheck;
 use crate::membership::founding::FoundingRefusal;
 use crate::membership::k3s::K3sRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::establish::{Established, Obstacle};
 use crate::shared::k3s::model::K3sClusterModel;
+use crate::shared::linking::Down;
 use crate::shared::members::kind::Kind;
 use crate::shared::ownership::previous;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::whereabouts;
 
-/// The errors of a change that was refused before anything was written. `checks` has those of the last checks.
-pub(super) fn refusal(cluster: &K3sClusterModel, obstacle: &Obstacle, checks: Option<Diagnostics>) -> Diagnostics {
+/// The errors of a change that was refused before anything was written. `checks` is the last check that failed.
+pub(super) fn refusal(cluster: &K3sClusterModel, obstacle: &Obstacle, checks: Option<FailedCheck>) -> Diagnostics {
     let errors: Diagnostics = match obstacle {
         Obstacle::Misplaced(wrong) => whereabouts::refusal(&cluster.name, wrong, &cluster.servers).into(),
         Obstacle::Founding(refusals) => refusals_of(cluster, refusals),
         Obstacle::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
-        Obstacle::Preflight | Obstacle::Snapshot(_) => checks.unwrap_or_else(|| {
-            Diagnostic::error("The change was refused", "Nothing was changed on any server.").into()
-        }),
+        Obstacle::Preflight | Obstacle::Snapshot(_) => match checks {
+            Some(FailedCheck::InUse(service)) => in_use(service).into(),
+            Some(FailedCheck::LinksDown(down)) => links_down(&down).into_iter().collect(),
+            None => Diagnostic::error("The change was refused", "Nothing was changed on any server.").into(),
+        },
     };
     errors.coded(obstacle.into())
 }
@@ -67,4 +73,23 @@ fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<Foundi
             .coded(Some(code))
     });
     all.collect()
+}
+
+pub(super) fn in_use(InUse { service, running }: InUse) -> Diagnostic {
+    let service = &service;
+    Refusal::ServiceRunning { service, running }.into()
+}
+
+fn links_down(down: &[Down]) -> Option<Diagnostic> {
+    let first = down.first()?;
+    let causes: BTreeSet<String> = { down.iter() }
+        .map(|one| {
+            format!(
+                "Allow TCP from {} to {} port {} ({}).\n",
+                one.keeper, one.relay, one.at.port, one.why
+            )
+        })
+        .collect();
+    let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
+    Some(Diagnostic::error("Links did not come up", detail).at(K3S_CLUSTER.servers().entry(&first.keeper)))
 }

@@ -1,13 +1,12 @@
 //! Whether a k3s cluster was founded. Its state may be from before: a create ends before its servers start.
 
-use super::{K3sClusterResource, READ, to_model};
-use crate::membership::k3s::known;
+use super::FOUNDED;
+use super::{K3sClusterResource, to_model};
+use crate::backend::k3s_cluster::clearing::ask_founded;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-use crate::shared::k3s::observe;
 use crate::shared::ownership::founded;
 use crate::shared::schema::k3s::K3S_CLUSTER;
-use crate::shared::servers::each::on_each;
 
 impl K3sClusterResource {
     /// Whether the cluster of a state was founded, as far as this run has seen its servers.
@@ -18,28 +17,9 @@ impl K3sClusterResource {
     /// The same for a plan. The servers are asked if it may hang on that. `None` if they don't say.
     pub(super) async fn founded_for(&self, prior: &Value, planned: &Value) -> Option<bool> {
         match self.seen_founded(prior) {
-            None if is_at_stake(prior, planned) => self.founded(prior).await,
+            None if is_at_stake(prior, planned) => ask_founded(&self.connections, &to_model(prior).ok()?).await,
             seen => seen,
         }
-    }
-
-    /// The same for a change. The servers are asked, unless it is known that they have founded it: another run may have.
-    pub(super) async fn founded(&self, prior: &Value) -> Option<bool> {
-        if let Some(true) = self.seen_founded(prior) {
-            return Some(true);
-        }
-        if prior.is_null() {
-            return Some(false);
-        }
-        let cluster = &to_model(prior).ok()?;
-        let observed = on_each(&self.connections, &cluster.servers, READ, false, |_, host| async move {
-            observe::observe(&host, cluster).await
-        });
-        let founded = known(&observe::seen(&observed.await));
-        if let Some(founded) = founded {
-            self.connections.session(cluster.id()).saw_founded(founded);
-        }
-        founded
     }
 }
 
@@ -54,4 +34,13 @@ pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
     ]
     .iter()
     .any(changed)
+}
+
+/// Whether a cluster was founded, if its state settles that.
+pub(super) fn by_state(prior: &Value) -> Option<bool> {
+    match prior.known(K3S_CLUSTER.founding()) {
+        _ if prior.is_null() => Some(false),
+        Some(FOUNDED) => Some(true),
+        _ => None,
+    }
 }

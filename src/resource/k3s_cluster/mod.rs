@@ -1,14 +1,10 @@
 //! `etcd_k3s_cluster`: the shared token and member addresses of a k3s cluster. It installs the address translation on every server. When it is new it
 //! leaves the permit to found it on one server.
 
-mod answering;
 mod clearing;
 mod diagnostics;
-mod establishing;
 mod founded;
 mod import;
-mod links;
-mod prepare;
 mod refresh;
 pub(crate) mod refusals;
 mod rules;
@@ -21,6 +17,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::backend::k3s_cluster::clearing::{Clearing, in_use};
+use crate::backend::k3s_cluster::establishing::Establishing;
+use crate::backend::k3s_cluster::{Decoded, READ};
 use crate::membership::k3s::tokens;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -36,9 +35,10 @@ use crate::shared::k3s::API_PORT;
 use crate::shared::k3s::model::{self, K3sClusterModel};
 use crate::shared::k3s::peers::peers;
 use crate::shared::linking;
-use crate::shared::model::cluster::{ClusterModel, not_written};
+use crate::shared::model::cluster::not_written;
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::model::mocked::without_mocked_ports;
+use crate::shared::model::preflight::fresh;
 use crate::shared::model::private_state::ClusterPrivateState;
 use crate::shared::model::{timeouts, unfinished};
 use crate::shared::ownership::founded::as_known;
@@ -48,15 +48,12 @@ use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
 use crate::shared::warnings::of_failure_domains;
-use crate::topology::{FailureDomainWarning, ServerName, Topology, Translation};
-use clearing::{Before, Clearing};
-use establishing::Establishing;
+use crate::topology::{FailureDomainWarning, ServerName, Translation};
 use founded::is_at_stake;
 use refusals::Refusal;
 use warnings::Warning;
 
 const CREATE: Duration = Duration::from_secs(60);
-const READ: Duration = Duration::from_secs(20);
 
 /// It has got a permit. Whether a server has used it, only the servers know: a refresh leaves it as it is.
 const PREPARED: &str = "prepared";
@@ -65,16 +62,6 @@ const STRANDED: &str = "stranded";
 
 pub struct K3sClusterResource {
     connections: Arc<Connections>,
-}
-
-/// The desired cluster, with no unknown values.
-struct Decoded {
-    cluster: K3sClusterModel,
-    /// The same cluster for the code that etcd's clusters use.
-    etcd: ClusterModel,
-    topology: Topology,
-    /// None where k3s has no etcd of its own.
-    translation: Option<Translation>,
 }
 
 impl K3sClusterResource {
@@ -108,18 +95,18 @@ impl K3sClusterResource {
             return refused(diagnostics);
         };
         fill(&mut planned, &decoded);
-        let before = Before::of(&prior);
+        let before = clearing::before(&prior);
         let previous = before.as_ref().map(|before| &before.decoded);
         let backend = Establishing {
             previous: Clearing {
-                resource: self,
-                prior: &prior,
+                connections: &self.connections,
+                founded: founded::by_state(&prior),
                 cluster: &previous.unwrap_or(&decoded).cluster,
                 within,
             },
             before: before.as_ref(),
             decoded: &decoded,
-            planned: &planned,
+            moved: fresh(&prior, &planned).filter(|_| !prior.is_null()),
             refused: OnceLock::new(),
         };
         let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
@@ -390,12 +377,12 @@ impl Resource for K3sClusterResource {
         let within = timeouts::get(&request.prior, K3S_CLUSTER.timeouts().delete(), READ);
         refounding::done(refounding::K3S, &request.prior);
         let diagnostics = match to_model(&request.prior) {
-            Ok(cluster) => match self.refuse_in_use(&cluster, within).await {
-                Some(refusal) => refusal.into(),
+            Ok(cluster) => match in_use(&self.connections, &cluster, within).await {
+                Some(service) => diagnostics::in_use(service).into(),
                 None => {
                     let backend = Clearing {
-                        resource: self,
-                        prior: &request.prior,
+                        connections: &self.connections,
+                        founded: founded::by_state(&request.prior),
                         cluster: &cluster,
                         within,
                     };
@@ -405,7 +392,7 @@ impl Resource for K3sClusterResource {
             },
             Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
         };
-        if let Some(before) = Before::of(&request.prior).filter(|_| !diagnostics.has_errors()) {
+        if let Some(before) = clearing::before(&request.prior).filter(|_| !diagnostics.has_errors()) {
             before.decoded.unlink(&self.connections, within, |_| true).await;
         }
         ApplyResponse::deleted(request.prior, request.private, diagnostics)

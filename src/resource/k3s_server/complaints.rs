@@ -1,27 +1,20 @@
 //! The warnings of a k3s server's refresh.
 
-use super::bring_up::BringUp;
-use super::errors::BringUpError;
-use super::install::Installed;
-use super::model::K3sServerModel;
 use super::warnings::Warning;
 use super::{ANSWER, Decoded, K3sServerResource};
-use crate::etcd::api::TlsMaterial;
+use crate::backend::k3s_server::damage::of_cluster;
+use crate::backend::k3s_server::install::Installed;
+use crate::backend::k3s_server::model::K3sServerModel;
 use crate::host::Host;
 use crate::membership::damage::{Damage, copied};
 use crate::membership::k3s::versions::no_way_back;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-use crate::shared::k3s::etcd_client::{self, certificate};
-use crate::shared::members::complaints::ClusterComplaints;
+use crate::shared::k3s::etcd_client::certificate;
 use crate::shared::members::etcd_client::EtcdClient;
-use crate::shared::members::kind::Kind;
-use crate::shared::members::log;
 use crate::shared::members::survey::survey_as;
-use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::k3s::K3S_SERVER;
-use crate::shared::servers::connections::Connections;
 
 impl K3sServerResource {
     /// Asks the server's etcd how it is, and the others if it does not say. Sets `service` where that tells more.
@@ -93,48 +86,6 @@ impl K3sServerResource {
             diagnostics.push(Warning::MemberNotItself { server, advice }.into());
         }
         diagnostics
-    }
-}
-
-impl BringUp<'_> {
-    /// Says what is wrong with the server's data, and what to do.
-    pub(super) async fn not_itself(&self, tls: Option<&TlsMaterial>, damage: &Damage) -> BringUpError {
-        let advice = self.advice(tls, damage).await;
-        BringUpError::Copied {
-            server: self.server.server.clone(),
-            advice,
-        }
-    }
-
-    /// The way out, if damaged data has ended k3s.
-    pub(super) async fn way_out(&self, host: &Host) -> Option<String> {
-        let damage = log::read(host, "k3s.service").await.damage?;
-        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await;
-        Some(self.advice(tls.as_ref(), &damage).await)
-    }
-
-    async fn advice(&self, tls: Option<&TlsMaterial>, damage: &Damage) -> String {
-        let Some(etcd_client) = self.etcd_client(tls) else {
-            return damage.to_string();
-        };
-        let names = (self.etcd, self.server.cluster.name.as_str());
-        let of_cluster = of_cluster(self.connections, names, &etcd_client);
-        of_cluster.replacing(&self.server.server, damage).await
-    }
-}
-
-fn of_cluster<'a>(
-    connections: &'a Connections,
-    (cluster, name): (&'a ClusterModel, &'a str),
-    etcd_client: &'a EtcdClient<'a>,
-) -> ClusterComplaints<'a> {
-    ClusterComplaints {
-        connections,
-        cluster,
-        name,
-        etcd_client,
-        unit: "k3s.service".to_owned(),
-        kind: Kind::K3s,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Import of a k3s server that this provider made and that no state knows of any more.
 
-use super::{K3sServerResource, decoded, model, refine};
+use super::{K3sServerResource, decoded, refine};
+use crate::backend::k3s_server::model;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::declare::object;

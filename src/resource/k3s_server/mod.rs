@@ -1,20 +1,14 @@
 //! `etcd_k3s_server`: k3s on one server, with the etcd in it or with one outside of it.
 
-mod backend;
-mod bring_up;
 mod complaints;
-mod errors;
-mod fitting;
+mod diagnostics;
 mod import;
-mod install;
-mod leave;
-pub mod model;
 mod object;
 mod plan;
 pub(crate) mod refusals;
+mod schema;
 mod shared_options;
 mod state;
-mod steps;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -23,6 +17,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
+use crate::backend::k3s_server::bring_up::BringUp;
+use crate::backend::k3s_server::leave::Leave;
+use crate::backend::k3s_server::model::K3sServerModel;
+use crate::backend::k3s_server::thing;
+use crate::backend::k3s_server::{install, model};
 use crate::host::Secret;
 use crate::membership::incarnation::is_superseded;
 use crate::membership::k3s::tokens::{self, Fingerprint};
@@ -53,10 +52,6 @@ use crate::shared::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::Connections;
 use crate::topology::{Topology, Translation};
-use bring_up::BringUp;
-use leave::Leave;
-use model::K3sServerModel;
-use object::thing;
 use plan::refine;
 use state::{observed, state_of};
 use warnings::Warning;
@@ -148,7 +143,7 @@ impl K3sServerResource {
             // A failed create returns no state on purpose, as that of a member: the next one goes on from what it finds.
             Err(error) => self
                 .left(&decoded, (&prior, &planned), &error, &claim)
-                .unwrap_or_else(|| keep(error.diagnostic(&decoded.server.server).into())),
+                .unwrap_or_else(|| keep(diagnostics::not_up(&decoded.server, &error).into())),
         }
     }
 
@@ -283,7 +278,7 @@ impl Resource for K3sServerResource {
     }
 
     fn schema(&self) -> Schema {
-        model::schema()
+        schema::schema()
     }
 
     fn identity(&self) -> Vec<Attribute> {
@@ -299,7 +294,7 @@ impl Resource for K3sServerResource {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        model::validate(config)
+        schema::validate(config)
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
@@ -435,7 +430,7 @@ impl Resource for K3sServerResource {
                         translation,
                         &decoded.etcd,
                     );
-                    diagnostics.append(leave.run(fate, plan).await);
+                    diagnostics.append(diagnostics::delete(&leave, fate, plan).await);
                 }
                 Err(error) => diagnostics.push(Diagnostic::error(error.to_string(), "Nothing was changed.")),
             }

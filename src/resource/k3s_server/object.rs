@@ -1,8 +1,10 @@
 //! The object of Terraform's that a k3s server belongs to.
 
-use super::errors::BringUpError;
 use super::state::unreached;
+use super::warnings::Warning;
 use super::{Decoded, K3sServerResource};
+use crate::backend::k3s_server::errors::BringUpError;
+use crate::backend::k3s_server::thing;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::ApplyResponse;
 use crate::plugin::diagnostics::Diagnostics;
@@ -13,11 +15,6 @@ use crate::shared::model::private_state::PrivateState;
 use crate::shared::ownership::claim::{Claim, OnServer, Owner};
 use crate::shared::ownership::objects::Members;
 use crate::shared::schema::k3s::K3S_CLUSTER;
-
-/// The name of a k3s server in this process. It is the same for each of its objects.
-pub(super) fn thing(id: &str, server: &str) -> String {
-    format!("k3s {id}/{server}")
-}
 
 /// Its servers, for what concerns all kinds of members.
 const MEMBERS: Members = Members {
@@ -55,7 +52,13 @@ impl K3sServerResource {
             self.connections.session(decoded.server.cluster.id()),
         );
         let state = unreached(prior, planned)?;
-        let warning = { session.says_first(&not_written(name)) }.then(|| error.not_changed(name));
+        let warning = { session.says_first(&not_written(name)) }.then(|| {
+            Warning::MemberNotChanged {
+                server: name,
+                error: error.to_string(),
+            }
+            .into()
+        });
         Some(ApplyResponse {
             state,
             private: claim.private_state().write(),

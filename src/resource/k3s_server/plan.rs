@@ -1,6 +1,7 @@
 //! The plan of a k3s server.
 
-use super::{decoded, install};
+use super::decoded;
+use crate::backend::k3s_server::install;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::model::service_state::ServiceState;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::Decoded;
-use super::model::shared;
 use super::refusals::Refusal;
 use super::warnings::Warning;
+use crate::backend::k3s_server::model::shared;
 use crate::membership::k3s::shared::{Difference, Shared};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;

@@ -1,8 +1,8 @@
 //! Builds the state of a k3s server.
 
 use super::Decoded;
-use super::bring_up::Up;
-use super::install::Installed;
+use crate::backend::k3s_server::bring_up::Up;
+use crate::backend::k3s_server::install::Installed;
 use crate::plugin::value::Value;
 use crate::shared::k3s::API_PORT;
 use crate::shared::model::reference;

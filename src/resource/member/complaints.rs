@@ -7,10 +7,10 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use super::Decoded;
-use super::observe::{Process, Seen};
 use super::warnings::Warning;
+use crate::backend::member::observe::{self, Seen};
 use crate::etcd::api::{Api, Status};
-use crate::host::{Host, Script};
+use crate::host::Host;
 use crate::membership::damage::Damage;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::members::complaints::ClusterComplaints;
@@ -81,12 +81,8 @@ impl Complaints<'_> {
             if let Ok(answer) = self.etcd_client.ask(server, QUESTION).await {
                 return Settled::Answers(Box::new(answer));
             }
-            let script = Script::new("looking whether the member's process is the same still")
-                .timeout(QUESTION)
-                .set("unit", self.decoded.layout.unit_name())
-                .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
-            if let Ok(output) = host.run_checked(&script).await
-                && Process::of(&output) != seen.process
+            if let Ok(process) = observe::process(host, &self.decoded.layout, QUESTION).await
+                && process != seen.process
             {
                 return Settled::Ended;
             }

@@ -1,9 +1,10 @@
 //! A member's errors and warnings, each with its attribute.
 
-use super::errors::BringUpError;
 use super::model::MemberModel;
-use super::wanted::WantedError;
 use super::warnings::Warning;
+use crate::backend::member::errors::BringUpError;
+use crate::backend::member::observe::Setting;
+use crate::backend::member::wanted::WantedError;
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away::{self, Further};
 use crate::host::by_hand;
@@ -44,7 +45,12 @@ pub(super) fn not_dialled(member: &MemberModel, left: &[String]) -> Diagnostics 
 pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError) -> Diagnostic {
     let at = match error {
         BringUpError::Binary(_) => MEMBER.binary().to_path(),
-        BringUpError::Scheduled { at, .. } => at.clone(),
+        BringUpError::Scheduled { at, .. } => match at {
+            Setting::All => MEMBER.snapshots().to_path(),
+            Setting::Schedule => MEMBER.snapshots().schedule().to_path(),
+            Setting::Directory => MEMBER.snapshots().directory().to_path(),
+            Setting::Bucket => MEMBER.snapshots().s3().to_path(),
+        },
         BringUpError::OldForSnapshot { .. } => MEMBER.version().to_path(),
         BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => MEMBER.config().to_path(),
         BringUpError::Wanted(_) => MEMBER.cluster().certificate_authorities().to_path(),

@@ -1,30 +1,19 @@
 //! The attributes `metrics` and `scrape_target`.
 
-use std::net::SocketAddr;
-
+use crate::backend::member::model::METRICS_OPTION;
 use crate::plugin::declare::{attributes, object};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
-use crate::shared::schema::member::{Listen, MEMBER, METRICS, MetricsModel, SCRAPE_TARGET};
-use crate::topology::{LINK_PORT, Server, Topology};
+use crate::shared::schema::member::{MEMBER, METRICS, MetricsModel, SCRAPE_TARGET};
+use crate::topology::{LINK_PORT, Topology};
 
-pub(super) const OPTION: &str = "listen-metrics-urls";
 attributes! {
     /// The keys of `scrape_target.labels`.
     struct Labels as LABELS {
         cluster: String,
         instance: String,
         network: String,
-    }
-}
-
-impl MetricsModel {
-    pub fn address(self, server: &Server) -> SocketAddr {
-        match self.listen {
-            Listen::Loopback => (server.loopback(), self.port).into(),
-            Listen::Private => (server.private_address, self.port).into(),
-        }
     }
 }
 
@@ -35,10 +24,10 @@ fn wrong<T>(name: Field<T>, text: impl Into<String>) -> Diagnostic {
 pub(super) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     let metrics = config.get(MEMBER.metrics());
 
-    if metrics.as_map().is_some() && config.get(MEMBER.config()).entry(OPTION).as_str().is_some() {
+    if metrics.as_map().is_some() && config.get(MEMBER.config()).entry(METRICS_OPTION).as_str().is_some() {
         diagnostics.push(wrong(
             METRICS.listen(),
-            format!("`config` has {OPTION} too. Remove it there."),
+            format!("`config` has {METRICS_OPTION} too. Remove it there."),
         ));
     }
 }

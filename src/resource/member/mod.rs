@@ -1,38 +1,21 @@
 //! `etcd_member`: the etcd that runs on one server.
 
-mod adopt;
-mod backend;
-mod binary;
-mod bring_up;
-mod close_stale_connections;
 mod complaints;
-mod copied;
 mod diagnostics;
 mod drift;
-mod errors;
 mod etcd_3_4;
-mod file;
 mod import;
-mod install;
-pub(super) mod leave;
-pub(super) mod membership_changes;
+mod leave;
 mod metrics;
 pub mod model;
 mod moved;
 mod object;
-mod observe;
 mod plan;
-mod redial;
+mod program;
 mod refresh;
 pub(crate) mod refusals;
-mod revoked;
-pub(super) mod scheduled;
-mod service_files;
+mod snapshots;
 mod state;
-mod textfile;
-mod verify;
-mod waiting;
-pub mod wanted;
 pub(crate) mod warnings;
 
 use std::sync::{Arc, OnceLock};
@@ -42,8 +25,11 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::backend::member::bring_up::BringUp;
+use crate::backend::member::errors::BringUpError;
+use crate::backend::member::leave::Leave;
+use crate::backend::member::{Decoded, thing};
 use crate::etcd::certificates::PrivateKeyPem;
-use crate::etcd::layout::Layout;
 use crate::etcd::release::Arch;
 use crate::etcd::version::Version;
 use crate::membership::leaving::{ClusterPlan, Fate};
@@ -67,14 +53,8 @@ use crate::shared::ownership::other_aliases::skips_refresh;
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority};
 use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
-use crate::topology::Topology;
-use binary::Known;
-use bring_up::BringUp;
 use diagnostics::{explain, not_dialled, not_ours, unverified};
-use errors::BringUpError;
-use leave::Leave;
 use model::MemberModel;
-use object::thing;
 use state::state_of;
 use warnings::{Warning, of_remarks};
 
@@ -88,14 +68,6 @@ pub struct MemberResource {
     connections: Arc<Connections>,
 }
 
-/// A member with what follows from it.
-struct Decoded {
-    member: MemberModel,
-    topology: Topology,
-    layout: Layout,
-    version: Version,
-}
-
 impl MemberResource {
     /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
@@ -103,7 +75,7 @@ impl MemberResource {
     }
 
     async fn bring_up(&self, mut request: ApplyRequest, within: Duration) -> ApplyResponse {
-        scheduled::model::refine(&request.config, &mut request.planned);
+        snapshots::refine(&request.config, &mut request.planned);
         let deadline = Instant::now() + within;
         let prior = request.prior.clone();
         let claim = match Claim::new(prior.is_null(), &request.private) {
@@ -123,7 +95,7 @@ impl MemberResource {
             Ok(decoded) => decoded,
             Err(diagnostics) => return keep(diagnostics),
         };
-        scheduled::add_secret(&mut decoded.member, &request.config);
+        snapshots::add_secret(&mut decoded.member, &request.config);
         if let Some(binary) = &mut decoded.member.binary {
             download_password::add(&mut binary.url, request.config.get(MEMBER.binary()));
         }
@@ -144,7 +116,7 @@ impl MemberResource {
             verify,
             existed: !prior.is_null(),
             suspect: drift::is_copied(&prior),
-            program: Known::new(&prior, &request.planned),
+            program: program::known(&prior, &request.planned),
             moved: moved::moved(&decoded.member, &decoded.topology, &prior),
             deadline,
             claim: &claim,
@@ -323,7 +295,7 @@ impl Resource for MemberResource {
             diagnostics.push(warning);
         }
         diagnostics.append(plan::wrong_keys(&planned, &request.config));
-        scheduled::model::refine(&request.config, &mut planned);
+        snapshots::refine(&request.config, &mut planned);
         if PrivateState::read(&request.private).has(Note::Unverified) {
             // The last apply was stopped before it had seen the member at work: this one shall.
             planned.set(MEMBER.service(), Value::Unknown);
@@ -418,7 +390,7 @@ impl Resource for MemberResource {
                         let object = (&decoded.member, &decoded.topology, &decoded.layout);
                         let own = private.object.clone();
                         let leave = Leave::new((&self.connections, limits), object, fate, plan, own);
-                        leave.run().await
+                        leave::delete(&leave).await
                     }
                     Err(error) => Diagnostic::error(error.to_string(), "Nothing was changed.").into(),
                 }

@@ -1,10 +1,9 @@
-//! A member's configuration.
-
-use std::collections::BTreeSet;
+//! The schema of a member, and the validation of its configuration.
 
 use super::metrics;
-use super::scheduled::model::{self as scheduled};
+use super::snapshots;
 use super::warnings::of_version;
+use crate::backend::member::model::window;
 use crate::etcd::config::{OptionError, check_option, owned_option};
 use crate::etcd::layout::hidden_above;
 use crate::etcd::release::{Arch, Sha256Sum, carried_sum};
@@ -14,80 +13,14 @@ use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::shared::members::etcd_client::EtcdClient;
-use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::model::download_password;
-use crate::shared::model::durations::MEMBER_RENEWAL;
 use crate::shared::model::reference::remember_cluster;
-use crate::shared::model::server::ServerModel;
 use crate::shared::schema::member::{BINARY, MEMBER};
 pub use crate::shared::schema::member::{BinaryModel, MemberModel};
-use crate::topology::Topology;
-
-impl MemberModel {
-    /// Asks all members of its cluster. `None` if none of them answers as one that has a leader.
-    pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>, topology: &Topology) -> Option<Survey> {
-        survey_as(etcd_client, &self.server, self.id(), topology).await
-    }
-
-    pub fn server(&self) -> Option<&ServerModel> {
-        self.cluster.servers.get(&self.server)
-    }
-
-    /// etcd's ID of it, where it is known and matters: where the member list may not have its name.
-    pub fn id(&self) -> Option<u64> {
-        self.cluster.adopted_from.as_ref()?;
-        u64::from_str_radix(self.member_id.as_deref()?, 16).ok()
-    }
-
-    pub fn data_dir(&self) -> String {
-        self.data_dir
-            .clone()
-            .unwrap_or_else(|| default_data_dir(&self.cluster.name))
-    }
-
-    /// How long before their end certificates are issued again.
-    pub fn renew_before(&self) -> time::Duration {
-        self.renew_before.as_deref().and_then(window).unwrap_or(RENEW_BEFORE)
-    }
-
-    pub fn is_founder(&self) -> bool {
-        self.founders().contains(&self.server)
-    }
-
-    pub fn founders(&self) -> BTreeSet<String> {
-        self.cluster.founders()
-    }
-
-    /// Whether the cluster's servers are those that found it.
-    pub fn has_its_founders(&self) -> bool {
-        self.cluster.servers.keys().eq(&self.founders())
-    }
-
-    /// The founders whose servers are the cluster's still.
-    pub fn remaining_founders(&self) -> BTreeSet<String> {
-        let mut founders = self.founders();
-        founders.retain(|founder| self.cluster.servers.contains_key(founder));
-        founders
-    }
-}
-
-/// How long before their end certificates are issued again, unless the configuration says otherwise.
-const RENEW_BEFORE: time::Duration = time::Duration::days(60);
-
-/// A duration such as `60d`.
-fn window(text: &str) -> Option<time::Duration> {
-    time::Duration::try_from(MEMBER_RENEWAL.parse(text).ok()?).ok()
-}
 
 /// How long before their end a block wants certificates issued again; `None` while that is not known.
 pub fn renew_before(block: &Value) -> Option<time::Duration> {
     window(block.known(MEMBER.renew_before())?)
-}
-
-/// Where a member's data is unless the configuration says otherwise.
-pub fn default_data_dir(cluster: &str) -> String {
-    format!("/var/lib/etcd/{cluster}")
 }
 
 pub fn schema() -> Schema {
@@ -120,7 +53,7 @@ pub fn validate(config: &Value) -> Diagnostics {
         &MEMBER.binary().to_path(),
     ));
     metrics::validate(config, &mut diagnostics);
-    scheduled::validate(config, &mut diagnostics);
+    snapshots::validate(config, &mut diagnostics);
     if let Some(directory) = config.known(MEMBER.data_dir()).filter(|path| !is_plain_absolute(path)) {
         diagnostics.push(
             Diagnostic::error(

@@ -4,30 +4,12 @@ use std::collections::BTreeMap;
 
 use super::drift;
 use super::model::MemberModel;
+use crate::backend::member::moved::{Moved, dialled};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::schema::member::MEMBER;
 use crate::shared::schema::server::SERVER;
-use crate::topology::{Endpoint, Topology};
-
-/// The connections that a member has to open again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Moved {
-    /// The peers that it dials at another address than before, by name, and where.
-    pub peers: BTreeMap<String, Endpoint>,
-    /// Those of them that may be at their previous port still, or at the wanted one already, and their previous ports.
-    pub previous_ports: BTreeMap<String, u16>,
-    /// Whether its own address changed. Connections from the old address, or through a NAT with it, may be stale.
-    pub itself: bool,
-    /// Whether the member list may have another peer URL of it than the wanted one.
-    pub peer_url: bool,
-}
-
-impl Moved {
-    pub(super) fn is_nothing(&self) -> bool {
-        self.peers.is_empty() && !self.itself
-    }
-}
+use crate::topology::Topology;
 
 /// Compares with the state before: the addresses that the member dialled, and the servers.
 pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) -> Moved {
@@ -74,15 +56,6 @@ pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) ->
 fn place(url: &str) -> Option<(&str, u16)> {
     let (host, port) = url.split_once("://")?.1.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
-}
-
-/// Where the member dials its peers.
-pub(super) fn dialled(member: &str, topology: &Topology) -> BTreeMap<String, Endpoint> {
-    let peers = topology.servers().keys().map(ToString::to_string);
-    let peers = peers.filter(|name| name != member);
-    peers
-        .filter_map(|name| Some((name.clone(), topology.dials(member, &name).ok()?)))
-        .collect()
 }
 
 #[cfg(test)]

@@ -1,24 +1,17 @@
 //! The object of Terraform's that a member belongs to, and a member that is only forgotten.
 
-use super::bring_up::BringUp;
 use super::model::MemberModel;
 use super::warnings::Warning;
 use super::{Decoded, MemberResource, READ};
-use crate::etcd::api::Status;
+use crate::backend::member::thing;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-use crate::shared::members::survey::QUESTION;
 use crate::shared::model::private_state::PrivateState;
-use crate::shared::ownership::claim::{InCluster, OnServer, Owner};
+use crate::shared::ownership::claim::{OnServer, Owner};
 use crate::shared::ownership::objects::Members;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::member::MEMBER;
-
-/// A member's key in this process, independent of the Terraform object that owns it.
-pub(super) fn thing(token: &str, server: &str) -> String {
-    format!("member {token}/{server}")
-}
 
 /// Its members, for what concerns all kinds of them.
 const MEMBERS: Members = Members {
@@ -77,24 +70,6 @@ impl MemberResource {
                 let error = error.to_string();
                 Diagnostic::from(Warning::MemberForgotten { name, cluster, error }).into()
             }
-        }
-    }
-}
-
-impl BringUp<'_> {
-    /// Has the cluster know to which object the member belongs, for a time when its server can't be asked.
-    pub(super) async fn tell_cluster(&self, status: Option<&Status>) {
-        let Ok(etcd_client) = self.etcd_client() else { return };
-        let id = match status {
-            Some(status) => Some(status.member_id),
-            None => self.well(etcd_client, false).await.ok().map(|now| now.member_id),
-        };
-        let in_cluster = InCluster {
-            cluster: &self.member.cluster.name,
-            server: &self.member.server,
-        };
-        if let (Some(id), Ok(api)) = (id, etcd_client.to(&self.member.server, QUESTION).await) {
-            in_cluster.tell(&api, id, self.claim.object()).await;
         }
     }
 }

@@ -7,10 +7,11 @@ use time::format_description::well_known::Rfc3339;
 
 use super::model::{self, MemberModel};
 use super::refusals::{Refusal, of_version};
-use super::wanted::{configurations, issued};
 use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
 use crate::ambient::clock;
+use crate::backend::member::model::default_data_dir;
+use crate::backend::member::wanted::{configurations, issued};
 use crate::etcd::certificates::parse;
 use crate::etcd::config::restarting;
 use crate::etcd::layout::Layout;
@@ -37,7 +38,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
         planned.set(MEMBER.id(), id);
     }
     if let (Some(cluster), true) = (&cluster_name, planned.get(MEMBER.data_dir()).is_unknown()) {
-        planned.set(MEMBER.data_dir(), model::default_data_dir(cluster));
+        planned.set(MEMBER.data_dir(), default_data_dir(cluster));
     }
     if let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) {
         planned.set(MEMBER.running_version(), version.to_string());

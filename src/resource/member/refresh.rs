@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use time::OffsetDateTime;
 
 use super::complaints::{Complaints, Settled};
-use super::observe::{self, Look, Seen};
 use super::state::rfc3339;
 use super::warnings::Warning;
-use super::{ANSWER, Decoded, MemberResource, READ, binary, copied, decoded, drift, revoked, wanted};
+use super::{ANSWER, Decoded, MemberResource, READ, decoded, drift, state};
 use crate::ambient::clock;
+use crate::backend::member::drift::drift;
+use crate::backend::member::observe::{self, Look, Seen};
+use crate::backend::member::{binary, copied, wanted};
 use crate::etcd::api::{Api, Status};
 use crate::etcd::certificates::{self, parse};
 use crate::host::Host;
@@ -126,7 +128,7 @@ impl MemberResource {
             ]
             .map(|(kind, file)| (kind, Value::from(end(file))));
             state.set(MEMBER.certificate_expiry(), Value::of_fields(expiry));
-            state.set(MEMBER.certificate_serials(), revoked::serials(&seen.certificates));
+            state.set(MEMBER.certificate_serials(), state::serials(&seen.certificates));
         }
         let ended = ended(&seen);
         // An older provider's state has no checksum. Record one for the next refresh to compare with.
@@ -138,10 +140,7 @@ impl MemberResource {
             state.set(MEMBER.running_version(), last.as_str());
         }
         let awaits_adoption = drift::awaits_adoption(&state, &seen);
-        state.set(
-            MEMBER.drift(),
-            drift::drift(decoded, &seen, awaits_adoption).into_value(),
-        );
+        state.set(MEMBER.drift(), drift::value(drift(decoded, &seen, awaits_adoption)));
         let etcd_client = EtcdClient::borrow(
             &self.connections,
             &decoded.member.cluster,

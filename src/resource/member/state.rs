@@ -5,33 +5,13 @@ use std::collections::BTreeMap;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::bring_up::BringUp;
-use super::revoked;
-use super::verify::Verified;
-use crate::etcd::release::Arch;
-use crate::membership::identity::{ClusterId, MemberId, founding_cluster_id, founding_member_id};
+use crate::backend::member::outcome::Up;
+use crate::backend::member::revoked;
+use crate::etcd::certificates::parse;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::member::{CERTIFICATES, MEMBER};
-
-pub(super) struct Up {
-    /// Its ID, as far as it can be known.
-    pub member_id: Option<MemberId>,
-    /// The ID of its cluster, as far as it can be known.
-    pub cluster_id: Option<ClusterId>,
-    pub configuration: String,
-    /// The SHA-256 of its program.
-    pub binary_sum: Option<String>,
-    /// The processor of its server, if etcd is built for it.
-    pub arch: Option<Arch>,
-    /// Its certificates in PEM, by file.
-    pub certificates: BTreeMap<String, String>,
-    pub expiry: BTreeMap<&'static str, OffsetDateTime>,
-    pub verified: Verified,
-    /// Messages about the moved peers that it could not connect to again.
-    pub left: Vec<String>,
-}
 
 pub(super) fn state_of(planned: Value, up: &Up) -> Value {
     let mut state = planned;
@@ -54,11 +34,7 @@ pub(super) fn state_of(planned: Value, up: &Up) -> Value {
         let none = up.certificates.is_empty();
         state.set(
             MEMBER.certificate_serials(),
-            if none {
-                Value::Null
-            } else {
-                revoked::serials(&up.certificates)
-            },
+            if none { Value::Null } else { serials(&up.certificates) },
         );
     }
     state.unknown_as_null()
@@ -76,29 +52,12 @@ pub(super) fn rfc3339(time: OffsetDateTime) -> String {
     time.format(&Rfc3339).unwrap_or_default()
 }
 
-impl BringUp<'_> {
-    /// The IDs that the founding gives it and its cluster.
-    pub(super) fn founding_ids(&self) -> (Option<MemberId>, Option<ClusterId>) {
-        let founders = self.member.founders();
-        if founders.is_empty() {
-            // The provider can't compute the IDs of a cluster that was made by other means.
-            return (None, None);
-        }
-        let servers = self
-            .topology
-            .servers()
-            .keys()
-            .filter(|server| founders.iter().any(|name| name == server.as_str()));
-        let ids: BTreeMap<&str, MemberId> = servers
-            .filter_map(|server| {
-                let url = self.topology.peer_url(server).ok()?;
-                Some((server.as_str(), founding_member_id(&url, self.member.cluster.token())))
-            })
-            .collect();
-        let all: Vec<MemberId> = ids.values().copied().collect();
-        (
-            ids.get(self.member.server.as_str()).copied(),
-            Some(founding_cluster_id(&all)),
-        )
-    }
+/// The serial numbers of certificates in PEM, by file.
+pub(super) fn serials(certificates: &BTreeMap<String, String>) -> Value {
+    let serial = |file: &str| Some(parse(certificates.get(file)?).ok()?.serial.to_string());
+    Value::Map(
+        revoked::FILES
+            .map(|(name, file)| (name.to_owned(), serial(file).into()))
+            .into(),
+    )
 }

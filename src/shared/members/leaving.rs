@@ -10,8 +10,9 @@ use super::list_changes::Unlisted;
 use super::survey::Survey;
 use super::turn::TurnError;
 use crate::etcd::api::ApiError;
-use crate::host::{Host, RunError};
+use crate::host::{Host, Output, RunError};
 use crate::membership::incarnation::Incarnation;
+use crate::membership::leaving::Leaving;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::leave::Obstacle;
 use crate::reconcile::limits::Limits;
@@ -20,6 +21,7 @@ use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::claim::Owner;
 use crate::shared::servers::connections::{ConnectionError, Connections};
+use crate::shared::servers::mounted;
 use crate::shared::warnings::Warning;
 
 const REACH: Duration = Duration::from_secs(15);
@@ -37,6 +39,40 @@ pub enum StepError {
     /// The cluster does not say to which object the member belongs.
     Owner(ApiError),
     Run(RunError),
+}
+
+/// The state of a server after its member left.
+#[derive(Debug)]
+pub enum Departed {
+    /// Nothing is left to say.
+    Gone,
+    /// The server was not reached. `was_last`: the member is still in its member list.
+    Unreached { was_last: bool, error: String },
+    /// These mounts kept the files from being deleted.
+    Mounted(Vec<String>),
+    /// The member still runs, because its cluster may stay.
+    Runs,
+    /// The last member is stopped, and its data stays.
+    Rests,
+}
+
+impl Departed {
+    pub fn unreached(how: &Leaving, error: &ConnectionError) -> Self {
+        Self::Unreached {
+            was_last: matches!(how, Leaving::Rest | Leaving::LeaveRunning),
+            error: error.to_string(),
+        }
+    }
+
+    /// The outcome of a script that deletes files.
+    pub fn of_removal(output: &Output) -> Self {
+        let mounted = mounted::read(output);
+        if mounted.is_empty() {
+            Self::Gone
+        } else {
+            Self::Mounted(mounted)
+        }
+    }
 }
 
 impl From<RunError> for StepError {

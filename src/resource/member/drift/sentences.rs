@@ -2,7 +2,7 @@
 
 use serde_json::Value as Json;
 
-use super::difference::{Difference, Kind};
+use crate::backend::member::difference::{Difference, Kind};
 use crate::shared::schema::member::MEMBER;
 
 /// Puts a code before each sentence.

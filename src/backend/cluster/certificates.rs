@@ -1,0 +1,56 @@
+//! The certificates that the servers of a cluster have, and whether their members run with them.
+
+use super::READ;
+use crate::etcd::certificates::{Serial, parse};
+use crate::host::{Output, Script};
+use crate::shared::k3s::TRUST;
+use crate::shared::model::cluster::{Authorities, ClusterModel};
+use crate::shared::servers::connections::Connections;
+use crate::shared::servers::each::{Each, on_each};
+
+/// The answer of one server.
+pub(crate) struct Certificates(Output);
+
+/// Asks all servers at once.
+pub(crate) async fn observe(connections: &Connections, cluster: &ClusterModel) -> Each<Certificates> {
+    let script = &Script::new("observing the certificates")
+        .set("cluster", &cluster.name)
+        .line(TRUST)
+        .line(include_str!("certificates.sh"));
+    let seen = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
+        host.run_checked(script).await.map(Certificates)
+    });
+    seen.await
+}
+
+impl Certificates {
+    /// Whether the member, and a k3s beside it, run with both authorities. A file that one was not restarted for is not read yet.
+    pub(crate) fn trusts(&self, authorities: &Authorities) -> bool {
+        self.0.value("running").is_some()
+            && self.0.value("restart-pending").is_none()
+            && self.0.values("stale-client").next().is_none()
+            && self.0.text("peer-ca") == Some(authorities.peer.trusted())
+            && self.0.text("client-ca") == Some(authorities.client.trusted())
+    }
+
+    pub(crate) fn is_issued(&self, authorities: &Authorities) -> bool {
+        [
+            ("peer", &authorities.peer),
+            ("peer-client", &authorities.peer),
+            ("server", &authorities.client),
+            ("operator", &authorities.client),
+        ]
+        .into_iter()
+        .all(|(name, authority)| {
+            let leaf = self.0.text(name).and_then(|pem| parse(pem).ok());
+            let issuer = parse(&authority.certificate);
+            matches!((leaf, issuer), (Some(leaf), Ok(issuer)) if leaf.was_signed_by(&issuer))
+        })
+    }
+
+    /// The serial numbers of the member's own certificates, by file.
+    pub(crate) fn serials(&self) -> impl Iterator<Item = (&'static str, Serial)> {
+        let files = ["peer", "peer-client", "server", "operator"].into_iter();
+        files.filter_map(|file| Some((file, parse(self.0.text(file)?).ok()?.serial)))
+    }
+}

@@ -1,0 +1,14 @@
+//! Observes and changes the servers of an `etcd_cluster`.
+
+pub(crate) mod certificates;
+pub(crate) mod clearing;
+pub(crate) mod establishing;
+pub(crate) mod observation;
+mod preflight;
+mod recovering;
+pub(crate) mod restoring;
+pub(crate) mod servers;
+pub(crate) mod survivor;
+
+/// How long a server may take to be reached for an observation.
+pub(crate) const READ: std::time::Duration = std::time::Duration::from_secs(20);

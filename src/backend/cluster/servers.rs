@@ -1,0 +1,264 @@
+//! The operations of `etcd_cluster` on its servers: observe, write every server's view, leave permits, clear up. All servers at once, one script
+//! each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use super::observation::Observation;
+use super::preflight::Preflight;
+use crate::ambient::clock;
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::restoring::Order;
+use crate::etcd::wal::HAS_LOG;
+use crate::host::hosts_file::{self, look_up};
+use crate::host::{ClockOffset, Host, MOUNTS, Output, RunError, Script, said};
+use crate::membership::founding::{Holding, Seen};
+use crate::membership::preflight::{checked, network};
+use crate::reconcile::clear::{Cleared, Members};
+use crate::reconcile::establish::Permit;
+use crate::shared::REMOVE_MEMBER;
+use crate::shared::linking;
+use crate::shared::members::etcd_client::Lent;
+use crate::shared::servers::each::{Each, root_file, stamp};
+use crate::shared::servers::{mounted, ports, whereabouts};
+use crate::topology::links::Traffic;
+use crate::topology::{ClusterName, ServerName, Topology};
+
+/// Observes one server. Changes nothing; with a preflight, it listens for that from now on.
+///
+/// # Errors
+/// If the script can't run.
+pub(crate) async fn observe(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    preflight: Option<&Preflight<'_>>,
+) -> Result<Observation, RunError> {
+    observe_and_borrow(host, topology, server, preflight, false).await
+}
+
+/// The same, and lends the certificate with which the members can be talked to.
+///
+/// # Errors
+/// If the script can't run.
+pub(super) async fn observe_and_borrow(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    preflight: Option<&Preflight<'_>>,
+    borrow: bool,
+) -> Result<Observation, RunError> {
+    let cluster = topology.cluster();
+    let ports = topology
+        .find(server)
+        .map(|(_, server)| format!("{} {}", server.peer_port, server.client_port))
+        .unwrap_or_default();
+    let mut script = Script::new("observing the server");
+    if let Some(preflight) = preflight {
+        // A listener from an earlier preflight may still hold the port.
+        script = preflight.ending(script);
+    }
+    script = script.set("cluster", cluster.as_str()).set("ports", ports);
+    script = hosts_file::with_marks(script, cluster)
+        .line(ports::SCRIPT)
+        .line(HAS_LOG)
+        .line(include_str!("../../shared/scripts/await_start.sh"))
+        .line(include_str!("../../shared/scripts/permit.sh"))
+        .line(CONFIG_VALUE)
+        .line(include_str!("observe.sh"))
+        .line(hosts_file::TELL)
+        .line(whereabouts::SCRIPT);
+    let units = finding(topology, server);
+    if !units.is_empty() {
+        script = script
+            .set("units", units.join(" "))
+            .line(include_str!("../../shared/scripts/stopped.sh"));
+        script = linking::observe_keys(script, topology, Traffic::Peers);
+    }
+    if borrow {
+        script = script
+            .line(include_str!("../../shared/scripts/lend.sh"))
+            .line("lend \"$etc/pki\"");
+    }
+    if let Some(preflight) = preflight {
+        script = preflight.begin(script, server);
+    }
+    let output = host
+        .run_checked(&script.line("tell date_last \"$(date +%s.%N)\""))
+        .await?;
+    Ok(observation(&output, topology, clock::system_time()))
+}
+
+/// The services by which a server's member finds others, beside its hosts file.
+fn finding(topology: &Topology, server: &str) -> Vec<String> {
+    let mut units = linking::units_of(topology, Traffic::Peers, server);
+    if look_up::is_needed_on(topology, server) {
+        units.push(look_up::timer_name(topology.cluster()));
+    }
+    units
+}
+
+fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Observation {
+    let names: BTreeMap<String, &ServerName> = topology
+        .servers()
+        .keys()
+        .map(|server| (topology.domain().stable_name(server), server))
+        .collect();
+    let mut addresses: BTreeMap<String, String> = BTreeMap::new();
+    for line in hosts_file::Line::all(output) {
+        let address = line.configured();
+        let server = names.get(line.member).map_or(line.member, |server| server.as_str());
+        addresses
+            .entry(server.to_owned())
+            .and_modify(|all| *all = format!("{all}, {address}"))
+            .or_insert_with(|| address.to_owned());
+    }
+    let holding = Holding {
+        token: output.value("token").map(str::to_owned),
+        // Earlier versions of the provider did not write down for which peer URLs it is.
+        permit: output.value("permit").is_some()
+            && output
+                .value("permit-peers")
+                .is_none_or(|peers| peers == topology.name_form()),
+        data: output.value("data").map(str::to_owned),
+        founders: output.value("founding").map(names_in),
+        founded: output.value("founded").is_some(),
+        ports_taken: ports::read(output),
+    };
+    let machine = whereabouts::machine(output, |name| Some(said::name(name)));
+    let runs = output.value("pid").is_some_and(|pid| pid != "0");
+    Observation {
+        holding,
+        aside: output.values("aside").map(str::to_owned).collect(),
+        runs,
+        clock: ClockOffset::of(output, received),
+        listening: network::listening(output),
+        checked: checked(output),
+        machine,
+        lent: Lent::of(output),
+        addresses,
+        keys_due: output.value("link-keys-due").is_some(),
+        stopped: output.values("stopped").map(said::name).collect(),
+    }
+}
+
+/// The servers in the form that the decision on founding takes.
+pub(crate) fn seen(observations: &Each<Observation>) -> BTreeMap<String, Seen> {
+    observations
+        .iter()
+        .map(|(name, outcome)| {
+            let seen = match outcome {
+                Ok(observation) => Seen::Reached(observation.holding.clone()),
+                Err(error) => Seen::Unreached(error.to_string()),
+            };
+            (name.clone(), seen)
+        })
+        .collect()
+}
+
+fn names_in(initial_cluster: &str) -> BTreeSet<String> {
+    let entries = initial_cluster.split(',').filter_map(|entry| entry.split_once('='));
+    entries.map(|(name, _)| name.to_owned()).collect()
+}
+
+/// Writes one server's view into its hosts file and, where it is to found, leaves the permit.
+///
+/// # Errors
+/// If the script fails: the hosts file can't be edited, the disk is full, or another run has founded the cluster meanwhile.
+pub(super) async fn prepare(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    token: &str,
+    permit: Option<Permit<'_, Order>>,
+    preflight: Option<&Preflight<'_>>,
+) -> Result<(), RunError> {
+    let cluster = topology.cluster();
+    let directory = format!("/etc/etcd/{cluster}");
+    let mut script = Script::new("writing the server's view into /etc/hosts");
+    if let Some(preflight) = preflight {
+        // Before anything that may fail.
+        script = preflight.ending(script);
+    }
+    script = hosts_file::write(script, topology, server, |script| {
+        script
+            .set("directory", &directory)
+            .set("data", format!("/var/lib/etcd/{cluster}"))
+            .line("umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"")
+    });
+    if let Some(Permit { snapshot: order, .. }) = permit {
+        // Write the token first: a permit must never exist without it.
+        script = script
+            .line(HAS_LOG)
+            .line(CONFIG_VALUE)
+            .line(include_str!("not_founded.sh"))
+            .write_file(&root_file(format!("{directory}/token"), token))
+            // A configuration of an earlier founding may name other servers. The member's create writes the one for this permit.
+            .line(
+                "rm -f \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"; sync \"$directory\"",
+            );
+        if let Some(order) = order {
+            // Before the permit: a member that is to start with a snapshot's data must never found without.
+            script = script.write_file(&root_file(format!("{directory}/restore"), &order.render()));
+        }
+        // The peer URLs make the cluster's ID: with others this permit is void.
+        let permit = format!("{token}\n{}", topology.name_form());
+        script = script
+            .write_file(&root_file(format!("{directory}/founding-permit"), &permit))
+            .line("sync \"$directory\"");
+    }
+    host.run_checked(&script).await.map(drop)
+}
+
+/// The argument for the script that clears a server.
+fn word(members: Members) -> &'static str {
+    match members {
+        Members::Refuse => "refuse",
+        Members::RefuseRunning => "refuse-running",
+        Members::Take => "take",
+    }
+}
+
+/// Takes away what the cluster has on a server.
+///
+/// # Errors
+/// If the script fails.
+pub(crate) async fn clear(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    token: &str,
+    members: Members,
+) -> Result<Cleared, RunError> {
+    let name = topology.cluster();
+    let script = hosts_file::with_editor(Script::new("taking the cluster off the server"))
+        .set("cluster", name.as_str())
+        .set("token", token)
+        .set("server", server);
+    let script = hosts_file::with_marks(script, name)
+        .set("stamp", stamp())
+        .set("members", word(members))
+        .line(MOUNTS)
+        .line(REMOVE_MEMBER)
+        .line(hosts_file::REMOVE)
+        .line(include_str!("clear.sh"));
+    let output = host.run_checked(&script).await?;
+    Ok(Cleared {
+        runs: output.value("runs").is_some(),
+        holds: output.value("holds").map(str::to_owned),
+        other: output.value("other").map(str::to_owned),
+        anothers: output.value("anothers").map(said::name),
+        data_left_at: output.value("kept").map(str::to_owned),
+        mounted: mounted::read(&output),
+    })
+}
+
+/// The names of the clusters that have something on a server.
+pub(crate) async fn clusters_on(host: &Host, within: Duration) -> Result<BTreeSet<String>, RunError> {
+    let script = Script::new("looking for clusters")
+        .timeout(within)
+        .line(include_str!("clusters.sh"));
+    let output = host.run_checked(&script).await?;
+    let names = output.values("cluster").filter(|name| ClusterName::parse(name).is_ok());
+    Ok(names.map(str::to_owned).collect())
+}

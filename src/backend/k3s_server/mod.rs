@@ -1,0 +1,16 @@
+//! Observes and changes k3s on one server.
+
+pub(crate) mod bring_up;
+pub(crate) mod damage;
+pub(crate) mod errors;
+mod fitting;
+pub(crate) mod install;
+pub(crate) mod leave;
+pub(crate) mod model;
+mod perform;
+mod steps;
+
+/// The name of a k3s server in this process. It is the same for each of its objects.
+pub(crate) fn thing(id: &str, server: &str) -> String {
+    format!("k3s {id}/{server}")
+}

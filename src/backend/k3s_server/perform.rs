@@ -1,0 +1,483 @@
+//! Performs the steps of bringing a k3s server up. [`crate::reconcile::bring_up`] says which and when.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::sync::OnceCell;
+
+use super::bring_up::{BringUp, Up};
+use super::errors::BringUpError;
+use super::install::{self, Installed, Permit, Program};
+use super::model::shared;
+use crate::etcd::api::Member;
+use crate::etcd::lock::Lock;
+use crate::etcd::metrics::active_peers;
+use crate::host::{Host, Script};
+use crate::membership::damage::Damage;
+use crate::membership::incarnation::Incarnation;
+use crate::membership::k3s::shared::Shared;
+use crate::membership::k3s::step::Unlisted;
+use crate::membership::k3s::versions::upgrades;
+use crate::membership::k3s::{self, Other};
+use crate::membership::member::{Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
+use crate::membership::member_list::MemberList;
+use crate::reconcile::bring_up::k3s::{Fleet, bring_up};
+use crate::reconcile::bring_up::{self, Backend, DesiredState, Links};
+use crate::reconcile::limits::Limits;
+use crate::shared::k3s::{directory, etcd_client, observe};
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::leaving::try_to_hand_over;
+use crate::shared::members::survey::{QUESTION, Survey, survey_as};
+use crate::shared::members::turn::take_lock;
+use crate::shared::ownership::claim::InCluster;
+use crate::shared::servers::each::on_each;
+
+/// The pause after a survey in which the server's member did not answer. Each survey connects to all members.
+const AGAIN: Duration = Duration::from_millis(400);
+
+struct Reached<'a, 'b> {
+    up: &'a BringUp<'b>,
+    host: &'a Host,
+    program: OnceCell<Program>,
+    last: Mutex<Last>,
+}
+
+/// The last answers of the other servers.
+#[derive(Default)]
+struct Last {
+    /// A server with the cluster's data. A server without data may have certificates of another cluster.
+    lender: Option<String>,
+    in_doubt: bool,
+    names: BTreeMap<u64, String>,
+    answering: BTreeSet<String>,
+}
+
+impl BringUp<'_> {
+    /// Brings the server up.
+    ///
+    /// # Errors
+    /// If that failed, or is not allowed.
+    pub(crate) async fn run(&self) -> Result<Up, BringUpError> {
+        let session = self.session();
+        session.announce_coming(&self.server.server);
+        let host = match self.host(&self.server.server).await {
+            Err(BringUpError::Connections(error)) => return Err(BringUpError::Unreached(error)),
+            reached => reached?,
+        };
+        let backend = Reached {
+            up: self,
+            host: &host,
+            program: OnceCell::new(),
+            last: Mutex::default(),
+        };
+        let desired = DesiredState {
+            server: self.server.server.clone(),
+            member: Desired {
+                token: self.server.cluster.id().to_owned(),
+                ..Desired::default()
+            },
+        };
+        let limits = self.connections.limits(self.deadline)?;
+        if let Err(obstacle) = Box::pin(bring_up(&backend, &session, &desired, &limits)).await {
+            return Err(self.explain(obstacle).await);
+        }
+        Ok(Up {
+            installed: backend.observe().await?,
+            program: backend.program().await?.clone(),
+        })
+    }
+}
+
+impl<'b> Reached<'_, 'b> {
+    fn name(&self) -> &str {
+        &self.up.server.server
+    }
+
+    fn folder(&self) -> String {
+        directory(&self.up.server.cluster.name)
+    }
+
+    fn last(&self) -> MutexGuard<'_, Last> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The first call brings the program to the server.
+    async fn program(&self) -> Result<&Program, BringUpError> {
+        self.program
+            .get_or_try_init(|| install::provide(self.host, self.up.server, self.up.remaining()))
+            .await
+    }
+
+    async fn etcd_client(&self) -> Option<EtcdClient<'b>> {
+        self.up.translation?;
+        let lender = self.last().lender.clone();
+        let tls = etcd_client::borrowed(
+            self.up.connections,
+            &self.up.server.cluster,
+            lender.as_deref().unwrap_or(self.name()),
+        )
+        .await;
+        self.up.etcd_client(tls.as_ref())
+    }
+
+    /// The error has the log of k3s, if k3s is not ready.
+    async fn failure(&self, otherwise: &str) -> BringUpError {
+        let error = self.up.until_ready(self.host).await.err();
+        error.unwrap_or_else(|| self.up.not_now(otherwise.to_owned()))
+    }
+}
+
+#[async_trait]
+impl Backend for Reached<'_, '_> {
+    type Seen = Installed;
+    type Survey = Survey;
+    type Lock = Lock;
+    type Status = Answer;
+    type NoAnswer = ();
+    type Verified = ();
+    type Lacks = Vec<String>;
+    type Error = BringUpError;
+
+    async fn observe(&self) -> Result<Installed, BringUpError> {
+        // The checksum of the program is needed only before it may be replaced.
+        let program = self.up.left.filter(|_| !self.program.initialized());
+        Ok(install::look(self.host, self.up.server, program.map_or("", |(path, _)| path)).await?)
+    }
+
+    fn observed(&self, seen: &Installed) -> Observed {
+        let BringUp {
+            server, configuration, ..
+        } = self.up;
+        Observed {
+            bare: seen.is_nothing(),
+            data: if seen.removed {
+                Data::Removed
+            } else if seen.has_data || !server.has_etcd() {
+                Data::Member
+            } else {
+                Data::Empty
+            },
+            service: if seen.runs() {
+                Service::Running
+            } else {
+                Service::Stopped
+            },
+            restart_needed: self
+                .program
+                .get()
+                .is_some_and(|program| seen.is_to_be_restarted(server, configuration, &program.path)),
+            expired: !seen.ended.is_empty(),
+            ..Observed::to_be_restarted(server.cluster.id())
+        }
+    }
+
+    fn owner(&self, seen: &Installed) -> Option<Incarnation> {
+        seen.object.clone()
+    }
+
+    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, BringUpError> {
+        Ok(self.up.claim.take(self.host, &self.folder(), now).await?)
+    }
+
+    async fn tell_cluster(&self, _: Option<&Answer>) {
+        if let Ok(Some(survey)) = self.survey().await
+            && let Some(id) = survey.list.own
+        {
+            let in_cluster = InCluster {
+                cluster: &self.up.server.cluster.name,
+                server: self.name(),
+            };
+            in_cluster.tell(&survey.api, id, self.up.claim.object()).await;
+        }
+    }
+
+    async fn give_back(&self, before: Option<&Incarnation>) {
+        self.up.claim.give_back(self.host, &self.folder(), before).await;
+    }
+
+    fn left_running(&self, _: &BringUpError) -> bool {
+        false
+    }
+
+    async fn survey(&self) -> Result<Option<Survey>, BringUpError> {
+        self.last().in_doubt = false;
+        let Some(etcd_client) = self.etcd_client().await else {
+            return Ok(None);
+        };
+        let survey = survey_as(&etcd_client, self.name(), None, self.up.topology).await;
+        let mut last = self.last();
+        last.in_doubt = etcd_client.is_in_doubt();
+        if let Some(survey) = &survey {
+            (last.names, last.answering) = (survey.names.clone(), survey.list.answering());
+        }
+        Ok(survey)
+    }
+
+    /// The version of etcd follows that of k3s, which has rules of its own.
+    fn list(&self, survey: &Survey) -> MemberList {
+        let mut list = survey.list.clone();
+        list.entries.iter_mut().for_each(|one| one.minor = None);
+        list
+    }
+
+    fn peer_url(&self, _: &Survey) -> PeerUrl {
+        PeerUrl::Wanted
+    }
+
+    fn data_id(&self, seen: &Installed) -> Option<u64> {
+        seen.data_id.filter(|_| !seen.runs())
+    }
+
+    fn copied(&self, seen: &Installed, survey: Option<&Survey>) -> Option<Damage> {
+        survey?.damage((self.name(), seen.runs()), seen.data_id)
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
+        let server = self.name().to_owned();
+        take_lock(survey, limits.deadline)
+            .await
+            .map_err(|source| BringUpError::Turn { server, source })
+    }
+
+    fn still_differs(&self, _: &Installed) -> BringUpError {
+        self.up
+            .not_now("its files differ again each time that they are written".to_owned())
+    }
+
+    async fn install(&self, _: &Installed, start: Start, survey: Option<&Survey>) -> Result<Installed, BringUpError> {
+        let program = self.program().await?;
+        let (token, permit) = match (start, survey) {
+            (Start::Found, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Found),
+            (Start::Found, _) => (self.up.token.cloned(), Permit::None),
+            (Start::Join, Some(survey)) => {
+                let (url, token) = self.up.way_in(survey).await?;
+                (Some(token), Permit::Join(url))
+            }
+            _ => (None, Permit::None),
+        };
+        self.up.begin(self.host, &program.path, token.as_ref(), &permit).await?;
+        self.observe().await
+    }
+
+    async fn set_aside(&self) -> Result<(), BringUpError> {
+        self.up.set_aside(self.host).await
+    }
+
+    async fn hand_over(&self, survey: &Survey) {
+        try_to_hand_over(self.etcd_client().await.as_ref(), survey).await;
+    }
+
+    async fn close_stale_connections(&self, survey: &Survey) {
+        self.up.end_stale_connections(&survey.names).await;
+    }
+
+    /// Only the server's own previous member is removed.
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        let script = install::stop_joining(&self.up.server.cluster.name);
+        self.host.run_checked(&script).await?;
+        let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
+        let remove = || survey.api.member_remove(id, QUESTION);
+        self.up.listed("removing its old member", survey, gone, remove).await?;
+        self.up.forget(self.host).await
+    }
+
+    /// k3s promotes learners too, every 15 seconds.
+    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
+        self.up
+            .listed("promoting a learner", survey, votes, || {
+                survey.api.member_promote(id, QUESTION)
+            })
+            .await
+    }
+
+    /// A k3s that is ready has caught up.
+    async fn ask(&self, _: bool) -> Result<Result<Answer, ()>, BringUpError> {
+        match self.survey().await?.and_then(|survey| survey.list.own().cloned()) {
+            Some(own) if own.voter && own.healthy => Ok(Ok(Answer::Voter)),
+            Some(own) if !own.voter && own.started => Ok(Ok(Answer::Learner)),
+            _ => Ok(self.up.connections.pause(AGAIN).await.map(Err)?),
+        }
+    }
+
+    fn answer(&self, status: &Answer) -> Answer {
+        *status
+    }
+
+    /// A survey does not count the answer of a copy.
+    async fn answers_as_another(&self, _: &Answer) -> Option<Damage> {
+        None
+    }
+
+    async fn runs(&self) -> Result<bool, BringUpError> {
+        let script = Script::new("waiting for k3s")
+            .line("tell ActiveState \"$(service_value ActiveState k3s.service)\"")
+            .line("tell NRestarts \"$(service_value NRestarts k3s.service)\"");
+        Ok(!install::has_failed(&self.host.run_checked(&script).await?))
+    }
+
+    async fn has_ended(&self) -> BringUpError {
+        self.failure("k3s ended several times there, and its etcd is no voter yet. Apply again")
+            .await
+    }
+
+    async fn no_answer_error(&self, _: Duration, (): ()) -> BringUpError {
+        self.failure("k3s runs there, and its etcd did not become a voter in time")
+            .await
+    }
+
+    /// Of the members that answered together with this one.
+    async fn links(
+        &self,
+        _: Option<&BTreeSet<String>>,
+        _: Option<Vec<String>>,
+    ) -> Result<Links<(), Vec<String>>, BringUpError> {
+        let servers: Vec<String> = self.last().answering.iter().cloned().collect();
+        let connected =
+            active_peers(&etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await);
+        let mut missing = Vec::new();
+        for (id, name) in self.last().names.iter().filter(|(_, name)| servers.contains(name)) {
+            let without = connected
+                .iter()
+                .filter(|(from, peers)| *from != name && !peers.contains(id));
+            missing.extend(without.map(|(from, _)| format!("{from} is not connected to {name}")));
+        }
+        Ok(if missing.is_empty() {
+            Links::Connected(())
+        } else {
+            Links::Missing(missing)
+        })
+    }
+
+    async fn is_unconnected(&self, _: Duration, missing: Vec<String>) -> BringUpError {
+        BringUpError::Links(missing)
+    }
+
+    async fn waits_in_vain(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        tracing::info!(server = self.name(), ?refusal, "waiting for other servers");
+        let down = self.up.others_down().await;
+        !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+    }
+
+    async fn mend(&self) {
+        let names = self.last().names.clone();
+        self.up.end_stale_connections(&names).await;
+    }
+}
+
+#[async_trait]
+impl bring_up::k3s::Backend for Reached<'_, '_> {
+    fn members(&self) -> usize {
+        self.up.translation.map_or(0, |all| all.members().len())
+    }
+
+    fn options(&self) -> Shared {
+        shared(self.up.configuration)
+    }
+
+    async fn prepare(&self, seen: &Installed) -> Result<Installed, BringUpError> {
+        let cluster = &self.up.server.cluster.name;
+        if seen.runs() && seen.has_another_program(self.up.left.map(|(_, sum)| sum)) {
+            self.host.run_checked(&install::to_be_restarted(cluster)).await?;
+        }
+        let to = &self.program().await?.version;
+        if let Some(from) = self.up.previous {
+            upgrades(from, to, self.up.server.has_etcd()).map_err(|misstep| BringUpError::Version {
+                server: self.name().to_owned(),
+                from: from.to_owned(),
+                to: to.clone(),
+                misstep,
+            })?;
+        }
+        self.up.fit_token(self.host).await?;
+        if seen.runs() && seen.has_old_guard(cluster) {
+            self.host.run_checked(&install::guard(cluster)).await?;
+        }
+        self.observe().await
+    }
+
+    async fn fit_in(&self, seen: &Installed) -> Result<(), BringUpError> {
+        self.up.fit_in(seen, &self.program().await?.version).await
+    }
+
+    async fn fleet(&self) -> Fleet {
+        let cluster = &self.up.server.cluster;
+        let observed = on_each(
+            self.up.connections,
+            &cluster.servers,
+            QUESTION * 3,
+            false,
+            |_, host| async move { observe::observe(&host, cluster).await },
+        )
+        .await;
+        let reached = observed
+            .iter()
+            .filter_map(|(name, seen)| Some((name, seen.as_ref().ok()?)));
+        let with_data = reached.filter(|(_, seen)| {
+            seen.holding.data == k3s::Data::Etcd && seen.holding.id.as_deref() == Some(cluster.id())
+        });
+        let options = with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
+        let options: BTreeMap<_, _> = options.collect();
+        self.last().lender = options.keys().next().cloned();
+        Fleet {
+            servers: observe::seen(&observed),
+            options,
+        }
+    }
+
+    async fn others(&self) -> Vec<Other> {
+        let server = self.up.server;
+        let mut looked = on_each(
+            self.up.connections,
+            &server.cluster.servers,
+            QUESTION * 3,
+            false,
+            |_, host| async move { install::look(&host, server, "").await },
+        )
+        .await;
+        looked.remove(self.name());
+        let how = |seen: Installed| match (seen.runs(), seen.ended.is_empty()) {
+            (false, _) => Other::Stopped,
+            (true, false) => Other::Expired,
+            (true, true) => Other::Well,
+        };
+        looked
+            .into_values()
+            .flatten()
+            .filter(|seen| !seen.is_nothing())
+            .map(how)
+            .collect()
+    }
+
+    fn unlisted(&self, survey: &Survey) -> Unlisted {
+        // k3s appends eight characters of its own to the name of a member.
+        let named = |one: &Member| {
+            one.name
+                .rsplit_once('-')
+                .is_some_and(|(name, _)| name == self.up.server.node())
+        };
+        match survey.list.own {
+            None if survey.members.iter().any(named) => Unlisted::OtherAddress,
+            None if survey.healthy.keys().any(|id| !survey.list.has(*id)) => Unlisted::Apart,
+            _ => Unlisted::Removed,
+        }
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        self.last().in_doubt
+    }
+
+    async fn take_permit(&self, holder: &str) -> Result<bool, BringUpError> {
+        self.up.take_permit(holder).await
+    }
+
+    async fn until_ready(&self) -> Result<(), BringUpError> {
+        self.up.until_ready(self.host).await
+    }
+
+    async fn note_started(&self) -> Result<(), BringUpError> {
+        self.up.note_started(self.host).await
+    }
+}

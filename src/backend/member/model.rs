@@ -1,0 +1,95 @@
+//! The values that follow from a member's configuration.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use crate::etcd::layout::Layout;
+use crate::etcd::scheduled;
+use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::survey::{Survey, survey_as};
+use crate::shared::model::durations::MEMBER_RENEWAL;
+use crate::shared::model::server::ServerModel;
+pub(crate) use crate::shared::schema::member::{BinaryModel, MemberModel};
+use crate::shared::schema::member::{Listen, MetricsModel, ScheduledModel};
+use crate::topology::Server;
+use crate::topology::Topology;
+
+/// The option of etcd that the attribute `metrics` sets.
+pub(crate) const METRICS_OPTION: &str = "listen-metrics-urls";
+
+impl MemberModel {
+    /// Asks all members of its cluster. `None` if none of them answers as one that has a leader.
+    pub(crate) async fn survey(&self, etcd_client: &EtcdClient<'_>, topology: &Topology) -> Option<Survey> {
+        survey_as(etcd_client, &self.server, self.id(), topology).await
+    }
+
+    pub fn server(&self) -> Option<&ServerModel> {
+        self.cluster.servers.get(&self.server)
+    }
+
+    /// etcd's ID of it, where it is known and matters: where the member list may not have its name.
+    pub fn id(&self) -> Option<u64> {
+        self.cluster.adopted_from.as_ref()?;
+        u64::from_str_radix(self.member_id.as_deref()?, 16).ok()
+    }
+
+    pub fn data_dir(&self) -> String {
+        self.data_dir
+            .clone()
+            .unwrap_or_else(|| default_data_dir(&self.cluster.name))
+    }
+
+    /// How long before their end certificates are issued again.
+    pub fn renew_before(&self) -> time::Duration {
+        self.renew_before.as_deref().and_then(window).unwrap_or(RENEW_BEFORE)
+    }
+
+    pub fn is_founder(&self) -> bool {
+        self.founders().contains(&self.server)
+    }
+
+    pub fn founders(&self) -> BTreeSet<String> {
+        self.cluster.founders()
+    }
+
+    /// Whether the cluster's servers are those that found it.
+    pub fn has_its_founders(&self) -> bool {
+        self.cluster.servers.keys().eq(&self.founders())
+    }
+
+    /// The founders whose servers are the cluster's still.
+    pub fn remaining_founders(&self) -> BTreeSet<String> {
+        let mut founders = self.founders();
+        founders.retain(|founder| self.cluster.servers.contains_key(founder));
+        founders
+    }
+}
+
+impl MetricsModel {
+    pub fn address(self, server: &Server) -> SocketAddr {
+        match self.listen {
+            Listen::Loopback => (server.loopback(), self.port).into(),
+            Listen::Private => (server.private_address, self.port).into(),
+        }
+    }
+}
+
+impl ScheduledModel {
+    pub fn directory(&self, layout: &Layout) -> String {
+        let default = || scheduled::default_directory(layout.cluster());
+        self.directory.clone().unwrap_or_else(default)
+    }
+}
+
+/// How long before their end certificates are issued again, unless the configuration says otherwise.
+const RENEW_BEFORE: time::Duration = time::Duration::days(60);
+
+/// A duration such as `60d`.
+pub(crate) fn window(text: &str) -> Option<time::Duration> {
+    time::Duration::try_from(MEMBER_RENEWAL.parse(text).ok()?).ok()
+}
+
+/// Where a member's data is unless the configuration says otherwise.
+pub(crate) fn default_data_dir(cluster: &str) -> String {
+    format!("/var/lib/etcd/{cluster}")
+}

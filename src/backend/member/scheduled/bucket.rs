@@ -1,0 +1,48 @@
+//! The attribute `s3` of `snapshots`: a bucket that the server copies its snapshots to.
+
+use std::time::Duration;
+
+use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS};
+use crate::host::{Host, RunError, Script, Secret};
+use crate::shared::model::durations::SNAPSHOT_AGE;
+use crate::shared::schema::member::{BucketModel, FOLDER, REGION};
+
+/// How long the server may take to write the first object.
+const TRIAL: Duration = Duration::from_secs(180);
+
+impl BucketModel {
+    /// The bucket as this server writes to it.
+    pub fn of_server(&self, server: &str) -> Bucket {
+        Bucket {
+            endpoint: self.endpoint.clone(),
+            region: self.region.clone().unwrap_or_else(|| REGION.into()),
+            name: self.bucket.clone(),
+            folder: format!("{}/{server}", self.folder.as_deref().unwrap_or(FOLDER)),
+            access_key: self.access_key.clone(),
+            keep: self.keep,
+            recipients: self.age_recipients.clone().unwrap_or_default(),
+            max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
+            own_authority: self.ca_certificate.is_some(),
+        }
+    }
+
+    /// Has the server write a small object. Says why it can't.
+    ///
+    /// # Errors
+    /// If the server could not be asked.
+    pub async fn try_out(&self, host: &Host, cluster: &str, server: &str) -> Result<Option<String>, RunError> {
+        let bucket = self.of_server(server);
+        let settings = bucket.settings().into_iter();
+        let script = Script::new("writing to the bucket for snapshots").timeout(TRIAL);
+        let script = settings
+            .fold(script, |script, (name, value)| script.set(name, value))
+            .set("s3_secret_key", self.secret_key.as_ref().map_or("", Secret::expose))
+            .set("authority", self.ca_certificate.as_deref().unwrap_or_default())
+            .set("cluster", cluster)
+            .set("server", server)
+            .line(FUNCTIONS)
+            .line(include_str!("try_bucket.sh"));
+        let output = host.run_checked(&script).await?;
+        Ok(output.value("s3").map(str::to_owned))
+    }
+}

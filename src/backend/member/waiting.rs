@@ -1,0 +1,54 @@
+//! The messages about a member that waits or is refused.
+
+use std::collections::BTreeSet;
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use crate::membership::damage::Damage;
+use crate::membership::member::MemberRefusal;
+use crate::shared::members::down::{Standing, lines, who_is_down};
+use crate::shared::members::stale_connections;
+
+impl BringUp<'_> {
+    pub(super) async fn who_is_down(&self) -> Standing {
+        let unit = self.layout.unit_name();
+        who_is_down(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
+    }
+
+    /// Names those that are down. Of several members of one cluster the first one does.
+    pub(crate) async fn refusal(&self, refusal: MemberRefusal, damage: Option<Damage>) -> BringUpError {
+        let server = self.member.server.clone();
+        if let Some(damage) = damage {
+            let advice = self.advice(&damage).await;
+            return BringUpError::Copied { server, advice };
+        }
+        if !refusal.may_pass() {
+            let down = Vec::new();
+            return BringUpError::Refused { server, refusal, down };
+        }
+        if let Some(first) = self.session().refused_before(&server) {
+            let code: &'static str = refusal.into();
+            return BringUpError::AsAnother { server, first, code };
+        }
+        let down = self.who_is_down().await.down;
+        BringUpError::Refused { server, refusal, down }
+    }
+
+    /// Says for which members this one waits. Returns whether all of those stay down.
+    pub(super) async fn waits_in_vain(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        let down = self.who_is_down().await.down;
+        tracing::info!(server = self.member.server, %refusal, down = lines(&down), "waiting for other members");
+        !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+    }
+
+    /// Stale connections could keep the members unhealthy for minutes.
+    pub(super) async fn end_stale_connections(&self) {
+        stale_connections::end(
+            self.connections,
+            &self.member.cluster,
+            self.topology,
+            self.etcd_client().ok(),
+        )
+        .await;
+    }
+}
