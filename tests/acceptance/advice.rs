@@ -192,11 +192,8 @@ fn of_refusals_without_a_quorum() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-quorum")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let count = |hosts: &[&str], count: u32| -> Result<Configuration> {
-        let patience = "{ create = \"20s\", update = \"20s\", delete = \"20s\" }";
         let option = format!("{{ \"snapshot-count\" = \"{count}\" }}");
-        Ok(usual(&lab, hosts)?
-            .member("timeouts", patience)
-            .member("config", option))
+        Ok(usual(&lab, hosts)?.member("config", option))
     };
     let back = |host: &str| -> Result<()> {
         lab.power_on(host)?;
