@@ -62,10 +62,12 @@ pub(crate) struct Look {
 }
 
 impl Look {
-    /// Whether a quorum confirms its reads, and its list lacks this member, as after `--force-new-cluster`.
-    pub(crate) fn has_quorum_without(&self, id: u64) -> bool {
-        let members = self.members.as_ref().filter(|_| self.confirmed);
-        members.is_some_and(|members| members.iter().all(|member| member.id != id))
+    /// Whether a quorum confirms its reads under another leader, and its list lacks this one, as after `--force-new-cluster`.
+    /// A list alone proves nothing: it may be older or newer than the status.
+    pub(crate) fn has_quorum_without(&self, leader: u64) -> bool {
+        let follows_another = self.status.as_ref().is_some_and(|status| status.leader != leader);
+        let members = self.members.as_ref().filter(|_| self.confirmed && follows_another);
+        members.is_some_and(|members| members.iter().all(|member| member.id != leader))
     }
 }
 

@@ -8,7 +8,7 @@ use prost::Message;
 /// A POSIX shell function: `has_log DATA`.
 pub const HAS_LOG: &str = include_str!("wal/has_log.sh");
 
-/// A POSIX shell function: `tell_log_head DATA`. [`member_id_of_hex`] decodes its answer.
+/// A POSIX shell function: `tell_log_head DATA [COMMAND...]`. [`member_id_of_hex`] decodes its answer.
 pub const TELL_HEAD: &str = include_str!("wal/tell_head.sh");
 
 /// How much of a segment is enough.

@@ -45,8 +45,8 @@ struct Seen<'a> {
     names: BTreeMap<u64, String>,
     /// The member list that most voters give. If they give none, it is one that a quorum confirms, or else any.
     members: Option<&'a [Member]>,
-    /// The leader that most voters name.
-    leader: Option<u64>,
+    /// The status of a voter that names the leader of most voters.
+    agreed: Option<&'a Status>,
     now: OffsetDateTime,
 }
 
@@ -67,14 +67,18 @@ pub(super) fn report(
     let health = judge(&judged, &pairs, &seen.elsewhere());
     let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader));
     let leader = seen
-        .leader
+        .agreed
+        .map(|status| status.leader)
         .into_iter()
         .chain(followed)
         .find_map(|id| seen.names.get(&id));
     let leader = leader.filter(|_| health.has_quorum() == Some(true));
-    let cluster_id = looks
-        .values()
-        .find_map(|look| look.status.as_ref())
+    let statuses = looks.values().filter_map(|look| look.status.as_ref());
+    let cluster_id = seen
+        .agreed
+        .into_iter()
+        .chain(statuses)
+        .next()
         .map(|status| status.cluster_id);
     let problems: Vec<Value> = health.problems.iter().map(|one| one.to_string().into()).collect();
     state.set(STATUS.id(), topology.cluster().as_str());
@@ -142,7 +146,7 @@ impl<'a> Seen<'a> {
             looks,
             names: names_of(topology, members.unwrap_or_default()),
             members,
-            leader: agreed.and_then(|look| look.status.as_ref()).map(|status| status.leader),
+            agreed: agreed.and_then(|look| look.status.as_ref()),
             now,
         }
     }
@@ -202,7 +206,7 @@ impl<'a> Seen<'a> {
         let unhealthy = copied.map(|damage| damage.to_string());
         let unhealthy = unhealthy.or_else(|| look.status_error.clone()).or_else(no_quorum);
         let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it knows no leader".to_owned()));
-        let apart = id.is_some() && self.leader.is_some_and(|leader| look.has_quorum_without(leader));
+        let apart = id.is_some() && self.agreed.is_some_and(|agreed| look.has_quorum_without(agreed.leader));
         let unhealthy = unhealthy.or_else(|| apart.then(|| "it has a quorum of its own".to_owned()));
         let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
             let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;

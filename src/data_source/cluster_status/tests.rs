@@ -160,6 +160,15 @@ fn the_first_member_does_not_speak_for_the_others() {
 }
 
 #[test]
+fn a_list_of_another_moment_is_no_split() {
+    // a1 catches up after c1 joined. Then c1 was removed between the two questions.
+    for answers in [[(3, 2), (3, 3), (3, 3)], [(3, 2), (3, 2), (0, 2)]] {
+        let state = of_three(answers);
+        assert_eq!(state.at(&["members", "a1", "error"]), &Value::Null, "{answers:?}");
+    }
+}
+
+#[test]
 fn without_a_quorum_each_member_has_its_own_error() {
     let state = of_three([(0, 2); 3]);
     assert_eq!(state.get("voters"), &Value::from(2_i64), "by a member's own list");
