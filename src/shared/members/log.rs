@@ -28,3 +28,48 @@ pub(crate) async fn read(host: &Host, unit: &str) -> Found {
         },
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use crate::host::{ANSWERS, Output, shells};
+
+    const BEGUN: &str = r#"{"level":"warn","msg":"simple token is not cryptographically signed"}"#;
+    const SET_BACK: &str = "panic: tocommit(30) is out of range [lastIndex(9)]";
+
+    #[test]
+    fn the_start_before_counts_only_after_a_restart_without_a_new_cause() {
+        let script = format!(
+            r#"service_value() {{ echo "$restarts"; }}
+            service_log_of_start() {{ echo "$last"; }}
+            service_log() {{ echo "$before"; echo "$last"; }}
+            {ANSWERS}{}"#,
+            include_str!("log.sh")
+        );
+        for (restarts, last, damage) in [
+            ("4", BEGUN, Some("set-back")),
+            ("0", BEGUN, None),
+            ("4", r#"{"level":"fatal","msg":"address already in use"}"#, None),
+        ] {
+            for shell in shells() {
+                let given = [
+                    ("unit", "u"),
+                    ("restarts", restarts),
+                    ("before", SET_BACK),
+                    ("last", last),
+                ];
+                let mut command = Command::new(shell[0]);
+                let ran = command
+                    .args(&shell[1..])
+                    .args(["-euc", &script])
+                    .envs(given)
+                    .output()
+                    .unwrap();
+                assert!(ran.status.success(), "{shell:?}: {ran:?}");
+                let output = Output::of_answers(&String::from_utf8_lossy(&ran.stdout));
+                assert_eq!(output.value("damage"), damage, "{shell:?}: {restarts} {last}");
+            }
+        }
+    }
+}
