@@ -366,7 +366,8 @@ fn no_decision_reads_a_sentence() {
     let mut wrong = Vec::new();
     for file in files {
         let code = product(&file);
-        let drift = !file.starts_with(src.join("resource/member/drift")) && code.contains("(MEMBER.drift())");
+        let drift = !file.with_extension("").starts_with(src.join("resource/member/drift"))
+            && code.contains("(MEMBER.drift())");
         let found = READS_SENTENCES.iter().filter(|one| code.contains(**one)).copied();
         let found = found.chain(drift.then_some("MEMBER.drift()")).collect::<Vec<_>>();
         if !found.is_empty() {

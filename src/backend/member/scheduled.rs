@@ -6,7 +6,7 @@ use super::binary;
 use super::difference::{Drift, Kind};
 use super::errors::BringUpError;
 use super::file::WantedFile;
-use super::model::MemberModel;
+use super::model::{MemberModel, snapshot_paths};
 use super::observe::{Seen, Setting};
 use crate::etcd::layout::Layout;
 use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
@@ -65,7 +65,7 @@ pub(super) fn wanted(
         metrics: member.metrics.is_some(),
     };
     let cluster = layout.cluster();
-    let [script, service, timer, .., copy_script, copy_service] = paths(layout);
+    let [script, service, timer, .., copy_script, copy_service] = snapshot_paths(layout);
     let file = |path, mode, contents: String| WantedFile {
         path,
         mode,
@@ -107,7 +107,7 @@ fn left_over(wanted: Option<&Wanted>, layout: &Layout) -> Vec<String> {
             wanted.unread.as_ref() == Some(path) || wanted.files.iter().any(|file| file.path == *path)
         })
     };
-    let mut paths = paths(layout).to_vec();
+    let mut paths = snapshot_paths(layout).to_vec();
     paths.retain(|path| !is_wanted(path));
     paths
 }
@@ -218,20 +218,6 @@ pub(super) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
             .line("service_begin start \"$copier\""),
         false => script,
     }
-}
-
-/// The files by path, wanted or not.
-pub(super) fn paths(layout: &Layout) -> [String; 7] {
-    let cluster = layout.cluster();
-    [
-        scheduled::script_file(layout),
-        scheduled::service_file(cluster),
-        scheduled::timer_file(cluster),
-        secret_file(layout),
-        authority_file(layout),
-        copying::script_file(layout),
-        copying::service_file(cluster),
-    ]
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use time::{Duration, OffsetDateTime};
 
 use super::difference::{Difference, Drift, Kind};
 use super::file::WantedFile;
-use super::model::{METRICS_OPTION, MemberModel};
+use super::model::{METRICS_OPTION, MemberModel, snapshot_paths};
 use super::observe::Seen;
 use super::revoked;
 use crate::ambient::clock;
@@ -407,7 +407,7 @@ pub(crate) fn compared_files(layout: &Layout) -> Vec<String> {
     files.push(layout.founding_file().to_string());
     files.push(layout.revoked_file().to_string());
     files.push(textfile::member_file(layout.cluster()));
-    files.extend(super::scheduled::paths(layout));
+    files.extend(snapshot_paths(layout));
     let certificates = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
     files.extend(certificates.iter().map(|name| pki(layout, &format!("{name}.crt"))));
     files.extend(
