@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::shared::model::preflight::PreflightModel;
-
 use super::observation::Observation;
 use crate::host::{Output, PLACES, PRIVILEGE, RunError, Script};
 use crate::membership::preflight::{CHECKS, Findings, Firewall, IS_FREE, Outcome, PORTS, Pair, Server, network};
 use crate::shared::linking::{self, Down};
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::model::preflight::PreflightModel;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::dialling::{self, Target};
 use crate::shared::servers::each::{Each, StepError, on_each};

@@ -1,5 +1,9 @@
 //! Performs the steps of a recovery. [`crate::reconcile::recover`] says which and when.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+
 use super::servers::observe;
 use super::survivor::{self, QUESTION, Recovering};
 use crate::etcd::config::CONFIG_VALUE;
@@ -10,8 +14,6 @@ use crate::reconcile::clear::Failure;
 use crate::reconcile::recover::Backend;
 use crate::shared::members::borrowing::borrow;
 use crate::shared::servers::each::{on_each, root_file, stamp};
-use async_trait::async_trait;
-use std::collections::{BTreeMap, BTreeSet};
 
 impl Recovering<'_> {
     /// The servers whose members say that they know a leader.

@@ -1,5 +1,10 @@
 //! Reads the snapshot that a cluster is founded from, and brings it to every server before any permit.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+
 use crate::etcd::restoring::{Order, snapshot_folder};
 use crate::etcd::snapshot::Facts;
 use crate::host::{Host, Script, Upload};
@@ -7,9 +12,6 @@ use crate::shared::model::cluster::ClusterModel;
 use crate::shared::servers::connections::Connections;
 use crate::shared::snapshot::stores::{Fetched, Stores};
 use crate::topology::{ClusterName, Topology};
-use futures::future::join_all;
-use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// A snapshot that a cluster is founded from.
 pub(crate) struct Restoring {

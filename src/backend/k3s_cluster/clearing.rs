@@ -1,5 +1,10 @@
 //! A k3s cluster as its state has it: asked whether it was founded, and taken off its servers.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
 use super::{Decoded, READ};
 use crate::etcd::wal::HAS_LOG;
 use crate::host::{MOUNTS, Script, ServiceState};
@@ -17,9 +22,6 @@ use crate::shared::servers::each::{Each, on_each, stamp};
 use crate::shared::servers::mounted;
 use crate::shared::servers::whereabouts;
 use crate::topology::{ClusterName, translation};
-use async_trait::async_trait;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// A cluster as its state has it.
 pub(crate) struct Before {

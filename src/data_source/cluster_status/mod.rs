@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use schema::STATUS;
 
 use crate::backend::status as look;
 use crate::plugin::block::{Context, DataResponse, DataSource};
@@ -24,6 +23,7 @@ use crate::shared::model::flows::{LINK, PEER, between};
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::timeouts;
 use crate::shared::servers::connections::Connections;
+use schema::STATUS;
 
 /// How long one server may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
-use crate::shared::model::cluster::{self as model};
+use crate::shared::model::cluster as model;
 use crate::shared::model::founding::FOUNDED;
 use crate::shared::ownership::founded;
 use crate::shared::schema::cluster::CLUSTER;

@@ -24,6 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+
 use crate::backend::cluster::READ;
 use crate::backend::cluster::clearing::observed;
 use crate::backend::cluster::clearing::{Before, Previous};
@@ -59,7 +61,6 @@ use crate::shared::schema::cluster::{AUTHORITIES, CLUSTER, VIEW};
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
 use crate::topology::{ClusterName, Topology};
-use async_trait::async_trait;
 use founded::{before, is_founded};
 
 const CREATE: Duration = Duration::from_secs(60);

@@ -1,11 +1,12 @@
 //! The error and the warning of a preflight.
 
+use std::fmt::Write as _;
+
 use super::warnings::Warning;
 use crate::membership::preflight::{Severity, Verdict, table};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::establish::Obstacle;
 use crate::shared::schema::cluster::CLUSTER;
-use std::fmt::Write as _;
 
 /// Renders the obstacles as one error, and the tolerable findings as one warning.
 pub(super) fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
