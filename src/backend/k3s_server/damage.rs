@@ -5,7 +5,7 @@ use super::errors::BringUpError;
 use crate::etcd::api::TlsMaterial;
 use crate::host::Host;
 use crate::membership::damage::Damage;
-use crate::shared::k3s::etcd_client::{self};
+use crate::shared::k3s::etcd_client;
 use crate::shared::members::complaints::ClusterComplaints;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::kind::Kind;
