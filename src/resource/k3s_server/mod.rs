@@ -39,6 +39,8 @@ use crate::shared::import::given;
 use crate::shared::k3s::API_PORT;
 use crate::shared::k3s::model as cluster_model;
 use crate::shared::k3s::peers::peers;
+use crate::shared::members::kind::Kind;
+use crate::shared::members::leave::Delete;
 use crate::shared::model::another_server;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::download_password;
@@ -412,28 +414,28 @@ impl Resource for K3sServerResource {
             };
             if owner != Owner::Itself {
                 let server = &decoded.server.server;
-                diagnostics.append(owner.remark("k3s server", server).into_iter().collect());
+                diagnostics.append(owner.remark(Kind::K3s.member(), server).into_iter().collect());
                 tracing::info!(
                     server,
                     "k3s there belongs to a newer object of Terraform's: it stays as it is"
                 );
                 return ApplyResponse::deleted(request.prior, Vec::new(), diagnostics);
             }
-            let limits = self.connections.limits(Instant::now() + within);
-            let translation = decoded.translation.as_ref();
-            match limits {
-                Ok(limits) => {
-                    let object = (&decoded.server, &decoded.topology);
-                    let leave = Leave::new(
-                        (&self.connections, limits, private.object.clone()),
-                        object,
-                        translation,
-                        &decoded.etcd,
-                    );
-                    diagnostics.append(diagnostics::delete(&leave, fate, plan).await);
-                }
-                Err(error) => diagnostics.push(Diagnostic::error(error.to_string(), "Nothing was changed.")),
-            }
+            let steps = Leave {
+                connections: &self.connections,
+                server: &decoded.server,
+                topology: &decoded.topology,
+                translation: decoded.translation.as_ref(),
+                etcd: &decoded.etcd,
+            };
+            let delete = Delete {
+                fate,
+                plan,
+                object: private.object.clone(),
+                within,
+            };
+            let of_departed = |departed| diagnostics::of_departed(&decoded.server, departed);
+            diagnostics.append(delete.run(&steps, of_departed).await);
         }
         let mut object = private.object.clone();
         if private.has(Note::Created)

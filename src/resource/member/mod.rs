@@ -41,6 +41,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
+use crate::shared::members::kind::Kind;
+use crate::shared::members::leave::Delete;
 use crate::shared::model::cluster;
 use crate::shared::model::download_password;
 use crate::shared::model::keys::Keys;
@@ -382,18 +384,24 @@ impl Resource for MemberResource {
                         ?owner,
                         "the member belongs to a newer object of Terraform's: it stays as it is"
                     );
-                    let remark = owner.remark("etcd member", server).into_iter().collect();
+                    let remark = owner.remark(Kind::Etcd.member(), server).into_iter().collect();
                     return ApplyResponse::deleted(request.prior, private.write(), remark);
                 }
-                match self.connections.limits(Instant::now() + within) {
-                    Ok(limits) => {
-                        let object = (&decoded.member, &decoded.topology, &decoded.layout);
-                        let own = private.object.clone();
-                        let leave = Leave::new((&self.connections, limits), object, fate, plan, own);
-                        leave::delete(&leave).await
-                    }
-                    Err(error) => Diagnostic::error(error.to_string(), "Nothing was changed.").into(),
-                }
+                let steps = Leave {
+                    connections: &self.connections,
+                    member: &decoded.member,
+                    topology: &decoded.topology,
+                    layout: &decoded.layout,
+                };
+                let delete = Delete {
+                    fate,
+                    plan,
+                    object: private.object.clone(),
+                    within,
+                };
+                delete
+                    .run(&steps, |departed| leave::of_departed(&steps, departed))
+                    .await
             }
             Err(diagnostics) => diagnostics,
         };

@@ -19,6 +19,20 @@ impl Kind {
         }
     }
 
+    pub(crate) fn member(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd member",
+            Self::K3s => "k3s server",
+        }
+    }
+
+    pub(crate) fn program(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd",
+            Self::K3s => "k3s",
+        }
+    }
+
     /// The process on a server.
     pub(crate) fn process(self) -> &'static str {
         match self {

@@ -1,30 +1,23 @@
 //! The errors and messages of a member's leaving, for both etcd and k3s.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use super::down::{not_well, who_is_down};
 use super::etcd_client::EtcdClient;
 use super::hand_over::hand_over;
+use super::kind::Kind;
 use super::list_changes::Unlisted;
 use super::survey::Survey;
 use super::turn::TurnError;
 use crate::etcd::api::ApiError;
-use crate::host::{Host, Output, RunError};
+use crate::host::{Output, RunError};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::leaving::Leaving;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::leave::Obstacle;
-use crate::reconcile::limits::Limits;
 use crate::reconcile::session::Session;
-use crate::shared::model::cluster::ClusterModel;
-use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::claim::Owner;
-use crate::shared::servers::connections::{ConnectionError, Connections};
+use crate::shared::schema::member::MEMBER;
+use crate::shared::servers::connections::ConnectionError;
 use crate::shared::servers::mounted;
 use crate::shared::warnings::Warning;
-
-const REACH: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub enum StepError {
@@ -81,23 +74,6 @@ impl From<RunError> for StepError {
     }
 }
 
-/// Connects to the server of a member that leaves, or says why it can't be reached: then its member leaves all the same.
-///
-/// # Errors
-/// If Terraform asked to stop, or the connection is not configured.
-pub async fn reach(
-    connections: &Connections,
-    server: &ServerModel,
-    limits: &Limits,
-) -> Result<Result<Host, ConnectionError>, StepError> {
-    match connections.connect(server, limits.remaining().min(REACH), false).await {
-        Err(error) if connections.stopped() || !matches!(error, ConnectionError::Connect(_)) => {
-            Err(StepError::Connections(error))
-        }
-        reached => Ok(reached),
-    }
-}
-
 /// Moves the leadership away from a member that leaves. A failure costs an election and nothing more.
 pub async fn try_to_hand_over(etcd_client: Option<&EtcdClient<'_>>, survey: &Survey) {
     let Some(etcd_client) = etcd_client else { return };
@@ -134,18 +110,13 @@ pub fn still_runs(session: &Session, what: &str, server: &str, cluster: &str) ->
     first.then(|| Warning::MembersStillRun { what, server, cluster }.into())
 }
 
-/// The end of a refusal that waits for other members: those that are not healthy, and why.
-pub async fn not_healthy<'a>(
-    obstacle: &Obstacle<StepError>,
-    (connections, cluster, unit): (&Connections, &ClusterModel, &str),
-    etcd_client: impl Future<Output = Option<Arc<EtcdClient<'a>>>>,
-) -> String {
-    if !matches!(obstacle, Obstacle::Refused(refusal) if refusal.is_for_others()) {
-        return String::new();
-    }
-    let etcd_client = etcd_client.await;
-    let standing = who_is_down(etcd_client.as_deref(), connections, cluster, unit).await;
-    not_well(&standing.down)
+/// The error of a delete.
+pub fn failed(kind: Kind, server: &str, detail: String) -> Diagnostic {
+    let summary = match kind {
+        Kind::Etcd => format!("Member {server} can't leave"),
+        Kind::K3s => format!("k3s server {server} can't leave"),
+    };
+    Diagnostic::error(summary, detail).at(MEMBER.server())
 }
 
 /// Says why a member did not leave, and what to do.

@@ -8,6 +8,7 @@ pub mod etcd_client;
 pub mod foreign;
 pub mod hand_over;
 pub mod kind;
+pub(crate) mod leave;
 pub mod leaving;
 pub mod list_changes;
 pub mod log;
