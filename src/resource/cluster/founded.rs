@@ -7,19 +7,13 @@ use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster as model;
-use crate::shared::model::founding::FOUNDED;
-use crate::shared::ownership::founded;
+use crate::shared::ownership::founded::{is_founded, seen_founded};
 use crate::shared::schema::cluster::CLUSTER;
 
 impl ClusterResource {
-    /// Whether the cluster of a state was founded, as far as this run has seen its servers.
-    pub(super) fn seen_founded(&self, prior: &Value) -> Option<bool> {
-        founded::seen_founded(&self.connections, prior, CLUSTER.token())
-    }
-
-    /// The same for a plan. The servers are asked if it may hang on that. `None` if they don't say.
+    /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
     pub(super) async fn founded_for(&self, prior: &Value, planned: &Value) -> Option<bool> {
-        match self.seen_founded(prior) {
+        match seen_founded(&self.connections, prior, CLUSTER.token()) {
             None if is_at_stake(prior, planned) => {
                 let before = Before {
                     cluster: to_model(prior).ok()?,
@@ -46,10 +40,6 @@ pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
     ]
     .iter()
     .any(changed)
-}
-
-pub(super) fn is_founded(state: &Value) -> bool {
-    state.known(CLUSTER.founding()) == Some(FOUNDED)
 }
 
 /// Reads the state. `None` if there is none.

@@ -54,14 +54,14 @@ use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::preflight::{at_another_port, fresh};
 use crate::shared::model::private_state::ClusterPrivateState;
 use crate::shared::model::{timeouts, unfinished};
-use crate::shared::ownership::founded::as_known;
+use crate::shared::ownership::founded::{as_known, is_founded};
 use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
 use crate::shared::schema::cluster::{AUTHORITIES, CLUSTER, VIEW};
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
 use crate::topology::{ClusterName, Topology};
-use founded::{before, is_founded};
+use founded::before;
 
 const CREATE: Duration = Duration::from_secs(60);
 
@@ -415,12 +415,7 @@ impl Resource for ClusterResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let known = as_known(prior, self.seen_founded(prior));
-        let diagnostics = refounding::goes(&self.connections, refounding::ETCD, &known);
-        if let Some(token) = prior.known(CLUSTER.token()) {
-            self.connections.session(token).end_cluster();
-        }
-        (private, diagnostics)
+        (private, refounding::goes(&self.connections, refounding::ETCD, prior))
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use super::decoded;
 use super::refusals::Refusal;
 use super::warnings::Warning;
-use super::{FOUNDED, decoded};
 use crate::backend::k3s_cluster::clearing::{Before, places};
 use crate::membership::vacating::VacatingRefusal;
 use crate::membership::whereabouts::Misplaced;
@@ -17,6 +17,7 @@ use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::k3s::observe::observe;
 use crate::shared::k3s::{DATA, unit};
 use crate::shared::model::renamed;
+use crate::shared::ownership::founded::is_founded;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
@@ -33,7 +34,7 @@ pub(super) fn before(prior: &Value) -> Option<Before> {
     }
     Some(Before {
         decoded: decoded(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
-        founded: prior.known(K3S_CLUSTER.founding()) == Some(FOUNDED),
+        founded: is_founded(prior),
     })
 }
 

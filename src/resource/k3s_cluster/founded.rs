@@ -1,22 +1,16 @@
 //! Whether a k3s cluster was founded. Its state may be from before: a create ends before its servers start.
 
-use super::FOUNDED;
 use super::{K3sClusterResource, to_model};
 use crate::backend::k3s_cluster::clearing::ask_founded;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-use crate::shared::ownership::founded;
+use crate::shared::ownership::founded::seen_founded;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 
 impl K3sClusterResource {
-    /// Whether the cluster of a state was founded, as far as this run has seen its servers.
-    pub(super) fn seen_founded(&self, prior: &Value) -> Option<bool> {
-        founded::seen_founded(&self.connections, prior, K3S_CLUSTER.id())
-    }
-
-    /// The same for a plan. The servers are asked if it may hang on that. `None` if they don't say.
+    /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
     pub(super) async fn founded_for(&self, prior: &Value, planned: &Value) -> Option<bool> {
-        match self.seen_founded(prior) {
+        match seen_founded(&self.connections, prior, K3S_CLUSTER.id()) {
             None if is_at_stake(prior, planned) => ask_founded(&self.connections, &to_model(prior).ok()?).await,
             seen => seen,
         }
@@ -34,13 +28,4 @@ pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
     ]
     .iter()
     .any(changed)
-}
-
-/// Whether a cluster was founded, if its state settles that.
-pub(super) fn by_state(prior: &Value) -> Option<bool> {
-    match prior.known(K3S_CLUSTER.founding()) {
-        _ if prior.is_null() => Some(false),
-        Some(FOUNDED) => Some(true),
-        _ => None,
-    }
 }

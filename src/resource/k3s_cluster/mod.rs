@@ -36,12 +36,12 @@ use crate::shared::k3s::model::{self, K3sClusterModel};
 use crate::shared::k3s::peers::peers;
 use crate::shared::linking;
 use crate::shared::model::cluster::not_written;
-use crate::shared::model::founding::FOUNDED;
+use crate::shared::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::preflight::fresh;
 use crate::shared::model::private_state::ClusterPrivateState;
 use crate::shared::model::{timeouts, unfinished};
-use crate::shared::ownership::founded::as_known;
+use crate::shared::ownership::founded::{as_known, by_state};
 use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
 use crate::shared::schema::k3s::K3S_CLUSTER;
@@ -54,11 +54,6 @@ use refusals::Refusal;
 use warnings::Warning;
 
 const CREATE: Duration = Duration::from_secs(60);
-
-/// It has got a permit. Whether a server has used it, only the servers know: a refresh leaves it as it is.
-const PREPARED: &str = "prepared";
-/// The permit is gone, and no server holds data.
-const STRANDED: &str = "stranded";
 
 pub struct K3sClusterResource {
     connections: Arc<Connections>,
@@ -100,7 +95,7 @@ impl K3sClusterResource {
         let backend = Establishing {
             previous: Clearing {
                 connections: &self.connections,
-                founded: founded::by_state(&prior),
+                founded: by_state(&prior),
                 cluster: &previous.unwrap_or(&decoded).cluster,
                 within,
             },
@@ -344,12 +339,7 @@ impl Resource for K3sClusterResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let known = as_known(prior, self.seen_founded(prior));
-        let diagnostics = refounding::goes(&self.connections, refounding::K3S, &known);
-        if let Some(id) = prior.known(K3S_CLUSTER.id()) {
-            self.connections.session(id).end_cluster();
-        }
-        (private, diagnostics)
+        (private, refounding::goes(&self.connections, refounding::K3S, prior))
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
@@ -382,7 +372,7 @@ impl Resource for K3sClusterResource {
                 None => {
                     let backend = Clearing {
                         connections: &self.connections,
-                        founded: founded::by_state(&request.prior),
+                        founded: by_state(&request.prior),
                         cluster: &cluster,
                         within,
                     };

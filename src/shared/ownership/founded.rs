@@ -9,11 +9,20 @@ use crate::shared::servers::connections::Connections;
 
 /// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.
 pub fn seen_founded(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {
-    match prior.known(CLUSTER.founding()) {
-        _ if prior.is_null() => Some(false),
-        Some(FOUNDED) => Some(true),
-        _ => connections.session(prior.known(identity)?).is_founded(),
+    by_state(prior).or_else(|| connections.session(prior.known(identity)?).is_founded())
+}
+
+/// The same, if the state alone settles it.
+pub fn by_state(prior: &Value) -> Option<bool> {
+    if prior.is_null() {
+        return Some(false);
     }
+    is_founded(prior).then_some(true)
+}
+
+/// If this is false, the cluster may still have been founded after the state was written.
+pub fn is_founded(state: &Value) -> bool {
+    state.known(CLUSTER.founding()) == Some(FOUNDED)
 }
 
 /// A state with what is known of its founding by now. A cluster that may have been founded counts as founded.

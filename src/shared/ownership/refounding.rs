@@ -1,12 +1,12 @@
 //! Refuses a plan in which a new cluster would replace a founded one. The decisions are in [`crate::membership::refounding`].
 
+use super::founded::{as_known, is_founded, seen_founded};
 use super::objects::refuse_twice;
 use super::other_aliases::{Event, opposite};
 use crate::membership::refounding::Planned;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-use crate::shared::model::founding::FOUNDED;
 use crate::shared::model::private_state::PrivateState;
 use crate::shared::refusals::Refusal;
 use crate::shared::schema::cluster::CLUSTER;
@@ -67,13 +67,14 @@ fn planned(block: &Value) -> Planned {
 
 /// The plan of a delete.
 pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics {
+    let prior = &as_known(prior, seen_founded(connections, prior, kind.token));
     let mut diagnostics = refuse_twice_cluster(connections, kind, prior, true);
     let cluster = planned(prior);
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
         let (block, name) = (kind.cluster, &cluster.name);
         diagnostics.push(Refusal::ClusterDeletionProtected { block, name }.into());
     }
-    if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
+    if is_founded(prior) {
         let new = connections.clusters(kind.cluster, |clusters| {
             clusters.goes(token(kind, prior), cluster.clone())
         });
@@ -86,13 +87,16 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
                 .collect(),
         );
     }
+    if let Some(token) = prior.known(kind.token) {
+        connections.session(token).end_cluster();
+    }
     diagnostics
 }
 
 /// The plan of a create, or of a change. A replacement has both.
 pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, planned_block: &Value) -> Diagnostics {
     if !prior.is_null() {
-        if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
+        if is_founded(prior) {
             connections.clusters(kind.cluster, |clusters| {
                 clusters.stays(token(kind, prior), planned(prior))
             });
