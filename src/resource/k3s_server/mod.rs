@@ -26,7 +26,7 @@ use crate::host::Secret;
 use crate::membership::incarnation::is_superseded;
 use crate::membership::k3s::tokens::{self, Fingerprint};
 use crate::membership::k3s::versions::upgrades;
-use crate::membership::leaving::{ClusterPlan, Fate};
+use crate::membership::leaving::Fate;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -49,11 +49,11 @@ use crate::shared::model::service_state::ServiceState;
 use crate::shared::model::timeouts;
 use crate::shared::ownership::claim::{Claim, Owner};
 use crate::shared::ownership::objects::Creating;
-use crate::shared::ownership::other_aliases::skips_refresh;
 use crate::shared::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::Connections;
 use crate::topology::{Topology, Translation};
+use object::MEMBERS;
 use plan::refine;
 use state::{observed, state_of};
 use warnings::Warning;
@@ -344,20 +344,8 @@ impl Resource for K3sServerResource {
             let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
             diagnostics.append(shared_options::check(&self.connections, before.as_ref(), &now));
         }
-        let (id, server) = (
-            request.prior.get(K3S_SERVER.cluster().id()),
-            request.prior.get(K3S_SERVER.server()),
-        );
-        let private = if request.prior.is_null() {
-            PrivateState::of_create(&request.private).write()
-        } else {
-            diagnostics.append(self.refuse_twice(&request.prior, &request.private, false));
-            // Only what is to stay is planned so: a deposed object never is.
-            if let (Some(id), Some(server), Some(newest)) = (id.as_str(), server.as_str(), self.connections.newest()) {
-                newest.note(&thing(id, server), PrivateState::read(&request.private).object);
-            }
-            request.private
-        };
+        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
+        diagnostics.append(twice);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
@@ -367,13 +355,8 @@ impl Resource for K3sServerResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let twice = self.refuse_twice(prior, &private, true);
-        let id = prior.known(K3S_SERVER.cluster().id());
-        let plan = match id {
-            Some(id) => self.connections.session(id).cluster_plan(skips_refresh()).await,
-            None => ClusterPlan::Goes,
-        };
-        (PrivateState::read(&private).with_cluster(plan).write(), twice)
+        let (private, twice) = MEMBERS.goes(&self.connections, prior, &private).await;
+        (private.write(), twice)
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {

@@ -7,7 +7,6 @@ use crate::backend::k3s_server::errors::BringUpError;
 use crate::backend::k3s_server::thing;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::ApplyResponse;
-use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::k3s::directory;
 use crate::shared::model::cluster::not_written;
@@ -17,7 +16,7 @@ use crate::shared::ownership::objects::Members;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 
 /// Its servers, for what concerns all kinds of members.
-const MEMBERS: Members = Members {
+pub(super) const MEMBERS: Members = Members {
     block: "etcd_k3s_server",
     cluster: K3S_CLUSTER.id(),
     thing,
@@ -64,11 +63,6 @@ impl K3sServerResource {
             private: claim.private_state().write(),
             diagnostics: warning.into_iter().collect(),
         })
-    }
-
-    /// Refuses a plan that keeps this object, and deletes it at another address.
-    pub(super) fn refuse_twice(&self, prior: &Value, private: &[u8], goes: bool) -> Diagnostics {
-        MEMBERS.refuse_twice(&self.connections, prior, private, goes)
     }
 
     pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {

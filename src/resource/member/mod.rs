@@ -32,7 +32,7 @@ use crate::backend::member::{Decoded, thing};
 use crate::etcd::certificates::PrivateKeyPem;
 use crate::etcd::release::Arch;
 use crate::etcd::version::Version;
-use crate::membership::leaving::{ClusterPlan, Fate};
+use crate::membership::leaving::Fate;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -51,12 +51,12 @@ use crate::shared::model::service_state::ServiceState;
 use crate::shared::model::timeouts;
 use crate::shared::ownership::claim::{Claim, Owner};
 use crate::shared::ownership::objects::Creating;
-use crate::shared::ownership::other_aliases::skips_refresh;
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority};
 use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 use diagnostics::{explain, not_dialled, not_ours, unverified};
 use model::MemberModel;
+use object::MEMBERS;
 use state::state_of;
 use warnings::{Warning, of_remarks};
 
@@ -302,22 +302,8 @@ impl Resource for MemberResource {
             // The last apply was stopped before it had seen the member at work: this one shall.
             planned.set(MEMBER.service(), Value::Unknown);
         }
-        let (token, server) = (
-            request.prior.get(MEMBER.cluster().token()),
-            request.prior.get(MEMBER.server()),
-        );
-        let private = if request.prior.is_null() {
-            PrivateState::of_create(&request.private).write()
-        } else {
-            diagnostics.append(self.refuse_twice(&request.prior, &request.private, false));
-            // Only what is to stay is planned so: a deposed object never is.
-            if let (Some(token), Some(server), Some(newest)) =
-                (token.as_str(), server.as_str(), self.connections.newest())
-            {
-                newest.note(&thing(token, server), PrivateState::read(&request.private).object);
-            }
-            request.private
-        };
+        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
+        diagnostics.append(twice);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
@@ -327,20 +313,13 @@ impl Resource for MemberResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let twice = self.refuse_twice(prior, &private, true);
+        let (private, twice) = MEMBERS.goes(&self.connections, prior, &private).await;
         let token = prior.known(MEMBER.cluster().token());
-        let plan = match token {
-            Some(token) => self.connections.session(token).cluster_plan(skips_refresh()).await,
-            None => ClusterPlan::Goes,
-        };
         let server = prior.known(MEMBER.server());
         let lost = token
             .zip(server)
             .is_some_and(|(token, server)| self.connections.session(token).is_lost(server));
-        let private = { PrivateState::read(&private) }
-            .with_cluster(plan)
-            .with_if(lost, Note::Lost);
-        (private.write(), twice)
+        (private.with_if(lost, Note::Lost).write(), twice)
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {

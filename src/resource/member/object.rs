@@ -6,7 +6,6 @@ use super::{Decoded, MemberResource, READ};
 use crate::backend::member::thing;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::value::Value;
 use crate::shared::model::private_state::PrivateState;
 use crate::shared::ownership::claim::{OnServer, Owner};
 use crate::shared::ownership::objects::Members;
@@ -14,7 +13,7 @@ use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::member::MEMBER;
 
 /// Its members, for what concerns all kinds of them.
-const MEMBERS: Members = Members {
+pub(super) const MEMBERS: Members = Members {
     block: "etcd_member",
     cluster: CLUSTER.token(),
     thing,
@@ -33,11 +32,6 @@ impl Decoded {
 }
 
 impl MemberResource {
-    /// Refuses a plan that keeps this object, and deletes it at another address.
-    pub(super) fn refuse_twice(&self, prior: &Value, private: &[u8], goes: bool) -> Diagnostics {
-        MEMBERS.refuse_twice(&self.connections, prior, private, goes)
-    }
-
     pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
         match decoded.on_server() {
             Some(on_server) => on_server.owner(&self.connections, private).await,

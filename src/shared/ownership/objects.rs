@@ -4,6 +4,7 @@
 use super::other_aliases;
 use super::random::random_text;
 use crate::membership::incarnation::Incarnation;
+use crate::membership::leaving::ClusterPlan;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
@@ -32,13 +33,43 @@ pub struct Members {
 }
 
 impl Members {
+    /// The private state and the refusals of a plan that creates or keeps a member.
+    pub fn comes_or_stays(&self, connections: &Connections, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        if prior.is_null() {
+            return (PrivateState::of_create(&private).write(), Diagnostics::new());
+        }
+        let twice = self.refuse_twice(connections, prior, &private, false);
+        // Only what is to stay is planned so: a deposed object never is.
+        if let (Some(cluster), Some(server), Some(newest)) =
+            (self.token(prior), prior.known(MEMBER.server()), connections.newest())
+        {
+            newest.note(&(self.thing)(cluster, server), PrivateState::read(&private).object);
+        }
+        (private, twice)
+    }
+
+    /// The same for a plan that deletes a member. The private state tells the delete whether the cluster stays.
+    pub async fn goes(&self, connections: &Connections, prior: &Value, private: &[u8]) -> (PrivateState, Diagnostics) {
+        let twice = self.refuse_twice(connections, prior, private, true);
+        let plan = match self.token(prior) {
+            Some(token) => {
+                connections
+                    .session(token)
+                    .cluster_plan(other_aliases::skips_refresh())
+                    .await
+            }
+            None => ClusterPlan::Goes,
+        };
+        (PrivateState::read(private).with_cluster(plan), twice)
+    }
+
+    fn token<'a>(&self, prior: &'a Value) -> Option<&'a str> {
+        prior.get(MEMBER.cluster()).known(self.cluster)
+    }
+
     /// The same as [`refuse_twice`] for the member with this state.
-    pub fn refuse_twice(&self, connections: &Connections, prior: &Value, private: &[u8], goes: bool) -> Diagnostics {
-        let (cluster, server) = (
-            prior.get(MEMBER.cluster()).known(self.cluster),
-            prior.known(MEMBER.server()),
-        );
-        let Some((cluster, server)) = cluster.zip(server) else {
+    fn refuse_twice(&self, connections: &Connections, prior: &Value, private: &[u8], goes: bool) -> Diagnostics {
+        let Some((cluster, server)) = self.token(prior).zip(prior.known(MEMBER.server())) else {
             return Diagnostics::new();
         };
         let (thing, private) = ((self.thing)(cluster, server), PrivateState::read(private));
