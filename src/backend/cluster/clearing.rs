@@ -13,8 +13,7 @@ use crate::reconcile::clear::{Clear, Cleared, Failure, Members};
 use crate::shared::linking::Linking;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::servers::connections::Connections;
-use crate::shared::servers::each::Each;
-use crate::shared::servers::each::on_each;
+use crate::shared::servers::each::{Each, on_each, with_causes};
 use crate::topology::Topology;
 use crate::topology::links::Traffic;
 
@@ -92,9 +91,6 @@ impl Clear for Previous<'_> {
             within: self.within,
         };
         linking.unmake(gone).await;
-        let cleared = cleared.into_iter();
-        cleared
-            .map(|(name, outcome)| (name, outcome.map_err(Failure::from)))
-            .collect()
+        with_causes(cleared)
     }
 }

@@ -24,7 +24,7 @@ use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::server::ServerModel;
 use crate::shared::servers::answering::Answering;
 use crate::shared::servers::connections::Connections;
-use crate::shared::servers::each::{Each, on_each};
+use crate::shared::servers::each::{Each, on_each, with_causes};
 use crate::shared::servers::whereabouts;
 use crate::topology::Topology;
 use crate::topology::links::Traffic;
@@ -296,10 +296,7 @@ impl Backend for Establishing<'_> {
             false,
             |name, host| async move { prepare(&host, topology, name, cluster.token(), permit, preflight).await },
         );
-        let written = written.await.into_iter();
-        let mut written: BTreeMap<_, _> = written
-            .map(|(name, outcome)| (name, outcome.map_err(Failure::from)))
-            .collect();
+        let mut written = with_causes(written.await);
         for link in down {
             let why = format!(
                 "the member on {} is not reached from {}: {}",

@@ -18,7 +18,7 @@ use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::servers::connections::Connections;
-use crate::shared::servers::each::{Each, on_each, stamp};
+use crate::shared::servers::each::{Each, on_each, stamp, with_causes};
 use crate::shared::servers::mounted;
 use crate::shared::servers::whereabouts;
 use crate::topology::{ClusterName, translation};
@@ -162,10 +162,6 @@ impl Clear for Clearing<'_> {
                 mounted: mounted::read(&output),
             })
         });
-        cleared
-            .await
-            .into_iter()
-            .map(|(name, outcome)| (name, outcome.map_err(Failure::from)))
-            .collect()
+        with_causes(cleared.await)
     }
 }

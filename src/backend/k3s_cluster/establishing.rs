@@ -25,7 +25,7 @@ use crate::shared::linking::Down;
 use crate::shared::members::survey::Survey;
 use crate::shared::members::turn::take_lock;
 use crate::shared::servers::connections::Connections;
-use crate::shared::servers::each::{Each, on_each};
+use crate::shared::servers::each::{Each, on_each, with_causes};
 
 pub(crate) struct Establishing<'a> {
     pub previous: Clearing<'a>,
@@ -217,10 +217,6 @@ impl Backend for Establishing<'_> {
                 .await
             },
         );
-        written
-            .await
-            .into_iter()
-            .map(|(name, outcome)| (name, outcome.map_err(Failure::from)))
-            .collect()
+        with_causes(written.await)
     }
 }

@@ -37,6 +37,13 @@ impl From<StepError> for Failure {
 /// Each server's answer, or its error.
 pub type Each<T> = BTreeMap<String, Result<T, StepError>>;
 
+/// The outcomes as the loops of `reconcile` take them.
+pub fn with_causes<T>(each: Each<T>) -> BTreeMap<String, Result<T, Failure>> {
+    let each = each.into_iter();
+    each.map(|(name, outcome)| (name, outcome.map_err(Failure::from)))
+        .collect()
+}
+
 /// Does something on all servers at once.
 pub async fn on_each<'a, T, F>(
     connections: &'a Connections,
