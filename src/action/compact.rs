@@ -14,6 +14,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::reconcile::upkeep::take_turn;
 use crate::shared::members::survey::{QUESTION, Survey};
+use crate::shared::refusals::Code;
 use crate::shared::servers::connections::Connections;
 
 attributes! {
@@ -55,7 +56,11 @@ async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physica
     let (invocation, progress) = (backend.invocation, backend.progress);
     let current = seen.api.revision(QUESTION).await;
     let current = current.map_err(|error| invocation.trouble("can't be asked", format!("{error}.")))?;
-    let refused = |why: String| Diagnostic::error("Nothing was compacted", format!("{why}.")).at(attribute(history));
+    let refused = |why: String| {
+        Diagnostic::error("Nothing was compacted", format!("{why}."))
+            .at(attribute(history))
+            .coded(Some(Code::ActionRevisionInFuture.into()))
+    };
     let Some(revision) = compaction(current, history).map_err(refused)? else {
         progress.say(format!(
             "the cluster is at revision {current}: there is nothing to compact"

@@ -16,6 +16,7 @@ use crate::plugin::value::Value;
 use crate::reconcile::upkeep::take_turn;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{QUESTION, Survey};
+use crate::shared::refusals::Code;
 use crate::shared::servers::connections::Connections;
 
 attributes! {
@@ -100,7 +101,8 @@ async fn disarm(
                     COMMON.cluster().any()
                 };
                 let summary = format!("The alarm of {name} stays");
-                refused.push(Diagnostic::error(summary, format!("{why}.")).at(at));
+                let error = Diagnostic::error(summary, format!("{why}.")).at(at);
+                refused.push(error.coded(Some(Code::ActionAlarmStays.into())));
             }
             Ok(()) => {
                 let disarmed = seen.api.disarm(*id, *alarm, QUESTION).await;

@@ -26,6 +26,7 @@ use crate::shared::members::turn::take_lock;
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::timeouts;
+use crate::shared::refusals::Code;
 use crate::shared::schema::cluster::inputs_of_clients;
 use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
@@ -117,6 +118,7 @@ impl<'a> Invocation<'a> {
         borrow(self.connections, &self.model, &self.topology, within)
             .await
             .map_err(|why| self.trouble("can't be asked", format!("None of its servers helped: {why}.")))
+            .map_err(|error| error.coded(Some(Code::ActionUnreached.into())))
     }
 
     /// Asks all members at once.
@@ -190,6 +192,7 @@ impl<'a> Invocation<'a> {
             "was left in the middle",
             "Stopped on request. Completed steps stay. Invoke the action again.",
         )
+        .coded(Some(Obstacle::<Diagnostic>::Stopped.code()))
     }
 }
 

@@ -13,6 +13,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::reconcile::upkeep::take_turn;
 use crate::shared::members::survey::Survey;
+use crate::shared::refusals::Code;
 use crate::shared::servers::connections::Connections;
 
 attributes! {
@@ -57,6 +58,7 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
             format!("Nothing was changed: {why}."),
         )
         .at(at)
+        .coded(Some(Code::ActionNoSuccessor.into()))
     };
     let chosen = successor(&members(seen), seen.leader, wanted).map_err(refused)?;
     let from = name_of(seen, seen.leader);

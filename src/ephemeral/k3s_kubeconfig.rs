@@ -13,6 +13,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::k3s::API_PORT;
 use crate::shared::k3s::model::K3sClusterModel;
+use crate::shared::refusals::Code;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::connections::Connections;
 
@@ -61,13 +62,13 @@ impl K3sKubeconfig {
             .connections
             .connect(server, WITHIN, false)
             .await
-            .map_err(|error| failed(error.to_string()))?;
+            .map_err(|error| failed(error.to_string()).coded(Some(Code::ServerUnreached.into())))?;
         let text = kubeconfig(&host).await.map_err(|error| failed(error.to_string()))?;
-        let text = text.ok_or_else(|| failed(
-                "/etc/rancher/k3s/k3s.yaml is not there: k3s has not run. If this very run brings it there, this block has to wait for it: \
-                 server = etcd_k3s_server.<name>.id."
-                    .to_owned(),
-            ))?;
+        let Some(text) = text else {
+            let detail = "/etc/rancher/k3s/k3s.yaml is not there: k3s has not run. If this very run brings it there, \
+                 this block has to wait for it: server = etcd_k3s_server.<name>.id.";
+            return Err(failed(detail.to_owned()).coded(Some(Code::KubeconfigMissing.into())));
+        };
         let address = server.ssh_address();
         let url = match address.parse() {
             Ok(address) => format!("https://{}", std::net::SocketAddr::new(address, API_PORT)),

@@ -110,14 +110,17 @@ pub fn remaining(left: &[(String, Left)]) -> BTreeSet<String> {
 }
 
 /// Why what is left of a member was not touched.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "server-removal-")]
 pub enum Untouched {
     #[error("no quorum of the cluster answers any more")]
     NoQuorum,
     /// The turn did not come.
     #[error(transparent)]
+    #[strum(serialize = "turn-timeout")]
     Late(Late),
     #[error("{0}")]
+    #[strum(serialize = "lock-failed")]
     Lock(String),
     /// The member list has the server again.
     #[error("another run has added its member again")]

@@ -1,8 +1,37 @@
-//! The refusals that the plans of several blocks make. `docs/guides/codes.md` says what each means.
+//! The refusals that several blocks make. `docs/guides/codes.md` says what each means.
+
+use std::collections::BTreeMap;
 
 use super::schema::cluster::CLUSTER;
 use super::schema::member::MEMBER;
+use super::schema::server::SERVER;
 use crate::plugin::diagnostics::Diagnostic;
+
+/// The codes of refusals whose text comes from the check that makes them.
+#[derive(Clone, Copy, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum Code {
+    AccessNoQuorum,
+    ActionAlarmStays,
+    ActionNoSuccessor,
+    ActionRevisionInFuture,
+    ActionUnreached,
+    AdoptionAccessControl,
+    AdoptionClusterUnfit,
+    AdoptionMemberUnfit,
+    AdoptionMemberUnresponsive,
+    AdoptionUnsupportedAuthority,
+    AuthorityKeyMismatch,
+    HostKeyChanged,
+    HostKeyUnknown,
+    ImportClusterUnusable,
+    ImportMemberUnusable,
+    ImportUnreached,
+    KubeconfigMissing,
+    ServerHasMounts,
+    ServerUnreached,
+    SnapshotNoRoom,
+}
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
@@ -29,6 +58,23 @@ pub(crate) enum Refusal<'a> {
     },
     AuthoritySwapped {
         subject: &'a str,
+    },
+    /// `kind` is the type of the block without `etcd_`.
+    AccessBlockMoved {
+        kind: &'a str,
+        thing: String,
+    },
+    NoTunnels {
+        name: &'a str,
+    },
+    ServerAccessDenied {
+        name: &'a str,
+        error: &'a str,
+    },
+    /// `errors` is by server.
+    ClusterUnreached {
+        cluster: &'a str,
+        errors: &'a BTreeMap<&'a str, String>,
     },
 }
 
@@ -101,6 +147,47 @@ impl From<Refusal<'_>> for Diagnostic {
                      act as a member of the cluster. Give a new authority."
                 );
                 Diagnostic::error("Peers and clients need authorities of their own", detail).at(CLUSTER.tls())
+            }
+            Refusal::AccessBlockMoved { kind, thing } => {
+                let detail = format!(
+                    "The plan deletes {thing} and creates the same again. Between these steps its clients would have \
+                     other rights. If only the address of the block has changed, write this, with both addresses:\n\n  \
+                     moved {{\n    from = etcd_{kind}.<old>\n    to   = etcd_{kind}.<new>\n  }}\n\n\
+                     If both addresses are the same, an earlier apply was cut off. Then run `terraform state rm` with \
+                     the address, and apply again.\n\n\
+                     With `count`, the numbers change if one is added or removed before others. Use `for_each` with \
+                     the names as keys. Then write such a block for each number."
+                );
+                Diagnostic::error(format!("A block etcd_{kind} has another address"), detail)
+            }
+            Refusal::NoTunnels { name } => {
+                let detail = "Its SSH server forwards no connections. Then the provider needs bash there, and \
+                     `MaxSessions 4` or more. Nothing was changed. Provide both, or write `AllowTcpForwarding local` \
+                     into its sshd_config. Then run the command again.";
+                Diagnostic::error(format!("etcd on server {name} could not be reached over SSH"), detail)
+            }
+            Refusal::ServerAccessDenied { name, error } => {
+                let detail = format!(
+                    "{error}. So the provider doesn't know what is on it. Nothing was changed.\n\n\
+                     Correct the user and the credentials in `ssh`, or the server's authorized keys. If the machine \
+                     was installed again, trust its new key (known_hosts), and run `terraform apply -replace` with \
+                     the address of its etcd_server. To continue without this server, give it another machine's \
+                     addresses, or take it out of the configuration. Or set ETCD_ALLOW_UNREACHABLE=true for this \
+                     command."
+                );
+                Diagnostic::error(format!("No access to server {name}"), detail).at(SERVER.ssh())
+            }
+            Refusal::ClusterUnreached { cluster, errors } => {
+                let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
+                let detail = format!(
+                    "So nothing is known of the cluster, and nothing was changed. Check the user and the credentials \
+                     in the provider's `ssh`, and that this machine reaches the servers:\n\n{}\n\n\
+                     If all of these machines are gone for good, set `allow_unreachable = true` in the provider's \
+                     configuration. Or set ETCD_ALLOW_UNREACHABLE=true in its environment. Then run the command again.",
+                    each.join("\n")
+                );
+                let summary = format!("No server of the cluster {cluster} could be reached");
+                Diagnostic::error(summary, detail).at(CLUSTER.servers())
             }
         };
         error.coded(Some(code))

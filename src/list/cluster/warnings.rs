@@ -1,7 +1,7 @@
 //! The warnings of the list. `docs/guides/codes.md` says what each means.
 
 use super::QUERY;
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Severity};
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "list-")]
@@ -20,7 +20,10 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry(name))
             }
             // A path of the managed resource means nothing in the list's own configuration.
-            Warning::ClusterNotRead(one) => Diagnostic::warning(one.code.unwrap_or(code), one.summary, one.detail),
+            Warning::ClusterNotRead(one) => {
+                let own = one.code.filter(|_| one.severity == Severity::Warning);
+                Diagnostic::warning(own.unwrap_or(code), one.summary, one.detail)
+            }
         }
     }
 }

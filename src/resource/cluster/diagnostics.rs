@@ -226,7 +226,8 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
     } else if let Some(directory) = &cleared.holds {
         diagnostics.push(Refusal::ServerStillHoldsData { name, directory }.into());
     } else if let Some(detail) = mounted {
-        diagnostics.push(Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(at(name)));
+        let error = Diagnostic::error(format!("Server {name} could not be cleared"), detail);
+        diagnostics.push(mounted::coded(error.at(at(name))));
     }
     if let Some(token) = &cleared.other {
         diagnostics.push(Warning::ServerOfAnotherCluster { name, token }.into());
@@ -244,5 +245,7 @@ fn untouched(name: &str, why: &Untouched) -> Diagnostic {
     let detail = format!(
         "The remains of a member there were not touched: {why}. Server {name} stays in the state. Apply again."
     );
-    Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(CLUSTER.servers())
+    Diagnostic::error(format!("Server {name} could not be cleared"), detail)
+        .at(CLUSTER.servers())
+        .coded(Some(why.into()))
 }

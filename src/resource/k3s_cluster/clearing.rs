@@ -12,7 +12,7 @@ use crate::membership::vacating::VacatingRefusal;
 use crate::membership::whereabouts::Misplaced;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-use crate::reconcile::clear::{Cleared, Left};
+use crate::reconcile::clear::{Cleared, Left, Untouched};
 use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::k3s::observe::observe;
 use crate::shared::k3s::{DATA, unit};
@@ -105,7 +105,7 @@ pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Dia
         Left::Cleared(cleared) => of_cleared(name, cleared),
         Left::Behind(why) => vec![not_cleared(cluster, name, why)],
         Left::Failed(why) => vec![error(name, format!("Server {name} could not be cleared"), why.clone())],
-        Left::Untouched(why) => vec![remains_of(name, &why.to_string())],
+        Left::Untouched(why) => vec![remains_of(name, why)],
     });
     all.collect()
 }
@@ -116,7 +116,8 @@ fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
         all.push(Refusal::ServerStillInUse { name }.into());
     }
     if let Some(detail) = mounted::refusal(name, &cleared.mounted, "k3s is stopped there.") {
-        all.push(error(name, format!("Server {name} could not be cleared"), detail));
+        let summary = format!("Server {name} could not be cleared");
+        all.push(mounted::coded(error(name, summary, detail)));
     }
     if cleared.holds.is_some() {
         all.push(Refusal::ServerStillHoldsData { name }.into());
@@ -134,10 +135,12 @@ fn error(server: &str, summary: String, detail: String) -> Diagnostic {
     Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(server))
 }
 
-fn remains_of(name: &str, why: &str) -> Diagnostic {
+fn remains_of(name: &str, why: &Untouched) -> Diagnostic {
     let detail =
         format!("The rest of k3s there was not touched: {why}. Server {name} stays in the state. Apply again.");
-    Diagnostic::error(format!("Server {name} could not be cleared"), detail).at(K3S_CLUSTER.servers())
+    Diagnostic::error(format!("Server {name} could not be cleared"), detail)
+        .at(K3S_CLUSTER.servers())
+        .coded(Some(why.into()))
 }
 
 fn not_cleared(cluster: &K3sClusterModel, name: &str, why: &str) -> Diagnostic {

@@ -36,7 +36,8 @@ pub(super) fn of_departed(model: &K3sServerModel, departed: Departed) -> Option<
         }
         Departed::Mounted(mounts) => {
             let state = "k3s is stopped there, and in its cluster no longer; all its files are there.";
-            Some(failed(Kind::K3s, server, mounted::refusal(server, &mounts, state)?))
+            let detail = mounted::refusal(server, &mounts, state)?;
+            Some(mounted::coded(failed(Kind::K3s, server, detail)))
         }
     }
 }

@@ -7,8 +7,9 @@ use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
-use crate::shared::import::{given, refused, response};
+use crate::shared::import::{given, hindered, response};
 use crate::shared::k3s::import::find;
+use crate::shared::refusals::Code;
 use crate::shared::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
 
 impl K3sServerResource {
@@ -22,7 +23,8 @@ impl K3sServerResource {
         let server = found.servers.remove(&given.server).unwrap_or_default();
         let (Some(options), Some(binary)) = (server.options, server.binary) else {
             let what = format!("k3s on server {}", given.server);
-            return Err(refused(
+            return Err(hindered(
+                Code::ImportMemberUnusable,
                 &what,
                 "It is not there: the server has no options or no program of it. `terraform apply` makes it.",
             ));

@@ -13,17 +13,6 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::schema::member::MEMBER;
 use crate::topology::ClusterName;
 
-/// The provider does not remove a member that it has not adopted.
-pub(super) fn not_ours(member: &MemberModel) -> Diagnostic {
-    let service = member.cluster.adopted_from.as_deref().unwrap_or_default();
-    let detail = format!(
-        "It was imported, and it belongs to {service}. The provider has not taken it over, so it does not remove it. Nothing was changed. There are \
-         two ways.\n1. Take it over: leave it in the configuration, and apply.\n2. Forget it: write a block like this one in place of each block of \
-         the cluster, and apply.\n\nremoved {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  }}\n}}"
-    );
-    Diagnostic::error(format!("Member {} is not this provider's yet", member.server), detail).at(MEMBER.server())
-}
-
 /// Members that were down before this one was changed are not its fault, and not to be passed over.
 pub(super) fn unverified(server: &str, others: &[String]) -> Diagnostics {
     if others.is_empty() {

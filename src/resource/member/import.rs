@@ -13,7 +13,8 @@ use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
-use crate::shared::import::{FoundMember, find, given, refused, response};
+use crate::shared::import::{FoundMember, find, given, hindered, response};
+use crate::shared::refusals::Code;
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::schema::member::{BINARY, MEMBER};
 
@@ -43,7 +44,7 @@ impl MemberResource {
             Some(_) => Ok(foreign_state(&given.server, found.cluster, &member)),
             None => member_state(&given.server, found.cluster, &member),
         };
-        let state = with_defaults(state.map_err(|problem| refused(&what, &problem))?);
+        let state = with_defaults(state.map_err(|problem| hindered(Code::ImportMemberUnusable, &what, &problem))?);
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
         let (state, diagnostics) = plan::refine(&Value::Null, state);
         if diagnostics.has_errors() {

@@ -31,7 +31,7 @@ pub(super) fn of_departed(leave: &Leave<'_>, departed: Departed) -> Option<Diagn
         }
         Departed::Mounted(mounts) => {
             let detail = mounted::refusal(name, &mounts, "The member was removed from its cluster.")?;
-            Some(failed(Kind::Etcd, name, detail))
+            Some(mounted::coded(failed(Kind::Etcd, name, detail)))
         }
         Departed::Rests => Some(Warning::LastMemberStopped { name, cluster, data }.into()),
     }

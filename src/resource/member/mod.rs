@@ -54,9 +54,10 @@ use crate::shared::ownership::objects::Creating;
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority};
 use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
-use diagnostics::{explain, not_dialled, not_ours, unverified};
+use diagnostics::{explain, not_dialled, unverified};
 use model::MemberModel;
 use object::MEMBERS;
+use refusals::Refusal;
 use state::state_of;
 use warnings::{Warning, of_remarks};
 
@@ -349,7 +350,11 @@ impl Resource for MemberResource {
         let (plan, private) = PrivateState::read(&request.private).take_cluster();
         let replaced = private.has(Note::Created);
         let diagnostics = match decoded(&request.prior) {
-            Ok(decoded) if drift::is_to_be_adopted(&request.prior) => not_ours(&decoded.member).into(),
+            Ok(decoded) if drift::is_to_be_adopted(&request.prior) => {
+                let name = &decoded.member.server;
+                let service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
+                Diagnostic::from(Refusal::LeavingNotAdopted { name, service }).into()
+            }
             Ok(decoded) if private.has(Note::Lost) => self.forget(&decoded.member).await,
             Ok(decoded) => {
                 let (fate, owner) = match replaced {

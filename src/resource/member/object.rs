@@ -1,6 +1,7 @@
 //! The object of Terraform's that a member belongs to, and a member that is only forgotten.
 
 use super::model::MemberModel;
+use super::refusals::Refusal;
 use super::warnings::Warning;
 use super::{Decoded, MemberResource, READ};
 use crate::backend::member::thing;
@@ -10,7 +11,6 @@ use crate::shared::model::private_state::PrivateState;
 use crate::shared::ownership::claim::{OnServer, Owner};
 use crate::shared::ownership::objects::Members;
 use crate::shared::schema::cluster::CLUSTER;
-use crate::shared::schema::member::MEMBER;
 
 /// Its members, for what concerns all kinds of them.
 pub(super) const MEMBERS: Members = Members {
@@ -51,15 +51,7 @@ impl MemberResource {
         };
         let (name, cluster) = (&member.server, &member.cluster.name);
         match self.connections.connect(server, READ, false).await {
-            Ok(_) => {
-                let detail = format!(
-                    "Server {name} answers, and the cluster's `recovery` says that it is lost. If only its data is gone, take it out of \
-                     `lost` and leave it in the configuration. Nothing was changed."
-                );
-                Diagnostic::error(format!("Member {name} is not lost"), detail)
-                    .at(MEMBER.server())
-                    .into()
-            }
+            Ok(_) => Diagnostic::from(Refusal::LeavingNotLost { name }).into(),
             Err(error) => {
                 let error = error.to_string();
                 Diagnostic::from(Warning::MemberForgotten { name, cluster, error }).into()

@@ -1,4 +1,4 @@
-//! The refusals that a member's plan makes. `docs/guides/codes.md` says what each means.
+//! The refusals that a member's plan and its delete make. `docs/guides/codes.md` says what each means.
 
 use crate::etcd::version::{Version, VersionRefusal};
 use crate::plugin::diagnostics::Diagnostic;
@@ -12,6 +12,8 @@ pub(crate) enum Refusal<'a> {
     VersionRevocationUnknown,
     VersionRejectsSourceAddress { server: &'a str, sources: Vec<&'a str> },
     VersionUnsupportedServer { name: &'a str, why: &'a str },
+    LeavingNotAdopted { name: &'a str, service: &'a str },
+    LeavingNotLost { name: &'a str },
 }
 
 impl From<Refusal<'_>> for Diagnostic {
@@ -53,6 +55,23 @@ impl From<Refusal<'_>> for Diagnostic {
                 let detail =
                     format!("The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers.");
                 Diagnostic::error("etcd 3.4 does not work with this server", detail).at(MEMBER.version())
+            }
+            Refusal::LeavingNotAdopted { name, service } => {
+                let detail = format!(
+                    "It was imported, and it belongs to {service}. The provider has not taken it over, so it does not \
+                     remove it. Nothing was changed. There are two ways.\n\
+                     1. Take it over: leave it in the configuration, and apply.\n\
+                     2. Forget it: write a block like this one in place of each block of the cluster, and apply.\n\n\
+                     removed {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  }}\n}}"
+                );
+                Diagnostic::error(format!("Member {name} is not this provider's yet"), detail).at(MEMBER.server())
+            }
+            Refusal::LeavingNotLost { name } => {
+                let detail = format!(
+                    "Server {name} answers, and the cluster's `recovery` says that it is lost. If only its data is \
+                     gone, take it out of `lost` and leave it in the configuration. Nothing was changed."
+                );
+                Diagnostic::error(format!("Member {name} is not lost"), detail).at(MEMBER.server())
             }
         };
         error.coded(Some(code))

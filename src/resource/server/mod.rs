@@ -2,6 +2,7 @@
 
 mod checks;
 mod import;
+pub(crate) mod refusals;
 pub(crate) mod warnings;
 
 use std::net::IpAddr;
@@ -23,11 +24,13 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server as model;
 use crate::shared::model::server::ServerModel;
 use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
+use crate::shared::refusals::{Code, Refusal as SharedRefusal};
 use crate::shared::schema::server::{SERVER, arguments};
-use crate::shared::servers::blind::{Unseen, without_tunnels};
+use crate::shared::servers::blind::Unseen;
 use crate::shared::servers::connections::{ConnectionError, Connections, Denied};
 use crate::shared::servers::ssh_settings::ShownKeys;
 use checks::{check, refuse_lockout};
+use refusals::Refusal;
 use warnings::Warning;
 
 /// How long a machine may take to appear, by default.
@@ -93,14 +96,8 @@ impl ServerResource {
                 break facts;
             }
             if Instant::now() > deadline {
-                return Err(Diagnostic::error(
-                    format!("cloud-init has not finished on server {}", server.name),
-                    format!(
-                        "It was still running after {}. See `cloud-init status --long` there; a longer timeouts.create \
-                         gives it more time.",
-                        humantime::format_duration(within)
-                    ),
-                ));
+                let name = &server.name;
+                return Err(Refusal::CloudInitUnfinished { name, within }.into());
             }
             self.connections
                 .pause(Duration::from_secs(2))
@@ -267,13 +264,16 @@ fn is_global(address: &IpAddr) -> bool {
 }
 
 fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
-    let path = match error {
-        ConnectionError::Connect(ConnectError::HostKeyChanged { .. } | ConnectError::HostKeyUnknown { .. }) => {
-            SERVER.ssh().host_key().to_path()
-        }
-        _ => SERVER.ssh().to_path(),
+    let (ssh, key) = (SERVER.ssh().to_path(), SERVER.ssh().host_key().to_path());
+    let (path, code) = match error {
+        ConnectionError::Connect(ConnectError::HostKeyChanged { .. }) => (key, Some(Code::HostKeyChanged)),
+        ConnectionError::Connect(ConnectError::HostKeyUnknown { .. }) => (key, Some(Code::HostKeyUnknown)),
+        ConnectionError::Connect(_) => (ssh, Some(Code::ServerUnreached)),
+        _ => (ssh, None),
     };
-    Diagnostic::error(format!("Server {} can't be reached", server.name), error_chain(error)).at(path)
+    Diagnostic::error(format!("Server {} can't be reached", server.name), error_chain(error))
+        .at(path)
+        .coded(code.map(Into::into))
 }
 
 fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
@@ -363,7 +363,8 @@ impl Resource for ServerResource {
                     if !observed.facts.has_tunnels {
                         self.connections.note_refusal(&server, Denied::Tunnels);
                         if self.connections.allows_unreachable() {
-                            diagnostics.push(Warning::NoTunnels(without_tunnels(&server.name)).into());
+                            let error = Diagnostic::from(SharedRefusal::NoTunnels { name: &server.name });
+                            diagnostics.push(Warning::NoTunnels(error).into());
                         }
                     }
                     observed.into_state(request.state, &server)

@@ -20,6 +20,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::members::borrowing::{borrow, lent};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::private_state::{Note, PrivateState};
+use crate::shared::refusals::{Code, Refusal};
 use crate::shared::schema::access::{AUTH, USER};
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
@@ -56,10 +57,10 @@ pub enum AccessError {
 }
 
 impl AccessError {
-    /// Only a refusal has a code.
     fn code(&self) -> Option<&'static str> {
         match self {
             Self::Refused(refusal) => Some(refusal.into()),
+            Self::Nobody(_) => Some(Code::AccessNoQuorum.into()),
             _ => None,
         }
     }
@@ -279,14 +280,8 @@ fn refuse_moved(
     if !thing.moves(connections, goes, own) {
         return Diagnostics::new();
     }
-    let detail = format!(
-        "The plan deletes {thing} and creates the same again. Between these steps its clients would have other rights. If only the address of the \
-         block has changed, write this, with both addresses:\n\n  moved {{\n    from = etcd_{kind}.<old>\n    to   = etcd_{kind}.<new>\n  }}\n\n\
-         If both addresses are the same, an earlier apply was cut off. Then run `terraform state rm` with the address, and apply again.\n\n\
-         With `count`, the numbers change if one is added or removed before others. Use `for_each` with the names as keys. Then write such a block for \
-         each number."
-    );
-    Diagnostic::error(format!("A block etcd_{kind} has another address"), detail).into()
+    let thing = thing.to_string();
+    Diagnostic::from(Refusal::AccessBlockMoved { kind, thing }).into()
 }
 
 /// Plans a delete, and returns the private state for it.

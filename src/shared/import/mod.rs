@@ -20,6 +20,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::members::leaving::imported;
 use crate::shared::model::private_state::{Note, PrivateState};
 use crate::shared::model::server::ServerModel;
+use crate::shared::refusals::Code;
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::shared::schema::member::SCHEDULED;
 use crate::shared::servers::connections::Connections;
@@ -104,7 +105,10 @@ where
     for (server, outcome) in asked {
         match outcome {
             Ok(answer) => drop(found.insert(server, answer)),
-            Err(error) => diagnostics.append(refused(name, &format!("Server {server} could not be asked: {error}"))),
+            Err(error) => {
+                let problem = format!("Server {server} could not be asked: {error}");
+                diagnostics.append(hindered(Code::ImportUnreached, name, &problem));
+            }
         }
     }
     if diagnostics.has_errors() {
@@ -183,13 +187,19 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
         })
     })
     .await?;
-    let cluster = together(name, servers, &members).map_err(|problem| refused(name, &problem))?;
+    let cluster =
+        together(name, servers, &members).map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
     Ok(Found { cluster, members })
 }
 
 /// The one error that an import has.
 pub(crate) fn refused(what: &str, problem: &str) -> Diagnostics {
     Diagnostic::error(format!("{what} can't be imported"), problem).into()
+}
+
+/// The same, if the servers are the reason, and not the user's ID.
+pub(crate) fn hindered(code: Code, what: &str, problem: &str) -> Diagnostics {
+    refused(what, problem).coded(code.into())
 }
 
 /// Combines the servers' answers. The error says why they are not one cluster.

@@ -12,8 +12,9 @@ use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::import::given::Given;
-use crate::shared::import::{ask_all, refused, with_keys};
+use crate::shared::import::{ask_all, hindered, refused, with_keys};
 use crate::shared::members::leaving::imported;
+use crate::shared::refusals::Code;
 use crate::shared::schema::k3s::{DATASTORE, K3S_CLUSTER};
 use crate::shared::schema::server::SERVER;
 use crate::shared::servers::connections::Connections;
@@ -89,7 +90,8 @@ pub async fn find(connections: &Connections, given: &Given) -> Result<Found, Dia
         })
     })
     .await?;
-    let cluster = together(name, &given.servers, &servers).map_err(|problem| refused(name, &problem))?;
+    let cluster = together(name, &given.servers, &servers)
+        .map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
     Ok(Found { cluster, servers })
 }
 

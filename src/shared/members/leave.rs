@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::down::{not_well, who_is_down};
 use super::etcd_client::EtcdClient;
 use super::kind::Kind;
-use super::leaving::{Departed, StepError, explain, failed, left_to_successor, still_runs, try_to_hand_over};
+use super::leaving::{Departed, StepError, code, explain, failed, left_to_successor, still_runs, try_to_hand_over};
 use super::list_changes::until_listed;
 use super::survey::{QUESTION, Survey, survey_as};
 use super::turn::take_lock;
@@ -124,7 +124,7 @@ impl Delete {
             Err(Obstacle::Superseded) => left_to_successor(kind.member(), server, backend.host().is_some()),
             Err(obstacle) => {
                 let detail = explain(&obstacle) + &backend.not_healthy(&obstacle).await;
-                Diagnostics::from(failed(kind, server, detail)).coded(obstacle.code())
+                Diagnostics::from(failed(kind, server, detail)).coded(code(&obstacle))
             }
         }
     }

@@ -14,6 +14,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::leave::Obstacle;
 use crate::reconcile::session::Session;
 use crate::shared::ownership::claim::Owner;
+use crate::shared::refusals::Code;
 use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::ConnectionError;
 use crate::shared::servers::mounted;
@@ -119,6 +120,14 @@ pub fn failed(kind: Kind, server: &str, detail: String) -> Diagnostic {
     Diagnostic::error(summary, detail).at(MEMBER.server())
 }
 
+/// The code for the text of [`explain`].
+pub fn code(obstacle: &Obstacle<StepError>) -> &'static str {
+    match obstacle {
+        Obstacle::Step(StepError::Mounted(_)) => Code::ServerHasMounts.into(),
+        other => other.code(),
+    }
+}
+
 /// Says why a member did not leave, and what to do.
 pub fn explain(obstacle: &Obstacle<StepError>) -> String {
     let turn =
@@ -136,5 +145,18 @@ pub fn explain(obstacle: &Obstacle<StepError>) -> String {
             format!("Nothing was changed. The cluster did not say which resource object has it ({error}). Apply again.")
         }
         Obstacle::Step(StepError::Run(error)) => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_have_one_code_before_and_after_the_removal() {
+        let before = code(&Obstacle::Step(StepError::Mounted(String::new())));
+        assert_eq!(before, "server-has-mounts");
+        assert_eq!(mounted::coded(Diagnostic::error("", "")).code, Some(before));
+        assert_eq!(code(&Obstacle::Stopped), "leaving-interrupted");
     }
 }

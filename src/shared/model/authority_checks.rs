@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
-use crate::shared::refusals::Refusal;
+use crate::shared::refusals::{Code, Refusal};
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority, CLUSTER, TLS};
 use crate::shared::warnings::Warning;
 
@@ -233,7 +233,7 @@ pub fn key(
     let text = format!(
         "{given} does not fit the authority for {kind}s of the cluster {name}. {why} Nothing was changed. {way}"
     );
-    let diagnostic = Diagnostic::error(summary, text);
+    let diagnostic = Diagnostic::error(summary, text).coded(Some(Code::AuthorityKeyMismatch.into()));
     Some(match attribute {
         Some(attribute) => diagnostic.at(attribute),
         None => diagnostic,

@@ -11,6 +11,7 @@ use crate::host::RunError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server::ServerModel;
+use crate::shared::refusals::Refusal;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::server::SERVER;
 use crate::shared::warnings::Warning;
@@ -90,30 +91,11 @@ pub fn refuse_refusing(
             return None;
         }
         connections.says_refusal_first(&model).then(|| match denied {
-            Denied::Access(error) => refusal(name, &error),
-            Denied::Tunnels => without_tunnels(name),
+            Denied::Access(error) => Diagnostic::from(Refusal::ServerAccessDenied { name, error: &error }),
+            Denied::Tunnels => Diagnostic::from(Refusal::NoTunnels { name }),
         })
     });
     refusing.collect()
-}
-
-/// The error for a server whose SSH server allows no connection to etcd.
-pub fn without_tunnels(name: &str) -> Diagnostic {
-    Diagnostic::error(
-        format!("etcd on server {name} could not be reached over SSH"),
-        "Its SSH server forwards no connections. Then the provider needs bash there, and `MaxSessions 4` or more. Nothing was changed. Provide \
-         both, or write `AllowTcpForwarding local` into its sshd_config. Then run the command again.",
-    )
-}
-
-fn refusal(name: &str, error: &str) -> Diagnostic {
-    let detail = format!(
-        "{error}. So the provider doesn't know what is on it. Nothing was changed.\n\nCorrect the user and the credentials in `ssh`, or the server's \
-         authorized keys. If the machine was installed again, trust its new key (known_hosts), and run `terraform apply -replace` with the address \
-         of its etcd_server. To continue without this server, give it another machine's addresses, or take it out of the configuration. Or set \
-         ETCD_ALLOW_UNREACHABLE=true for this command."
-    );
-    Diagnostic::error(format!("No access to server {name}"), detail).at(SERVER.ssh())
 }
 
 /// An error, if none of a cluster's servers could be observed. `errors` has those that could not. While the provider's configuration is not known, no
@@ -125,17 +107,8 @@ pub fn refuse(
     errors: &BTreeMap<&str, String>,
 ) -> Option<Diagnostic> {
     let none = !servers.is_empty() && servers.keys().all(|name| errors.contains_key(name.as_str()));
-    (none && connections.defers().is_none() && !connections.allows_unreachable()).then(|| {
-        let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
-        let detail = format!(
-            "So nothing is known of the cluster, and nothing was changed. Check the user and the credentials in the provider's `ssh`, and that this \
-             machine reaches the servers:\n\n{}\n\nIf all of these machines are gone for good, set `allow_unreachable = true` in the provider's \
-             configuration. Or set ETCD_ALLOW_UNREACHABLE=true in its environment. Then run the command again.",
-            each.join("\n")
-        );
-        let summary = format!("No server of the cluster {cluster} could be reached");
-        Diagnostic::error(summary, detail).at(CLUSTER.servers())
-    })
+    (none && connections.defers().is_none() && !connections.allows_unreachable())
+        .then(|| Refusal::ClusterUnreached { cluster, errors }.into())
 }
 
 pub fn servers_of(block: &Value) -> BTreeMap<String, &Value> {

@@ -2,6 +2,8 @@
 
 use crate::host::Output;
 use crate::host::shell::quote;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::shared::refusals::Code;
 
 /// The mount points that keep something from being deleted.
 pub fn read(output: &Output) -> Vec<String> {
@@ -27,6 +29,11 @@ pub fn refusal(server: &str, mounted: &[String], state: &str) -> Option<String> 
          Nothing was deleted. {state} Unmount it there{how}, and run the same command again.",
         points.join("\n")
     ))
+}
+
+/// Gives its code to an error that has the text of [`refusal`].
+pub fn coded(error: Diagnostic) -> Diagnostic {
+    error.coded(Some(Code::ServerHasMounts.into()))
 }
 
 #[cfg(test)]

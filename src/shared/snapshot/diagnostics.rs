@@ -3,7 +3,9 @@
 use super::place::Place;
 use super::stores::Stores;
 use super::take::{TakeError, Taken};
+use crate::membership::snapshot::SnapshotRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::shared::refusals::Code;
 use crate::shared::schema::snapshot::SNAPSHOT;
 use crate::shared::warnings::Warning;
 
@@ -21,6 +23,8 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
     };
     let code: Option<&'static str> = match error {
         TakeError::Refused(refusal) => Some(refusal.into()),
+        TakeError::Unreached(_) => Some(SnapshotRefusal::Nobody.into()),
+        TakeError::NoRoom { .. } => Some(Code::SnapshotNoRoom.into()),
         _ => None,
     };
     Diagnostic::error(

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::given::Given;
-use super::{Found, FoundMember, refused};
+use super::{Found, FoundMember, hindered, refused};
 use crate::etcd::api::{Api, Member, Status, TlsMaterial};
 use crate::etcd::certificates::PrivateKeyPem;
 use crate::etcd::foreign::ForeignMember;
@@ -23,6 +23,7 @@ use crate::shared::members::foreign::{self, Sight};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::keys::Keys;
 use crate::shared::model::server::ServerModel;
+use crate::shared::refusals::Code;
 use crate::shared::schema::cluster::{CLUSTER, TLS};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
@@ -52,7 +53,7 @@ struct Answer {
 /// If a member can't be asked or can't be adopted.
 pub(super) async fn look(connections: &Connections, given: &Given, service: &str) -> Result<Found, Diagnostics> {
     let name = given.cluster.as_str();
-    let cluster_error = |problem: String| refused(name, &problem);
+    let cluster_error = |problem: String| hindered(Code::AdoptionClusterUnfit, name, &problem);
     if service == format!("etcd-{name}.service") {
         return Err(cluster_error(format!(
             "This provider would run the cluster's members by the service {service} too. Give the cluster another name."
@@ -60,7 +61,7 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
     }
     let mut models = BTreeMap::new();
     for (key, server) in given.servers.as_map().into_iter().flatten() {
-        let model: ServerModel = from_value(server).map_err(|error| cluster_error(error.to_string()))?;
+        let model: ServerModel = from_value(server).map_err(|error| refused(name, &error.to_string()))?;
         models.insert(key.clone(), model);
     }
     let seen = on_servers(connections, name, &models, service).await?;
@@ -125,12 +126,14 @@ async fn on_servers(
     for (server, outcome) in looked {
         let refuse = |why: &str| refused(name, &format!("Server {server}: {why}."));
         match outcome {
-            Err(error) => diagnostics.append(refuse(&format!("it could not be asked: {error}"))),
+            Err(error) => {
+                let errors = refuse(&format!("it could not be asked: {error}"));
+                diagnostics.append(errors.coded(Code::ImportUnreached.into()));
+            }
             Ok((keys, sight)) => match sight.member(service, &models[&server]) {
                 Err(refusal) => {
-                    for error in refuse(&refusal.why) {
-                        diagnostics.push(error.coded(refusal.code));
-                    }
+                    let code = refusal.code.unwrap_or(Code::AdoptionMemberUnfit.into());
+                    diagnostics.append(refuse(&refusal.why).coded(code));
                 }
                 Ok((foreign_member, version)) => {
                     let one = Seen {
@@ -223,11 +226,13 @@ async fn ask(
     for (server, outcome) in model.servers.keys().zip(join_all(asked).await) {
         match outcome {
             Ok((server, answer)) => drop(answers.insert(server, answer)),
-            Err(EtcdClientError::Api(error)) if error.needs_user() => return Err(refused(name, AUTHENTICATION)),
+            Err(EtcdClientError::Api(error)) if error.needs_user() => {
+                return Err(hindered(Code::AdoptionAccessControl, name, AUTHENTICATION));
+            }
             Err(error) => {
                 let problem =
                     format!("The member on server {server} does not answer: {error}. All members have to be healthy.");
-                diagnostics.append(refused(name, &problem));
+                diagnostics.append(hindered(Code::AdoptionMemberUnresponsive, name, &problem));
             }
         }
     }

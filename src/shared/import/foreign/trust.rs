@@ -8,8 +8,9 @@ use crate::host::{PRIVILEGE, Script, Secret};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
-use crate::shared::import::refused;
+use crate::shared::import::hindered;
 use crate::shared::model::server::ServerModel;
+use crate::shared::refusals::Code;
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::on_each;
@@ -59,21 +60,24 @@ pub(super) async fn look(
     // Compare the certificates, not their text: one certificate may be formatted in several ways.
     let mut authorities: [BTreeMap<String, String>; 2] = Default::default();
     for (server, files) in read {
-        let files = files.map_err(|error| refused(name, &format!("Server {server} could not be asked: {error}.")))?;
+        let files = files.map_err(|error| {
+            let problem = format!("Server {server} could not be asked: {error}.");
+            hindered(Code::ImportUnreached, name, &problem)
+        })?;
         let ([peer, client, certificate, key], unreadable) = files;
         if !unreadable.is_empty() {
             let problem = format!(
                 "Server {server}: {} can't be read as the user that the member runs as. Let that user or its groups read it.",
                 unreadable.join(", ")
             );
-            return Err(refused(name, &problem));
+            return Err(hindered(Code::AdoptionMemberUnfit, name, &problem));
         }
         for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
             let Some((fingerprint, text)) = file.as_deref().and_then(authority) else {
                 let problem = format!(
                     "Server {server}: its member's trusted-ca-file for {what} has to be the certificate of exactly one authority. Correct that first."
                 );
-                return Err(refused(name, &problem));
+                return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
             };
             authorities[all].entry(fingerprint).or_insert(text);
         }
@@ -85,7 +89,7 @@ pub(super) async fn look(
         let [certificate] = all.values().collect::<Vec<_>>()[..] else {
             let problem =
                 format!("Its members trust different authorities for {kind}s. All have to trust the same one.");
-            return Err(refused(name, &problem));
+            return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
         };
         let authority = object!(AUTHORITY {
             certificate: certificate.as_str(),
