@@ -468,6 +468,30 @@ fn warnings_are_rendered_in_their_own_files() {
     assert!(files.is_empty(), "add a variant in `warnings.rs`: {files:#?}");
 }
 
+/// An error that says "Nothing was changed" or the like is a refusal, so its function gives it a code.
+#[test]
+fn refusals_have_a_code() {
+    let exempt = [
+        // The caller gives the code.
+        "left_by_previous_cluster(",
+        // These report a missing private state, a timeout, and a configuration of the provider that is invalid or unknown.
+        "not_remembered(",
+        "take(",
+        "explain(self, error: &ConnectionError)",
+        "delete(&self,",
+    ];
+    let lacks_code = |code: &str| {
+        code.split("fn ").any(|function| {
+            let refuses = function.contains("Diagnostic::error(") && function.contains("othing was ");
+            refuses && !function.contains("coded(") && !exempt.iter().any(|one| function.starts_with(one))
+        })
+    };
+    let sample = "fn refuse() { Diagnostic::error(summary, \"Nothing was changed.\") }";
+    assert!(lacks_code(sample), "the test sees no refusal");
+    let files = files_with(lacks_code);
+    assert!(files.is_empty(), "add a variant in `refusals.rs`: {files:#?}");
+}
+
 /// All paths with `::` in code, with groups such as `a::{b, c}` spelt out.
 fn paths(code: &str) -> Vec<String> {
     let (mut found, mut groups, mut word) = (Vec::new(), Vec::<String>::new(), String::new());
