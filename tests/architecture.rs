@@ -474,13 +474,13 @@ fn refusals_have_a_code() {
     let exempt = [
         // The caller gives the code.
         "left_by_previous_cluster(",
-        // These report a missing private state, a timeout, and a configuration of the provider that is invalid or unknown.
-        "not_remembered(",
+        // These report a timeout, and an invalid configuration of the provider.
         "take(",
         "explain(self, error: &ConnectionError)",
-        "delete(&self,",
     ];
     let lacks_code = |code: &str| {
+        // A delete says this if the provider is not configured.
+        let code = code.replace("(error.to_string(), \"Nothing was changed.\")", "");
         code.split("fn ").any(|function| {
             let refuses = function.contains("Diagnostic::error(") && function.contains("othing was ");
             refuses && !function.contains("coded(") && !exempt.iter().any(|one| function.starts_with(one))

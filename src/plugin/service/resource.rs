@@ -47,6 +47,7 @@ impl ResourceEntry {
             ),
         )
         .at(Path::of(attribute))
+        .coded(Some(ProtocolCode::NotRemembered.into()))
     }
 
     /// The answer to a refresh that can't look, with a state that makes the next plan a change.
