@@ -114,8 +114,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
         "host/init/units.sh",
         // Advice in a file on the servers. Each change of it is drift.
         "shared/k3s/guard.sh",
-        // Advice in messages. `membership` is pure, and can't use `host`.
-        "membership/health/messages.rs",
+        // Advice for k3s and for adoption, which need systemd. `membership` is pure, and can't use `host`.
         "membership/k3s.rs",
         "membership/member/refusal.rs",
     ];

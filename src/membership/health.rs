@@ -33,6 +33,8 @@ pub struct Look {
     pub unreached: Option<String>,
     /// The state of its service if that does not run, such as `failed`.
     pub service: Option<String>,
+    /// The command that prints the log of its service.
+    pub log_command: String,
     /// Why etcd does not answer, or takes part in no quorum.
     pub unhealthy: Option<String>,
     /// Its role in the member list; `None` if no member could be asked.
@@ -183,8 +185,8 @@ pub enum Problem {
     Leaders,
     #[strum(serialize = "unreachable")]
     Unreached(String, String),
-    /// A member's service does not run.
-    Stopped(String, String),
+    /// A member's service does not run: its state, and the command for its log.
+    Stopped(String, String, String),
     /// Another process has a port of a member that does not run.
     PortTaken(String, u16, String),
     /// A disk is slow: milliseconds for a synchronous write.
@@ -345,7 +347,7 @@ fn problems_of(name: &str, look: &Look) -> Vec<Problem> {
     let mut problems = Vec::new();
     match (&look.unreached, &look.service, &look.unhealthy) {
         (Some(why), ..) => problems.push(Problem::Unreached(name(), why.clone())),
-        (None, Some(state), _) => problems.push(Problem::Stopped(name(), state.clone())),
+        (None, Some(state), _) => problems.push(Problem::Stopped(name(), state.clone(), look.log_command.clone())),
         (None, None, Some(why)) => problems.push(Problem::Unhealthy(name(), why.clone())),
         (None, None, None) => {}
     }

@@ -216,7 +216,8 @@ impl From<Warning<'_>> for Diagnostic {
                 advice,
             } => {
                 let advice = advice.map_or_else(String::new, |advice| format!("\n{advice}"));
-                let detail = format!("systemd starts it again and again. The last lines of its log:\n{log}{advice}");
+                let detail =
+                    format!("Its service starts it again and again. The last lines of its log:\n{log}{advice}");
                 let summary = format!("{} on server {server} ends again and again", kind.process());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }

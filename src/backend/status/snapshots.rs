@@ -47,13 +47,13 @@ impl ScheduledLook {
             }
         }
         let failed = output.value("snapshots.failed").map(|why| match why {
-            "" => "its last run failed, and the journal says why".to_owned(),
+            "" => "its last run failed, and its log says why".to_owned(),
             why => format!("its last run took none: {why}"),
         });
         let copier = output.value("snapshots.copier").filter(|result| *result != "success");
         let uncopied = output
             .value("snapshots.uncopied")
-            .or(copier.map(|_| "the journal of etcd-snapshot-copy says why"));
+            .or(copier.map(|_| "the log of etcd-snapshot-copy says why"));
         let undeleted = output
             .value("snapshots.undeleted")
             .map(|why| format!("its old snapshots stay in the bucket: {why}"));

@@ -13,6 +13,8 @@ use crate::ambient::clock;
 use crate::backend::status::{Look, Rejected, agreement};
 use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::certificates::parse;
+use crate::etcd::layout::unit_name;
+use crate::host::by_hand;
 use crate::membership::damage::copied;
 use crate::membership::health::{self, Elsewhere, Pair, Standing, judge};
 use crate::membership::sockets;
@@ -220,6 +222,7 @@ impl<'a> Seen<'a> {
             outbound_only: server.is_some_and(|server| server.outbound_only),
             unreached: look.unreached.clone(),
             service: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
+            log_command: by_hand::log(&unit_name(self.topology.cluster())),
             unhealthy,
             standing: self.members.map(listed),
             leader: look.status.as_ref().map(|status| status.leader),

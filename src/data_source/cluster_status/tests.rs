@@ -111,6 +111,20 @@ fn what_could_not_be_asked_is_null_and_not_unhealthy() {
     assert!(!state.get("problem_codes").as_list().unwrap().is_empty());
 }
 
+#[test]
+fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
+    let looks = ["a1", "b1"].map(|name| {
+        let mut look = seen("25", "1700000000.000000000");
+        look.server.service = "failed".to_owned();
+        (ServerName::parse(name).unwrap(), look)
+    });
+    let state = report::report(Value::object([]), &topology(), &looks.into(), &BTreeMap::new());
+    let command = "`journalctl -u etcd-main.service || tail /var/*/etcd-services/etcd-main.service.log`";
+    let problems = state.get("problems").as_list().unwrap();
+    let named = problems.iter().filter(|one| one.as_str().unwrap().contains(command));
+    assert_eq!(named.count(), 2, "{problems:?}");
+}
+
 /// The status of three members with the IDs 1 to 3. Each names a leader, and has so many of them in its list.
 fn of_three(answers: [(u64, usize); 3]) -> Value {
     let servers = [("a1", "10.0.0.11"), ("b1", "10.0.0.21"), ("c1", "10.0.0.31")];

@@ -1,13 +1,26 @@
 //! Commands that messages tell a user to run on a server. PURE.
+//!
+//! A message may be about a server that was not reached. So a command for a member tries each init system in turn. k3s and adoption need only
+//! systemd's commands.
 
 use super::unit::unit_path;
 
 /// Has systemd read its unit files again.
 pub const RELOAD: &str = "systemctl daemon-reload";
 
-/// The service starts again at the next boot.
+/// With systemd. The service starts again at the next boot.
 pub fn stop(unit: &str) -> String {
     format!("systemctl stop {unit}")
+}
+
+/// With systemd or OpenRC. The name has no `.service`.
+pub fn stop_member(service: &str) -> String {
+    format!("{} || rc-service {service} stop", stop(service))
+}
+
+/// Prints the log, with systemd or OpenRC. OpenRC's logs are in `/var/log` or `/var/lib` (`openrc/state.sh`).
+pub fn log(unit: &str) -> String {
+    format!("journalctl -u {unit} || tail /var/*/etcd-services/{unit}.log")
 }
 
 /// Also starts a service that does not run.
@@ -25,7 +38,7 @@ pub fn disable(units: &str) -> String {
     format!("systemctl disable --now {units}")
 }
 
-/// Stops units for good, with systemd or OpenRC. The init system of a server that was not reached is unknown.
+/// Stops units for good, with systemd or OpenRC.
 pub fn retire(units: &[String]) -> String {
     let units = units.join(" ");
     format!(

@@ -75,3 +75,14 @@ fn the_calendar_of_openrc_agrees_with_systemd() {
         assert_eq!(run(shell, &script, &arguments), "", "{shell:?}");
     }
 }
+
+#[test]
+fn a_member_is_stopped_by_hand_with_the_init_system_that_is_there() {
+    for (missing, expected) in [("none", "stop etcd-main\n"), ("systemctl", "etcd-main stop\n")] {
+        // A function's name can't have a hyphen in every shell.
+        let command = by_hand::stop_member("etcd-main").replace("rc-service", "echo");
+        let script = format!("systemctl() {{ [ {missing} != systemctl ] && echo \"$@\"; }}; {command}");
+        let ran = Command::new("sh").arg("-c").arg(script).output().unwrap();
+        assert_eq!(String::from_utf8(ran.stdout).unwrap(), expected);
+    }
+}

@@ -59,9 +59,9 @@ impl fmt::Display for Problem {
                 "the members follow different leaders: an election is under way, or the network is split"
             ),
             Self::Unreached(name, why) => write!(f, "{name}: its server can't be reached: {why}"),
-            Self::Stopped(name, state) => write!(
+            Self::Stopped(name, state, log) => write!(
                 f,
-                "{name}: its etcd does not run (the service is {state}); `journalctl -u 'etcd-*'` on the server says why"
+                "{name}: its etcd does not run (the service is {state}); `{log}` on the server says why"
             ),
             Self::PortTaken(name, port, process) => write!(
                 f,

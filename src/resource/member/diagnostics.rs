@@ -89,7 +89,7 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
             })
         }
         MemberRefusal::Unlisted | MemberRefusal::NoQuorum => {
-            let command = by_hand::stop(&format!("etcd-{cluster}"));
+            let command = by_hand::stop_member(&format!("etcd-{cluster}"));
             format!("\nTo stop the service, run there as root:\n\n  {command}")
         }
         _ => String::new(),

@@ -156,8 +156,8 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::MemberForgotten { name, cluster, error } => {
                 let detail = format!(
                     "Its server is gone for good, as `recovery` says, so it was only removed from the state. If the \
-                     machine comes back, its member can't join the new cluster {cluster}. Run `{}` there. {error}",
-                    by_hand::disable(&format!("etcd-{cluster}"))
+                     machine comes back, its member can't join the new cluster {cluster}. Run there as root:\n\n  {}\n\n{error}",
+                    by_hand::retire(&[format!("etcd-{cluster}")])
                 );
                 Diagnostic::warning(code, format!("Member {name} was forgotten"), detail).at(MEMBER.server())
             }

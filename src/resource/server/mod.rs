@@ -54,7 +54,7 @@ attributes! {
         os: String [computed, use_state],
         /// The processor architecture by Go's name, such as `amd64`.
         arch: String [computed, use_state],
-        /// The init system: `systemd` or `openrc`.
+        /// The name of the init system, such as `systemd`.
         init_system: String [computed, use_state],
         /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without them. With OpenRC it is
         /// `["all"]`. Null if nothing is omitted.
