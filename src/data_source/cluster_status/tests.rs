@@ -174,6 +174,17 @@ fn the_first_member_does_not_speak_for_the_others() {
 }
 
 #[test]
+fn a_lone_leader_does_not_make_the_cluster_healthy() {
+    let state = of_three([(1, 1), (0, 3), (0, 3)]);
+    assert_eq!(state.get("voters"), &Value::from(1_i64), "only a1 accepts writes");
+    assert_eq!(state.get("healthy").as_bool(), Some(false));
+    let codes = state.get("problem_codes").as_list().unwrap();
+    for code in ["not-listed", "unhealthy"] {
+        assert!(codes.contains(&Value::from(code)), "{code}: {codes:?}");
+    }
+}
+
+#[test]
 fn a_list_of_another_moment_is_no_split() {
     // a1 catches up after c1 joined. Then c1 was removed between the two questions.
     for answers in [[(3, 2), (3, 3), (3, 3)], [(3, 2), (3, 2), (0, 2)]] {
