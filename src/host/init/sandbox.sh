@@ -10,7 +10,8 @@ sandbox_omits() {
   init_all='-pExecPaths=/usr -pInaccessiblePaths=/root -pNoExecPaths=/etc -pPrivateDevices=yes -pPrivateTmp=yes -pProtectControlGroups=yes
     -pProtectHome=yes -pProtectHostname=yes -pProtectKernelLogs=yes -pProtectKernelModules=yes -pProtectKernelTunables=yes
     -pProtectProc=invisible -pProtectSystem=strict -pReadWritePaths=/var'
-  if ! sandbox_trial $init_all; then
+  # These settings filter system calls. For one architecture, as in the units, systemd compiles the filters in a third of the time.
+  if ! sandbox_trial -pSystemCallArchitectures=native $init_all; then
     sandbox_trial || return 1
     for init_one in $init_all; do
       sandbox_trial $init_one || if [ $? = 226 ]; then init_one=${init_one#-p}; omitted="${omitted:+$omitted }${init_one%=*}"; fi

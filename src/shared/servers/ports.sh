@@ -4,8 +4,8 @@ report_ports() {
   for port in $1; do any="${any:+$any or }sport = :$port"; done
   if [ -z "$any" ]; then return 0; fi
   if command -v ss >/dev/null 2>&1; then
-    # Usually no process listens. One call for all ports shows that.
-    listening=$(ss -Hltnp "( $any )" 2>/dev/null)
+    # Usually no process listens. One call for all ports shows that, without a search through all processes.
+    listening=$(ss -Hltn "( $any )" 2>/dev/null)
     if [ -z "$listening" ]; then return 0; fi
   fi
   for port in $1; do
