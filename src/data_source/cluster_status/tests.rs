@@ -119,7 +119,7 @@ fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
         (ServerName::parse(name).unwrap(), look)
     });
     let state = report::report(Value::object([]), &topology(), &looks.into(), &BTreeMap::new());
-    let command = "`journalctl -u etcd-main.service || tail /var/*/etcd-services/etcd-main.service.log`";
+    let command = "`journalctl -u etcd-main.service || tail /var/l??/etcd-services/etcd-main.service.log`";
     let problems = state.get("problems").as_list().unwrap();
     let named = problems.iter().filter(|one| one.as_str().unwrap().contains(command));
     assert_eq!(named.count(), 2, "{problems:?}");

@@ -19,8 +19,9 @@ pub fn stop_member(service: &str) -> String {
 }
 
 /// Prints the log, with systemd or OpenRC. OpenRC's logs are in `/var/log` or `/var/lib` (`openrc/state.sh`).
+/// A wider pattern would match `/var/tmp`, where every user may write.
 pub fn log(unit: &str) -> String {
-    format!("journalctl -u {unit} || tail /var/*/etcd-services/{unit}.log")
+    format!("journalctl -u {unit} || tail /var/l??/etcd-services/{unit}.log")
 }
 
 /// Also starts a service that does not run.
