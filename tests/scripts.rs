@@ -19,7 +19,7 @@ fn scripts() -> Vec<(String, Vec<String>)> {
     find(&src, &mut files);
     let read = files.into_iter().map(|path| {
         let text = std::fs::read_to_string(&path).unwrap();
-        let text = text.split("#[cfg(test)]").next().unwrap_or_default();
+        let text = text.split("\nmod tests {").next().unwrap_or_default();
         let lines = text.lines().map(str::trim_start);
         let lines = lines.filter(|line| !line.starts_with('#') && !line.starts_with("//"));
         let name = path.strip_prefix(&src).unwrap().display().to_string();
@@ -90,7 +90,8 @@ fn answers_are_told() {
 fn programs_are_asked_for_their_version_by_no_root() {
     only_in(
         "a program is run to say its version",
-        &["etcd/program.sh", "host/init.rs"],
+        // The last two ask only programs of the system.
+        &["etcd/program.sh", "host/init.rs", "host/mounts.sh"],
         |line| {
             (line.contains(" --version ") || line.ends_with("--version)") || line.contains(" --version;"))
                 && !line.contains('`')

@@ -1,6 +1,7 @@
 //! Finds mounts below folders, and deletes without crossing them. PURE.
 
-/// Shell functions: `mounts`, `decode`, `nothing_mounted_below`, `delete_trees`. They need [`super::ANSWERS`], which every script has.
+/// Shell functions: `mounts`, `decode`, `nothing_mounted_below`, `delete_trees`, `close_folders`.
+/// They need [`super::ANSWERS`], which every script has.
 pub const MOUNTS: &str = include_str!("mounts.sh");
 
 #[cfg(test)]

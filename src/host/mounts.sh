@@ -61,3 +61,10 @@ delete_trees() {
     fi
   done
 }
+# close_folders FOLDER [OWNER]: gives it and the folders in it to root or OWNER alone, before root deletes it or changes its owner. Busybox does both by
+# path, so a process of the previous owner could swap a folder for a link meanwhile. Here each folder is closed before its entries are read.
+# GNU's tools need none of this.
+close_folders() {
+  case $(rm --version 2>/dev/null; chown --version 2>/dev/null) in *'(GNU coreutils)'*'(GNU coreutils)'*) return 0 ;; esac
+  find "$1" -xdev -type d -exec chown -h "${2:-0:0}" {} ';' -exec chmod 0700 {} ';'
+}

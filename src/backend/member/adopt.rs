@@ -13,7 +13,7 @@ use crate::etcd::api::Member;
 use crate::etcd::foreign::Endpoint;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
-use crate::host::{Host, PRIVILEGE, Script};
+use crate::host::{Host, MOUNTS, PRIVILEGE, Script};
 use crate::membership::member::{Adoption, MemberRefusal, Service};
 use crate::shared::members::foreign;
 use crate::shared::members::survey::{QUESTION, Survey};
@@ -77,7 +77,7 @@ impl BringUp<'_> {
             script = self.with_files(script, &plan, &service, &data);
         }
         script = self
-            .keeping_names(script.line(include_str!("adopt.sh")))
+            .keeping_names(script.line(MOUNTS).line(include_str!("adopt.sh")))
             .set("pending", self.layout.restart_pending().as_str())
             .set("verb", "start")
             .line(HAS_LOG)

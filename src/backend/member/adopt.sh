@@ -1,5 +1,5 @@
 # Adopts the member from its previous service. All files are in place. The member is down from here until its start. Safe to repeat.
-# Given: former, unit, user, data, note, adopting. Needs host/privilege.sh.
+# Given: former, unit, user, data, note, adopting. Needs host/privilege.sh and host/mounts.sh.
 #
 # Folders on the way may belong to the previous user, who can replace them. So each step enters its folder and checks it first.
 from=$(sed -n 's/^data=//p' "$note")
@@ -56,7 +56,7 @@ if [ -n "$moves" ]; then
   (its_own "$from"; mv -T ./member "$data/member")
   chown "$user:$user" "$data"
 fi
-(its_own "$data"; chown -hR "$user:$user" .; chmod 0700 .)
+(its_own "$data"; close_folders . "$user:$user"; chown -hR "$user:$user" .; chmod 0700 .)
 # The way there may have been for the previous user alone: it is opened for the new one, and for no other.
 above=$(dirname "$data")
 while [ "$above" != / ]; do

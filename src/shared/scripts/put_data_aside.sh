@@ -12,10 +12,11 @@ put_data_aside() {
           echo "$2 does not belong to $3. Nothing was changed there" >&2
           exit 4
         fi
+        (enter "./${2##*/}" "$3"; close_folders .)
         put_aside "./${2##*/}" "$3" "./${2##*/}.removed-$4"
       else
         # A link of root's is renamed, and the data stays where it leads.
-        if [ -L "$2" ]; then (enter "$2" "$3"; make_roots); fi
+        if [ -L "$2" ]; then (enter "$2" "$3"; close_folders .; make_roots); else close_folders "$2"; fi
         put_aside "$2" "$3" "$kept"
       fi
     )
@@ -25,6 +26,7 @@ put_data_aside() {
     (
       # Another user may decide what the path leads to.
       if [ -n "$(others_write "${2%/*}")" ]; then enter "$2" "$3"; else cd -P -- "$2"; fi
+      close_folders .
       put_aside ./member "$3" "./member.removed-$4"
     )
   else

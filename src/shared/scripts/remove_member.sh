@@ -78,11 +78,13 @@ nothing_mounted_in() {
 # in its place. So nothing is deleted if the folder is not USER's. A link of root's leads to the data, and goes with it.
 delete_data() {
   if [ ! -L "$1" ] && [ -z "$(others_write "${1%/*}")" ]; then
+    close_folders "$1"
     delete_trees "$1"
     return 0
   fi
   (
     enter "$1" "$2"
+    close_folders .
     delete_trees .
   )
   rmdir "$(readlink -f -- "$1")" 2>/dev/null || true
