@@ -29,6 +29,7 @@ fn hourly(keep: u32) -> (Layout, Scheduled) {
 fn systemd_finds_little_that_a_snapshot_may_do() {
     let (layout, what) = hourly(3);
     crate::etcd::unit::may_do_at_most(2.0, &service(&layout, &what));
+    crate::etcd::unit::may_do_at_most(2.0, &bucket::service(&layout, &what));
 }
 
 #[test]

@@ -300,3 +300,33 @@ fn the_other_units_keep_their_bytes() {
     let look_up = [hosts_file::look_up::service(&main), hosts_file::look_up::timer(&main)];
     insta::assert_snapshot!([render(&layout, &rare), names, watcher, look_up.concat()].concat() + "(end)");
 }
+
+/// Wants systemd to think that a service may do no more than `most`, from 0 to 10. Its `systemd-analyze` tells that of a file from version 250 on.
+pub(crate) fn may_do_at_most(most: f64, unit: &str) {
+    let version = std::process::Command::new("systemd-analyze").arg("--version").output();
+    let version = version.ok().and_then(|said| String::from_utf8(said.stdout).ok());
+    let number = version.and_then(|said| said.split(' ').nth(1)?.parse::<u32>().ok());
+    if number.is_none_or(|number| number < 250) {
+        eprintln!("NOT CHECKED: this machine has no systemd-analyze of version 250 or later");
+        return;
+    }
+    let found = exposure(unit);
+    assert!(
+        found.is_some_and(|found| found <= most),
+        "{found:?}, at most {most}: {unit}"
+    );
+}
+
+fn exposure(unit: &str) -> Option<f64> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("unit.service");
+    std::fs::write(&file, unit).expect("it is written");
+    let analyze = ["security", "--offline=true", "--no-pager"];
+    let output = std::process::Command::new("systemd-analyze")
+        .args(analyze)
+        .arg(file)
+        .output();
+    let said = String::from_utf8(output.ok()?.stdout).expect("text");
+    let (_, rest) = said.lines().last()?.split_once(": ")?;
+    rest.split(' ').next()?.parse().ok()
+}

@@ -118,7 +118,9 @@ mod tests {
 
     #[test]
     fn systemd_finds_little_that_the_translation_may_do() {
-        may_do_at_most(2.2, &translation_units("main", "k3s.service")[0]);
+        let [up, check, _timer] = translation_units("main", "k3s.service");
+        may_do_at_most(2.2, &up);
+        may_do_at_most(2.2, &check);
     }
 
     #[test]
