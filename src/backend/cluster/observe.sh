@@ -19,7 +19,7 @@ tell_aside() {
   done
 }
 find "/var/lib/etcd/" -maxdepth 1 -name "$cluster.removed-*" 2>/dev/null | sort | tell_aside
-find "$data/" -maxdepth 1 -name 'member.before-*' 2>/dev/null | tell_aside
+find "$data/" -maxdepth 1 -type d -name 'member.before-*' 2>/dev/null | tell_aside
 main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
 tell pid "${main:-0}"
 report_ports "$ports" "${main:-0}"
