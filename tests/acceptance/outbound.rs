@@ -57,6 +57,20 @@ fn by_link(lab: &Lab) -> Result<String> {
     ))
 }
 
+/// A stranger on c1 holds idle connections to a1's port for links. b1 still gets an answer there.
+fn idle_connections_keep_no_member_out(lab: &Lab) -> Result<()> {
+    let port = format!("/dev/tcp/{}/2382", lab.public_address("a1")?.context("no address")?);
+    let hold = format!("for _ in `seq 200`; do exec {{held}}<>{port}; done; touch /run/held; exec sleep 600");
+    on(lab, "c1", &format!("systemd-run --unit stranger bash -c '{hold}'"))?;
+    eventually("the stranger is connected", || {
+        on(lab, "c1", "rm /run/held").map(|_| true)
+    })?;
+    let greetings = format!("for _ in `seq 5`; do bash -c 'head -n 1 <{port}' || true; done");
+    let greetings = on(lab, "b1", &greetings)?;
+    ensure!(greetings.matches("SSH-2.0").count() == 5, "{greetings}");
+    on(lab, "c1", "systemctl stop stranger").map(drop)
+}
+
 #[test]
 fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
     nobody_reaches("outbound", Extent::Core)
@@ -94,6 +108,7 @@ fn nobody_reaches(name: &str, extent: Extent) -> Result<()> {
     for host in ["a1", "c1"] {
         eventually("a link to b1", || is_linked(&lab, host, 2390))?;
     }
+    idle_connections_keep_no_member_out(&lab)?;
     let whole = || -> Result<bool> {
         let read = ctl(&lab, "b1", "get /none").is_ok();
         Ok(read && is_linked(&lab, "a1", 2390)? && is_linked(&lab, "c1", 2390)?)

@@ -38,6 +38,11 @@ case $1 in
     set -- -f "$here/sshd_config"
     lenient='-oPerSourcePenalties=no'
     if sshd -t "$lenient" "$@" 2>/dev/null; then set -- "$lenient" "$@"; fi
+    # By default, 100 idle connections of one stranger keep all members out. OpenSSH 8.5 can limit each address.
+    set -- -oMaxStartups=100 "$@"
+    each='-oPerSourceMaxStartups=20 -oPerSourceNetBlockSize=32:64'
+    # shellcheck disable=SC2086 # two options
+    if sshd -t $each "$@" 2>/dev/null; then set -- $each "$@"; fi
     exec "$(command -v sshd)" -D -e "$@"
     ;;
   keep) connect -R "$2${3:++$3:$(cat "$here/ssh-port")}" ;;
