@@ -73,8 +73,9 @@ impl Host {
 const ADDRESSES: &str = include_str!("addresses.sh");
 
 /// Answers with what even busybox has. Cloud-init's own files are looked at, since `cloud-init status` starts Python and takes a second.
+/// In a container without namespaces, the trial of the sandbox starts 16 services. On a busy machine that took more than 30 s.
 fn script() -> Script {
-    Script::new("asking the machine about itself").timeout(Duration::from_secs(30)).line(
+    Script::new("asking the machine about itself").timeout(Duration::from_secs(120)).line(
         r#"set +e
 tell date_first "$(date +%s.%N)"
 if [ -r /etc/os-release ]; then
