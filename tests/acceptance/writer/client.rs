@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -25,6 +26,7 @@ pub(super) struct Client {
     prefix: String,
     host: String,
     way: Option<Way>,
+    looking: Option<JoinHandle<Result<Way>>>,
     connected: Option<etcd_client::Client>,
 }
 
@@ -45,6 +47,7 @@ impl Client {
             prefix: prefix.to_owned(),
             host: host.to_owned(),
             way: None,
+            looking: None,
             connected: None,
         }
     }
@@ -93,13 +96,9 @@ impl Client {
         if let Some(client) = &self.connected {
             return Ok(client.clone());
         }
+        let way = self.way(patience).await;
         let connecting = async {
-            let way = match &self.way {
-                Some(way) => way.clone(),
-                None => look_up(&self.prefix, &self.host).await?,
-            };
-            self.way = Some(way.clone());
-            etcd_client::Client::from_channel(etcd_client::Channel::Tonic(dial(way).await?), None)
+            etcd_client::Client::from_channel(etcd_client::Channel::Tonic(dial(way?).await?), None)
                 .await
                 .context("no client")
         };
@@ -116,10 +115,21 @@ impl Client {
         }
         client
     }
+
+    /// On a busy machine a look takes longer than `patience`. The next call then waits for the same look, or none would ever end in time.
+    async fn way(&mut self, patience: Duration) -> Result<Way> {
+        if let Some(way) = &self.way {
+            return Ok(way.clone());
+        }
+        let looking = self.looking.get_or_insert_with(|| look_up(&self.prefix, &self.host));
+        let found = timeout(patience, looking).await.context("the look goes on")?;
+        self.looking = None;
+        Ok(self.way.insert(found??).clone())
+    }
 }
 
 /// The look takes processes of their own, and a thread where it may take its time.
-async fn look_up(prefix: &str, host: &str) -> Result<Way> {
+fn look_up(prefix: &str, host: &str) -> JoinHandle<Result<Way>> {
     let (prefix, host) = (prefix.to_owned(), host.to_owned());
     tokio::task::spawn_blocking(move || {
         let lab = Lab::attach(&prefix)?;
@@ -130,7 +140,11 @@ async fn look_up(prefix: &str, host: &str) -> Result<Way> {
             // The credentials for a cluster that was made by other means. This client uses addresses, before and after the adoption.
             ("/etc/plain-client", "ca", public.to_string()),
             // Those of the etcd in k3s.
-            ("/var/lib/rancher/k3s/server/tls/etcd", "server-ca", "127.0.0.1".to_owned()),
+            (
+                "/var/lib/rancher/k3s/server/tls/etcd",
+                "server-ca",
+                "127.0.0.1".to_owned(),
+            ),
         ] {
             if lab.exec(&host, &format!("test -e {folder}"))?.success() {
                 let tls = client_in(&lab, &host, (folder, authority), name)?;
@@ -151,7 +165,6 @@ async fn look_up(prefix: &str, host: &str) -> Result<Way> {
         };
         Ok(Way { address, tls })
     })
-    .await?
 }
 
 /// The port for clients in the member's configuration; etcd's own before there is one.
