@@ -1,4 +1,4 @@
-//! The wire messages and services, compiled from `proto/` by `build.rs`.
+//! The wire messages and services, compiled from `proto/` by `proto/build.rs`.
 
 #![allow(missing_docs, clippy::doc_markdown, clippy::large_enum_variant)]
 
