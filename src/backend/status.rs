@@ -291,11 +291,7 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
             .filter_map(|text| Socket::parse(text, big_endian))
             .collect::<Vec<_>>()
     };
-    let names: BTreeMap<String, &ServerName> = topology
-        .servers()
-        .keys()
-        .map(|server| (topology.domain().stable_name(server), server))
-        .collect();
+    let names = topology.servers_by_stable_name();
     let lines = hosts_file::Line::all(output).filter_map(|line| Some((names.get(line.member)?.to_string(), line)));
     let lines: BTreeMap<String, hosts_file::Line<'_>> = lines.collect();
     let addresses = lines

@@ -119,6 +119,13 @@ impl Topology {
         &self.servers
     }
 
+    /// The hosts file has these names.
+    #[must_use]
+    pub fn servers_by_stable_name(&self) -> BTreeMap<String, &ServerName> {
+        let names = self.servers.keys();
+        names.map(|name| (self.domain.stable_name(name), name)).collect()
+    }
+
     /// The ports for peers, each once.
     #[must_use]
     pub fn peer_ports(&self) -> BTreeSet<u16> {

@@ -22,7 +22,7 @@ use crate::shared::members::etcd_client::Lent;
 use crate::shared::servers::each::{Each, root_file, stamp};
 use crate::shared::servers::{mounted, ports, whereabouts};
 use crate::topology::links::Traffic;
-use crate::topology::{ClusterName, ServerName, Topology};
+use crate::topology::{ClusterName, Topology};
 
 /// Observes one server. Changes nothing; with a preflight, it listens for that from now on.
 ///
@@ -99,11 +99,7 @@ fn finding(topology: &Topology, server: &str) -> Vec<String> {
 }
 
 fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Observation {
-    let names: BTreeMap<String, &ServerName> = topology
-        .servers()
-        .keys()
-        .map(|server| (topology.domain().stable_name(server), server))
-        .collect();
+    let names = topology.servers_by_stable_name();
     let mut addresses: BTreeMap<String, String> = BTreeMap::new();
     for line in hosts_file::Line::all(output) {
         let address = line.configured();
