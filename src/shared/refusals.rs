@@ -35,7 +35,7 @@ pub(crate) enum Code {
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum Refusal<'a> {
+pub(crate) enum SharedRefusal<'a> {
     ClusterDeletionProtected {
         block: &'a str,
         name: &'a str,
@@ -78,11 +78,11 @@ pub(crate) enum Refusal<'a> {
     },
 }
 
-impl From<Refusal<'_>> for Diagnostic {
-    fn from(refusal: Refusal<'_>) -> Self {
+impl From<SharedRefusal<'_>> for Diagnostic {
+    fn from(refusal: SharedRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            Refusal::ClusterDeletionProtected { block, name } => {
+            SharedRefusal::ClusterDeletionProtected { block, name } => {
                 let detail = format!(
                     "Its `deletion_protection` is true. Nothing was changed. If the cluster is to go, set \
                      `deletion_protection = false` in {block}, run `terraform apply`, and repeat this."
@@ -90,7 +90,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 let summary = format!("The cluster {name} is protected from being destroyed");
                 Diagnostic::error(summary, detail).at(CLUSTER.deletion_protection())
             }
-            Refusal::ClusterReplacedByEmpty {
+            SharedRefusal::ClusterReplacedByEmpty {
                 cluster,
                 member,
                 old,
@@ -119,7 +119,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 let summary = format!("The founded cluster {old} would be replaced by an empty one");
                 Diagnostic::error(summary, detail).at(CLUSTER.name())
             }
-            Refusal::ResourceAtTwoAddresses { block, name } => {
+            SharedRefusal::ResourceAtTwoAddresses { block, name } => {
                 let detail = format!(
                     "The state has it at two addresses, probably because of an import. The plan deletes one of them, \
                      and that would delete {name} itself. Nothing was changed. If the old address shall go, write \
@@ -128,7 +128,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("The plan would delete {name}, which has two addresses"), detail)
             }
-            Refusal::MemberServerChanged { block, before, after } => {
+            SharedRefusal::MemberServerChanged { block, before, after } => {
                 let detail = format!(
                     "It runs on server {before}, and the configuration has {after} for it. That would replace it. If \
                      this happens to all members, it would replace all at once, and set the cluster's data aside. \
@@ -141,14 +141,14 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A member can't move to another server", detail).at(MEMBER.server())
             }
-            Refusal::AuthoritySwapped { subject } => {
+            SharedRefusal::AuthoritySwapped { subject } => {
                 let detail = format!(
                     "{subject} is an authority of this cluster already, for the other of the two. Every client could \
                      act as a member of the cluster. Give a new authority."
                 );
                 Diagnostic::error("Peers and clients need authorities of their own", detail).at(CLUSTER.tls())
             }
-            Refusal::AccessBlockMoved { kind, thing } => {
+            SharedRefusal::AccessBlockMoved { kind, thing } => {
                 let detail = format!(
                     "The plan deletes {thing} and creates the same again. Between these steps its clients would have \
                      other rights. If only the address of the block has changed, write this, with both addresses:\n\n  \
@@ -160,13 +160,13 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("A block etcd_{kind} has another address"), detail)
             }
-            Refusal::NoTunnels { name } => {
+            SharedRefusal::NoTunnels { name } => {
                 let detail = "Its SSH server forwards no connections. Then the provider needs bash there, and \
                      `MaxSessions 4` or more. Nothing was changed. Provide both, or write `AllowTcpForwarding local` \
                      into its sshd_config. Then run the command again.";
                 Diagnostic::error(format!("etcd on server {name} could not be reached over SSH"), detail)
             }
-            Refusal::ServerAccessDenied { name, error } => {
+            SharedRefusal::ServerAccessDenied { name, error } => {
                 let detail = format!(
                     "{error}. So the provider doesn't know what is on it. Nothing was changed.\n\n\
                      Correct the user and the credentials in `ssh`, or the server's authorized keys. If the machine \
@@ -177,7 +177,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("No access to server {name}"), detail).at(SERVER.ssh())
             }
-            Refusal::ClusterUnreached { cluster, errors } => {
+            SharedRefusal::ClusterUnreached { cluster, errors } => {
                 let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
                 let detail = format!(
                     "So nothing is known of the cluster, and nothing was changed. Check the user and the credentials \

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use super::preflight;
-use super::refusals::Refusal;
+use super::refusals::ClusterRefusal;
 use super::restoring::unusable;
 use super::warnings::Warning;
 use crate::backend::cluster::clearing::Before;
@@ -222,9 +222,9 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let mounted = mounted::refusal(name, &cleared.mounted, "Nothing was changed there.");
     if cleared.runs {
-        diagnostics.push(Refusal::ServerStillInUse { name }.into());
+        diagnostics.push(ClusterRefusal::ServerStillInUse { name }.into());
     } else if let Some(directory) = &cleared.holds {
-        diagnostics.push(Refusal::ServerStillHoldsData { name, directory }.into());
+        diagnostics.push(ClusterRefusal::ServerStillHoldsData { name, directory }.into());
     } else if let Some(detail) = mounted {
         let error = Diagnostic::error(format!("Server {name} could not be cleared"), detail);
         diagnostics.push(mounted::coded(error.at(at(name))));

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
-use super::refusals::Refusal;
+use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use super::{authorities, failure_domains, measured, recovering};
 use crate::plugin::declare::object;
@@ -129,7 +129,7 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
             && !before.iter().any(|name| after.contains(name))
         {
             let renames = renames(prior, planned);
-            diagnostics.push(Refusal::ClusterAllServersChanged { before, renames }.into());
+            diagnostics.push(ClusterRefusal::ClusterAllServersChanged { before, renames }.into());
         }
     }
     if founded != Some(true) && before != after {
@@ -179,7 +179,7 @@ pub(super) fn refuse_refounding(prior: &Value, planned: &Value) -> Diagnostics {
     }
     let refuse = |path: Field| {
         let before = prior.get(path).as_str();
-        Diagnostic::from(Refusal::ClusterIdentityChanged { path, before })
+        Diagnostic::from(ClusterRefusal::ClusterIdentityChanged { path, before })
     };
     attributes.into_iter().map(refuse).collect()
 }

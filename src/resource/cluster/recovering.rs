@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use sha2::{Digest as _, Sha256};
 
-use super::refusals::Refusal;
+use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::cluster::survivor::Recovering;
 use crate::etcd::layout::Layout;
@@ -48,14 +48,14 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let survivor = model.survivor.as_str();
     if let Some(servers) = config.known(CLUSTER.servers()) {
         if !servers.contains_key(survivor) {
-            return Some(Refusal::RecoverySurvivorMissing { survivor }.into());
+            return Some(ClusterRefusal::RecoverySurvivorMissing { survivor }.into());
         }
         if let Some(name) = model.lost.iter().find(|name| servers.contains_key(*name)) {
-            return Some(Refusal::RecoveryLostServerStays { name }.into());
+            return Some(ClusterRefusal::RecoveryLostServerStays { name }.into());
         }
     }
     let phrase = &acknowledgement(cluster, &model.survivor, &model.lost);
-    (model.accept_data_loss != *phrase).then(|| Refusal::RecoveryLossNotAccepted { survivor, phrase }.into())
+    (model.accept_data_loss != *phrase).then(|| ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase }.into())
 }
 
 pub(super) struct Planned {
@@ -117,7 +117,7 @@ fn next_token(before: &str, model: &RecoveryModel) -> String {
 pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Option<Planned>, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     if prior.is_null() && !planned.get(CLUSTER.recovery()).is_null() {
-        diagnostics.push(Refusal::RecoveryNoCluster.into());
+        diagnostics.push(ClusterRefusal::RecoveryNoCluster.into());
     }
     let Some(recovery) = of(prior, planned) else {
         return (None, diagnostics);
@@ -128,25 +128,25 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
             .map(|servers| servers.keys().cloned().collect::<BTreeSet<String>>())
     };
     if !prior.get(CLUSTER.adopted_from()).is_null() {
-        diagnostics.push(Refusal::RecoveryAdoptedCluster.into());
+        diagnostics.push(ClusterRefusal::RecoveryAdoptedCluster.into());
     }
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
         let wanted = &recovery.wanted;
         if !before.contains(&wanted.survivor) {
             let (name, at) = (wanted.survivor.as_str(), CLUSTER.recovery().survivor().to_path());
-            diagnostics.push(Refusal::RecoveryUnknownServer { name, at }.into());
+            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name, at }.into());
         }
         if let Some(name) = wanted.lost.difference(&before).next() {
             let at = CLUSTER.recovery().lost().to_path();
-            diagnostics.push(Refusal::RecoveryUnknownServer { name, at }.into());
+            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name, at }.into());
         }
         if let Some(name) = before.difference(&after).find(|name| !wanted.lost.contains(*name)) {
-            diagnostics.push(Refusal::RecoveryLeavingServerUnnamed { name }.into());
+            diagnostics.push(ClusterRefusal::RecoveryLeavingServerUnnamed { name }.into());
         }
     }
     let own = config.known(CLUSTER.token());
     if own.is_some_and(|token| token == recovery.wanted.before) {
-        diagnostics.push(Refusal::RecoverySameToken.into());
+        diagnostics.push(ClusterRefusal::RecoverySameToken.into());
     } else {
         planned.set(CLUSTER.token(), recovery.wanted.after.as_str());
     }

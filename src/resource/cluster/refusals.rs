@@ -9,7 +9,7 @@ use crate::shared::schema::cluster::CLUSTER;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum Refusal<'a> {
+pub(crate) enum ClusterRefusal<'a> {
     ClusterAllServersChanged {
         before: &'a [String],
         renames: bool,
@@ -54,11 +54,11 @@ pub(crate) enum Refusal<'a> {
     RecoverySameToken,
 }
 
-impl From<Refusal<'_>> for Diagnostic {
-    fn from(refusal: Refusal<'_>) -> Self {
+impl From<ClusterRefusal<'_>> for Diagnostic {
+    fn from(refusal: ClusterRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            Refusal::ClusterAllServersChanged { before, renames } => {
+            ClusterRefusal::ClusterAllServersChanged { before, renames } => {
                 let way = if renames {
                     "Machines that stay get new names here: rename one server in each apply, while others keep \
                      theirs. If the cluster has one server alone, add another one first."
@@ -72,7 +72,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
             }
-            Refusal::ClusterIdentityChanged { path, before } => {
+            ClusterRefusal::ClusterIdentityChanged { path, before } => {
                 let before = before.map_or_else(String::new, |before| format!(" ({before:?})"));
                 let detail = format!(
                     "Its members run and hold data. With another {path} it would be another cluster, and empty. \
@@ -81,13 +81,13 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A running cluster can't become another one", detail).at(path)
             }
-            Refusal::ClusterRestoreChanged => {
+            ClusterRefusal::ClusterRestoreChanged => {
                 let summary = "A cluster that is being founded can't be founded from something else";
                 let detail = "Its servers know what to found it from, and may have begun. Put `restore` back as it was \
                      and apply. Nothing was changed.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
             }
-            Refusal::CertificateInUse {
+            ClusterRefusal::CertificateInUse {
                 cluster,
                 server,
                 file,
@@ -102,7 +102,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A certificate that is in use can't be revoked", detail).at(CLUSTER.tls().revoked())
             }
-            Refusal::ServerStillInUse { name } => {
+            ClusterRefusal::ServerStillInUse { name } => {
                 let detail = format!(
                     "Its member runs, and holds data of a cluster that was founded. It was left as it is. If its \
                      etcd_member is in the state, keep server {name} in `servers`. Remove the member in an apply of \
@@ -113,7 +113,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry(name))
             }
-            Refusal::ServerStillHoldsData { name, directory } => {
+            ClusterRefusal::ServerStillHoldsData { name, directory } => {
                 let detail = format!(
                     "{directory} there holds the data of a member that did not leave this cluster. It is the last \
                      one that ran, or one that no state has. Bring server {name} back into `servers` with a member \
@@ -123,11 +123,11 @@ impl From<Refusal<'_>> for Diagnostic {
                 let summary = format!("The cluster has data on server {name}");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry(name))
             }
-            Refusal::RecoverySurvivorMissing { survivor } => {
+            ClusterRefusal::RecoverySurvivorMissing { survivor } => {
                 let detail = format!("{survivor:?} has to be one of `servers`: the cluster continues with its data.");
                 unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
-            Refusal::RecoveryLostServerStays { name } => {
+            ClusterRefusal::RecoveryLostServerStays { name } => {
                 let detail = format!(
                     "{name:?} is gone for good, by this, and it is in `servers` too. If the cluster is still to be \
                      recovered, take it out of `servers`, with its `etcd_server` and `etcd_member`. If the cluster \
@@ -135,7 +135,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 unrecoverable(detail).at(CLUSTER.recovery().lost())
             }
-            Refusal::RecoveryLossNotAccepted { survivor, phrase } => {
+            ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase } => {
                 let detail = format!(
                     "This makes a new cluster of what {survivor} has. Data that never reached it is lost for good. \
                      No server of the old cluster can come back. If that is what you want, write: \
@@ -143,27 +143,27 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 unrecoverable(detail).at(CLUSTER.recovery().accept_data_loss())
             }
-            Refusal::RecoveryNoCluster => {
+            ClusterRefusal::RecoveryNoCluster => {
                 let detail = "The plan creates this cluster, so there is nothing to recover. Take `recovery` out. To \
                      found a cluster from a snapshot, use `restore`.";
                 Diagnostic::error("There is nothing to recover", detail).at(CLUSTER.recovery())
             }
-            Refusal::RecoveryAdoptedCluster => {
+            ClusterRefusal::RecoveryAdoptedCluster => {
                 let detail = "The cluster was made by other means, and its members have other identities than this \
                      provider gives.";
                 unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
-            Refusal::RecoveryUnknownServer { name, at } => {
+            ClusterRefusal::RecoveryUnknownServer { name, at } => {
                 unrecoverable(format!("{name:?} was not a server of the cluster.")).at(at)
             }
-            Refusal::RecoveryLeavingServerUnnamed { name } => {
+            ClusterRefusal::RecoveryLeavingServerUnnamed { name } => {
                 let detail = format!(
                     "{name:?} is to leave `servers` too, and is not named here. If it is gone for good, name it. If \
                      not, remove it in a later apply."
                 );
                 unrecoverable(detail).at(CLUSTER.recovery().lost())
             }
-            Refusal::RecoverySameToken => {
+            ClusterRefusal::RecoverySameToken => {
                 let detail = "The recovered cluster is a new one, so that no member of the old one can come back into \
                      it. Set another token.";
                 Diagnostic::error("The token has to be another one", detail).at(CLUSTER.token())

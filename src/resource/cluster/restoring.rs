@@ -1,6 +1,6 @@
 //! Plans the attributes `restore` and `restored`.
 
-use super::refusals::Refusal;
+use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::etcd::snapshot::Facts;
 use crate::plugin::declare::object;
@@ -55,7 +55,7 @@ fn changed(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
         return (!after.is_null()).then(|| Warning::NothingRestored.into());
     }
-    Some(Refusal::ClusterRestoreChanged.into())
+    Some(ClusterRefusal::ClusterRestoreChanged.into())
 }
 
 /// Says why a snapshot can't be used.

@@ -1,6 +1,6 @@
 //! Certificates that no member accepts any more.
 
-use super::refusals::Refusal;
+use super::refusals::ClusterRefusal;
 use crate::backend::cluster::certificates;
 use crate::etcd::certificates::Serial;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -39,7 +39,7 @@ pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) ->
         let Ok(certificates) = certificates else { continue };
         for (file, serial) in certificates.serials() {
             if revoked.contains(&serial) {
-                let refusal = Refusal::CertificateInUse {
+                let refusal = ClusterRefusal::CertificateInUse {
                     cluster: &cluster.name,
                     server,
                     file,

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::decoded;
-use super::refusals::Refusal;
+use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::k3s_cluster::clearing::{Before, places};
 use crate::membership::vacating::VacatingRefusal;
@@ -113,14 +113,14 @@ pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Dia
 fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
     let mut all = Vec::new();
     if cleared.runs {
-        all.push(Refusal::ServerStillInUse { name }.into());
+        all.push(K3sClusterRefusal::ServerStillInUse { name }.into());
     }
     if let Some(detail) = mounted::refusal(name, &cleared.mounted, "k3s is stopped there.") {
         let summary = format!("Server {name} could not be cleared");
         all.push(mounted::coded(error(name, summary, detail)));
     }
     if cleared.holds.is_some() {
-        all.push(Refusal::ServerStillHoldsData { name }.into());
+        all.push(K3sClusterRefusal::ServerStillHoldsData { name }.into());
     }
     if let Some(path) = &cleared.data_left_at {
         all.push(Warning::DataKept { name, path }.into());

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clearing;
-use super::refusals::Refusal;
+use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::k3s_cluster::clearing::InUse;
 use crate::backend::k3s_cluster::establishing::FailedCheck;
@@ -77,7 +77,7 @@ fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<Foundi
 
 pub(super) fn in_use(InUse { service, running }: InUse) -> Diagnostic {
     let service = &service;
-    Refusal::ServiceRunning { service, running }.into()
+    K3sClusterRefusal::ServiceRunning { service, running }.into()
 }
 
 fn links_down(down: &[Down]) -> Option<Diagnostic> {

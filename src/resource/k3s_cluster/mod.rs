@@ -50,7 +50,7 @@ use crate::shared::servers::connections::Connections;
 use crate::shared::warnings::of_failure_domains;
 use crate::topology::{FailureDomainWarning, ServerName, Translation};
 use founded::is_at_stake;
-use refusals::Refusal;
+use refusals::K3sClusterRefusal;
 use warnings::Warning;
 
 const CREATE: Duration = Duration::from_secs(60);
@@ -299,7 +299,7 @@ impl Resource for K3sClusterResource {
             }
             requires_replace.push(name.to_path());
             if founded && after.is_wholly_known() {
-                diagnostics.push(Refusal::ClusterIdentityChanged { name }.into());
+                diagnostics.push(K3sClusterRefusal::ClusterIdentityChanged { name }.into());
             }
         }
         let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));

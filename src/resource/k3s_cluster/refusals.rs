@@ -9,7 +9,7 @@ use crate::shared::schema::k3s::K3S_CLUSTER;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum Refusal<'a> {
+pub(crate) enum K3sClusterRefusal<'a> {
     ClusterIdentityChanged {
         name: Field,
     },
@@ -26,16 +26,16 @@ pub(crate) enum Refusal<'a> {
     },
 }
 
-impl From<Refusal<'_>> for Diagnostic {
-    fn from(refusal: Refusal<'_>) -> Self {
+impl From<K3sClusterRefusal<'_>> for Diagnostic {
+    fn from(refusal: K3sClusterRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            Refusal::ClusterIdentityChanged { name } => {
+            K3sClusterRefusal::ClusterIdentityChanged { name } => {
                 let detail = "It would be another cluster, on servers that hold the data of this one. Nothing was \
                      changed. Write it as it was. For another cluster add another etcd_k3s_cluster, on other servers.";
                 Diagnostic::error(format!("The {name} of a running k3s cluster can't be changed"), detail).at(name)
             }
-            Refusal::ServiceRunning { service, running } => {
+            K3sClusterRefusal::ServiceRunning { service, running } => {
                 let detail = format!(
                     "{service} runs on {}. Without the translation it would lose its peers. Nothing was changed. Run \
                      `{}` there, and repeat the command.",
@@ -44,7 +44,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service())
             }
-            Refusal::ServerStillInUse { name } => {
+            K3sClusterRefusal::ServerStillInUse { name } => {
                 let detail = format!(
                     "k3s runs there, and would not reach the others any more. It was left as it is. If its \
                      etcd_k3s_server is in the state, take it out in an apply of its own, and then the server. With \
@@ -54,7 +54,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))
             }
-            Refusal::ServerStillHoldsData { name } => {
+            K3sClusterRefusal::ServerStillHoldsData { name } => {
                 let detail = format!(
                     "It did not leave the cluster, and may be the last that has its data. Bring its etcd_k3s_server \
                      back, apply, and take it out when others have joined. If the data is not needed, move \

@@ -7,7 +7,7 @@ use crate::shared::schema::k3s::K3S_SERVER;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
-pub(crate) enum Refusal<'a> {
+pub(crate) enum K3sServerRefusal<'a> {
     FixedOptionChanged {
         server: &'a str,
         one: &'a Difference,
@@ -19,11 +19,11 @@ pub(crate) enum Refusal<'a> {
     },
 }
 
-impl From<Refusal<'_>> for Diagnostic {
-    fn from(refusal: Refusal<'_>) -> Self {
+impl From<K3sServerRefusal<'_>> for Diagnostic {
+    fn from(refusal: K3sServerRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            Refusal::FixedOptionChanged { server, one } => {
+            K3sServerRefusal::FixedOptionChanged { server, one } => {
                 let detail = format!(
                     "On server {server} {one}, with which the cluster was made. Addresses of pods and services, \
                      names and tokens follow from it, and no restart changes those. Write what it was. Another one \
@@ -31,7 +31,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("{} of a k3s cluster can't be changed", one.option), detail)
             }
-            Refusal::OptionsDiffer { server, other, one } => {
+            K3sServerRefusal::OptionsDiffer { server, other, one } => {
                 let detail = format!(
                     "On server {server} {one} as on server {other}. All servers of a k3s cluster must have the same \
                      value. k3s refuses a new server that differs. Of a server that has joined, it says nothing."

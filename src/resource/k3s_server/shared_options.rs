@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Decoded;
-use super::refusals::Refusal;
+use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
 use crate::backend::k3s_server::model::shared;
 use crate::membership::k3s::shared::{Difference, Shared};
@@ -57,7 +57,7 @@ fn compare(
     let mut diagnostics = Diagnostics::new();
     let at = |difference: &Difference| place(config, difference.option);
     for one in before.map(|before| own.impossible(before)).into_iter().flatten() {
-        let refusal = Refusal::FixedOptionChanged { server, one: &one };
+        let refusal = K3sServerRefusal::FixedOptionChanged { server, one: &one };
         diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
     }
     if let Some((other, differences)) = { others.iter() }
@@ -65,7 +65,7 @@ fn compare(
         .find(|(_, differences)| !differences.is_empty())
     {
         for one in differences {
-            let refusal = Refusal::OptionsDiffer {
+            let refusal = K3sServerRefusal::OptionsDiffer {
                 server,
                 other,
                 one: &one,

@@ -1,6 +1,6 @@
 //! The plan's checks for etcd 3.4, which compares a peer's source address with that peer's certificate.
 
-use super::refusals::Refusal;
+use super::refusals::MemberBlockRefusal;
 use crate::etcd::version::{Minor, Version};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
@@ -32,7 +32,7 @@ fn refuse_source(planned: &Value, diagnostics: &mut Diagnostics) {
     if sources.is_empty() || !tls || version.minor() > Minor::V3_4 {
         return;
     }
-    diagnostics.push(Refusal::VersionRejectsSourceAddress { server, sources }.into());
+    diagnostics.push(MemberBlockRefusal::VersionRejectsSourceAddress { server, sources }.into());
 }
 
 /// etcd 3.4 compares the address that a connection comes from with the certificate. By a link that is the own server's, and one that changes is in no
@@ -52,6 +52,6 @@ fn refuse_links(planned: &Value, diagnostics: &mut Diagnostics) {
     if let (Some(Ok(version)), Some((name, why))) = (version, found)
         && version.minor() == Minor::V3_4
     {
-        diagnostics.push(Refusal::VersionUnsupportedServer { name, why }.into());
+        diagnostics.push(MemberBlockRefusal::VersionUnsupportedServer { name, why }.into());
     }
 }

@@ -57,7 +57,7 @@ use crate::shared::servers::connections::Connections;
 use diagnostics::{explain, not_dialled, unverified};
 use model::MemberModel;
 use object::MEMBERS;
-use refusals::Refusal;
+use refusals::MemberBlockRefusal;
 use state::state_of;
 use warnings::{Warning, of_remarks};
 
@@ -353,7 +353,7 @@ impl Resource for MemberResource {
             Ok(decoded) if drift::is_to_be_adopted(&request.prior) => {
                 let name = &decoded.member.server;
                 let service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
-                Diagnostic::from(Refusal::LeavingNotAdopted { name, service }).into()
+                Diagnostic::from(MemberBlockRefusal::LeavingNotAdopted { name, service }).into()
             }
             Ok(decoded) if private.has(Note::Lost) => self.forget(&decoded.member).await,
             Ok(decoded) => {

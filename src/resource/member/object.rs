@@ -1,7 +1,7 @@
 //! The object of Terraform's that a member belongs to, and a member that is only forgotten.
 
 use super::model::MemberModel;
-use super::refusals::Refusal;
+use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
 use super::{Decoded, MemberResource, READ};
 use crate::backend::member::thing;
@@ -51,7 +51,7 @@ impl MemberResource {
         };
         let (name, cluster) = (&member.server, &member.cluster.name);
         match self.connections.connect(server, READ, false).await {
-            Ok(_) => Diagnostic::from(Refusal::LeavingNotLost { name }).into(),
+            Ok(_) => Diagnostic::from(MemberBlockRefusal::LeavingNotLost { name }).into(),
             Err(error) => {
                 let error = error.to_string();
                 Diagnostic::from(Warning::MemberForgotten { name, cluster, error }).into()

@@ -6,7 +6,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::model::{self, MemberModel};
-use super::refusals::{Refusal, of_version};
+use super::refusals::{MemberBlockRefusal, of_version};
 use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
 use crate::ambient::clock;
@@ -138,7 +138,7 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         && let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse)
         && version.is_newer_than_known()
     {
-        diagnostics.push(Refusal::VersionRevocationUnknown.into());
+        diagnostics.push(MemberBlockRefusal::VersionRevocationUnknown.into());
     }
     if { measured.iter().chain(&written).chain([&revoked]) }.any(|value| !value.is_wholly_known()) {
         planned.set(MEMBER.configuration(), Value::Unknown);
@@ -310,13 +310,13 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
         drift::is_to_be_adopted(prior),
     ) && before.minor() != after.minor()
     {
-        diagnostics.push(Refusal::AdoptionWithUpgrade { before, after }.into());
+        diagnostics.push(MemberBlockRefusal::AdoptionWithUpgrade { before, after }.into());
     }
     diagnostics.append(another_server::refuse("etcd_member", prior, planned));
     if let (Some(before), Some(after)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
         && before != after
     {
-        diagnostics.push(Refusal::MemberDataDirChanged { before, after }.into());
+        diagnostics.push(MemberBlockRefusal::MemberDataDirChanged { before, after }.into());
     }
 }
 

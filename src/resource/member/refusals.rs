@@ -6,7 +6,7 @@ use crate::shared::schema::member::MEMBER;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum Refusal<'a> {
+pub(crate) enum MemberBlockRefusal<'a> {
     MemberDataDirChanged { before: &'a str, after: &'a str },
     AdoptionWithUpgrade { before: Version, after: Version },
     VersionRevocationUnknown,
@@ -16,11 +16,11 @@ pub(crate) enum Refusal<'a> {
     LeavingNotLost { name: &'a str },
 }
 
-impl From<Refusal<'_>> for Diagnostic {
-    fn from(refusal: Refusal<'_>) -> Self {
+impl From<MemberBlockRefusal<'_>> for Diagnostic {
+    fn from(refusal: MemberBlockRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            Refusal::MemberDataDirChanged { before, after } => {
+            MemberBlockRefusal::MemberDataDirChanged { before, after } => {
                 let detail = format!(
                     "The member has data_dir {before:?}, and {after:?} is wanted. That would replace it. If all \
                      members change, it would replace all at once, and set the cluster's data aside. Nothing was \
@@ -28,7 +28,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A member can't be moved", detail).at(MEMBER.data_dir())
             }
-            Refusal::AdoptionWithUpgrade { before, after } => {
+            MemberBlockRefusal::AdoptionWithUpgrade { before, after } => {
                 let detail = format!(
                     "It runs etcd {before} and is still to be taken over. Take it over with a version of {}, and go \
                      to {after} in a later apply. Nothing was changed.",
@@ -36,12 +36,12 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("Cannot take over and upgrade in the same apply", detail).at(MEMBER.version())
             }
-            Refusal::VersionRevocationUnknown => {
+            MemberBlockRefusal::VersionRevocationUnknown => {
                 let detail = "This provider can't configure revoked certificates for this version of etcd. Use an \
                      older version of etcd, or a newer one of the provider.";
                 Diagnostic::error("Certificates can't be revoked here", detail).at(MEMBER.version())
             }
-            Refusal::VersionRejectsSourceAddress { server, sources } => {
+            MemberBlockRefusal::VersionRejectsSourceAddress { server, sources } => {
                 let detail = format!(
                     "Other servers see {server} connect from {}. Its certificate does not have that address, so etcd \
                      3.4 would reject its connections. Set egress_addresses = [\"{}\"] of the server {server}, or \
@@ -51,12 +51,12 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A NAT sends this member out by another address", detail).at(MEMBER.version())
             }
-            Refusal::VersionUnsupportedServer { name, why } => {
+            MemberBlockRefusal::VersionUnsupportedServer { name, why } => {
                 let detail =
                     format!("The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers.");
                 Diagnostic::error("etcd 3.4 does not work with this server", detail).at(MEMBER.version())
             }
-            Refusal::LeavingNotAdopted { name, service } => {
+            MemberBlockRefusal::LeavingNotAdopted { name, service } => {
                 let detail = format!(
                     "It was imported, and it belongs to {service}. The provider has not taken it over, so it does not \
                      remove it. Nothing was changed. There are two ways.\n\
@@ -66,7 +66,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("Member {name} is not this provider's yet"), detail).at(MEMBER.server())
             }
-            Refusal::LeavingNotLost { name } => {
+            MemberBlockRefusal::LeavingNotLost { name } => {
                 let detail = format!(
                     "Server {name} answers, and the cluster's `recovery` says that it is lost. If only its data is \
                      gone, take it out of `lost` and leave it in the configuration. Nothing was changed."

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::refusals::Refusal;
+use super::refusals::ServerRefusal;
 use crate::host::Facts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -18,13 +18,13 @@ pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
     let private: Option<IpAddr> = server.private_address.parse().ok();
     if private.is_some_and(|address| !facts.addresses.contains(&address)) {
         let (address, found) = (&server.private_address, &facts.addresses);
-        diagnostics.push(Refusal::AddressMissing { name, address, found }.into());
+        diagnostics.push(ServerRefusal::AddressMissing { name, address, found }.into());
     }
     if !facts.has_tunnels {
-        diagnostics.push(refusals::Refusal::NoTunnels { name }.into());
+        diagnostics.push(refusals::SharedRefusal::NoTunnels { name }.into());
     }
     if let Some((summary, detail)) = facts.init_system.fault(name) {
-        diagnostics.push(Refusal::InitUnsupported { summary, detail }.into());
+        diagnostics.push(ServerRefusal::InitUnsupported { summary, detail }.into());
     }
     diagnostics
 }
@@ -36,5 +36,5 @@ pub(super) fn refuse_lockout(prior: &Value, planned: &Value) -> Option<Diagnosti
     let port = near_end(prior)??;
     let uses_it = planned.known(SERVER.ssh().port()) == Some(port.into())
         && matches!(planned.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
-    (uses_it && near_end(planned)? != Some(port)).then(|| Refusal::Lockout { port }.into())
+    (uses_it && near_end(planned)? != Some(port)).then(|| ServerRefusal::Lockout { port }.into())
 }

@@ -24,13 +24,13 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server as model;
 use crate::shared::model::server::ServerModel;
 use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
-use crate::shared::refusals::{Code, Refusal as SharedRefusal};
+use crate::shared::refusals::{Code, SharedRefusal};
 use crate::shared::schema::server::{SERVER, arguments};
 use crate::shared::servers::blind::Unseen;
 use crate::shared::servers::connections::{ConnectionError, Connections, Denied};
 use crate::shared::servers::ssh_settings::ShownKeys;
 use checks::{check, refuse_lockout};
-use refusals::Refusal;
+use refusals::ServerRefusal;
 use warnings::Warning;
 
 /// How long a machine may take to appear, by default.
@@ -97,7 +97,7 @@ impl ServerResource {
             }
             if Instant::now() > deadline {
                 let name = &server.name;
-                return Err(Refusal::CloudInitUnfinished { name, within }.into());
+                return Err(ServerRefusal::CloudInitUnfinished { name, within }.into());
             }
             self.connections
                 .pause(Duration::from_secs(2))

@@ -8,7 +8,7 @@ use crate::shared::schema::server::SERVER;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "server-")]
-pub(crate) enum Refusal<'a> {
+pub(crate) enum ServerRefusal<'a> {
     AddressMissing {
         name: &'a str,
         address: &'a str,
@@ -27,11 +27,11 @@ pub(crate) enum Refusal<'a> {
     },
 }
 
-impl From<Refusal<'_>> for Diagnostic {
-    fn from(refusal: Refusal<'_>) -> Self {
+impl From<ServerRefusal<'_>> for Diagnostic {
+    fn from(refusal: ServerRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            Refusal::AddressMissing { name, address, found } => {
+            ServerRefusal::AddressMissing { name, address, found } => {
                 let found: Vec<String> = found.iter().map(ToString::to_string).collect();
                 let detail = format!(
                     "None of its interfaces has it. Its addresses are: {}. Either private_address is wrong, or the SSH \
@@ -41,8 +41,8 @@ impl From<Refusal<'_>> for Diagnostic {
                 let summary = format!("Server {name} does not have the address {address}");
                 Diagnostic::error(summary, detail).at(SERVER.private_address())
             }
-            Refusal::InitUnsupported { summary, detail } => Diagnostic::error(summary, detail),
-            Refusal::CloudInitUnfinished { name, within } => {
+            ServerRefusal::InitUnsupported { summary, detail } => Diagnostic::error(summary, detail),
+            ServerRefusal::CloudInitUnfinished { name, within } => {
                 let detail = format!(
                     "It was still running after {}. See `cloud-init status --long` there; a longer timeouts.create \
                      gives it more time.",
@@ -50,7 +50,7 @@ impl From<Refusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("cloud-init has not finished on server {name}"), detail)
             }
-            Refusal::Lockout { port } => {
+            ServerRefusal::Lockout { port } => {
                 let detail = format!(
                     "`ssh` reaches the server through its link, at port {port}. This change closes that port. Nothing \
                      was changed. Put `ssh_link`, `outbound_only` and `peer_port` back as they were. To change them, \

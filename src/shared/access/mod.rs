@@ -20,7 +20,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::members::borrowing::{borrow, lent};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::private_state::{Note, PrivateState};
-use crate::shared::refusals::{Code, Refusal};
+use crate::shared::refusals::{Code, SharedRefusal};
 use crate::shared::schema::access::{AUTH, USER};
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
@@ -281,7 +281,7 @@ fn refuse_moved(
         return Diagnostics::new();
     }
     let thing = thing.to_string();
-    Diagnostic::from(Refusal::AccessBlockMoved { kind, thing }).into()
+    Diagnostic::from(SharedRefusal::AccessBlockMoved { kind, thing }).into()
 }
 
 /// Plans a delete, and returns the private state for it.

@@ -2,7 +2,7 @@
 
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-use crate::shared::refusals::Refusal;
+use crate::shared::refusals::SharedRefusal;
 use crate::shared::schema::member::MEMBER;
 
 /// An error, if the plan has a member of this block at another server than before.
@@ -13,7 +13,7 @@ pub fn refuse(block: &str, prior: &Value, planned: &Value) -> Diagnostics {
     if before == after {
         return Diagnostics::new();
     }
-    Diagnostic::from(Refusal::MemberServerChanged { block, before, after }).into()
+    Diagnostic::from(SharedRefusal::MemberServerChanged { block, before, after }).into()
 }
 
 #[cfg(test)]

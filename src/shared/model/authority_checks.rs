@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
-use crate::shared::refusals::{Code, Refusal};
+use crate::shared::refusals::{Code, SharedRefusal};
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, Authority, CLUSTER, TLS};
 use crate::shared::warnings::Warning;
 
@@ -72,7 +72,7 @@ fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]
     let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]
         .into_iter()
         .find_map(|(now, own, others)| now.iter().find(|one| is_in(one, others) && !is_in(one, own)));
-    let refused = was_others.map(|one| Diagnostic::from(Refusal::AuthoritySwapped { subject: &one.subject }));
+    let refused = was_others.map(|one| Diagnostic::from(SharedRefusal::AuthoritySwapped { subject: &one.subject }));
     refused.into_iter().collect()
 }
 

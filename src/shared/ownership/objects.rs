@@ -9,7 +9,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::private_state::{Note, PrivateState};
-use crate::shared::refusals::Refusal;
+use crate::shared::refusals::SharedRefusal;
 use crate::shared::schema::member::MEMBER;
 use crate::shared::servers::connections::Connections;
 
@@ -96,7 +96,7 @@ pub fn refuse_twice(
         connections.new_run();
         return Diagnostics::new();
     }
-    Diagnostic::from(Refusal::ResourceAtTwoAddresses { block, name }).into()
+    Diagnostic::from(SharedRefusal::ResourceAtTwoAddresses { block, name }).into()
 }
 
 /// An object that is being created. Unless it is kept, what was known before counts again.

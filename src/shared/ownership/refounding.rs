@@ -8,7 +8,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::model::private_state::PrivateState;
-use crate::shared::refusals::Refusal;
+use crate::shared::refusals::SharedRefusal;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::schema::server::SERVER;
@@ -72,7 +72,7 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
     let cluster = planned(prior);
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
         let (block, name) = (kind.cluster, &cluster.name);
-        diagnostics.push(Refusal::ClusterDeletionProtected { block, name }.into());
+        diagnostics.push(SharedRefusal::ClusterDeletionProtected { block, name }.into());
     }
     if is_founded(prior) {
         let new = connections.clusters(kind.cluster, |clusters| {
@@ -127,7 +127,7 @@ fn token(kind: Kind, block: &Value) -> &str {
 }
 
 fn refusal(kind: Kind, old: &Planned, new: &Planned) -> Diagnostic {
-    Refusal::ClusterReplacedByEmpty {
+    SharedRefusal::ClusterReplacedByEmpty {
         cluster: kind.cluster,
         member: kind.member,
         old: &old.name,

@@ -11,7 +11,7 @@ use crate::host::RunError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server::ServerModel;
-use crate::shared::refusals::Refusal;
+use crate::shared::refusals::SharedRefusal;
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::server::SERVER;
 use crate::shared::warnings::Warning;
@@ -91,8 +91,8 @@ pub fn refuse_refusing(
             return None;
         }
         connections.says_refusal_first(&model).then(|| match denied {
-            Denied::Access(error) => Diagnostic::from(Refusal::ServerAccessDenied { name, error: &error }),
-            Denied::Tunnels => Diagnostic::from(Refusal::NoTunnels { name }),
+            Denied::Access(error) => Diagnostic::from(SharedRefusal::ServerAccessDenied { name, error: &error }),
+            Denied::Tunnels => Diagnostic::from(SharedRefusal::NoTunnels { name }),
         })
     });
     refusing.collect()
@@ -108,7 +108,7 @@ pub fn refuse(
 ) -> Option<Diagnostic> {
     let none = !servers.is_empty() && servers.keys().all(|name| errors.contains_key(name.as_str()));
     (none && connections.defers().is_none() && !connections.allows_unreachable())
-        .then(|| Refusal::ClusterUnreached { cluster, errors }.into())
+        .then(|| SharedRefusal::ClusterUnreached { cluster, errors }.into())
 }
 
 pub fn servers_of(block: &Value) -> BTreeMap<String, &Value> {
