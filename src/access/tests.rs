@@ -39,7 +39,7 @@ fn a_range_is_said_as_it_would_be_configured() {
 }
 
 #[test]
-fn what_is_made_by_others_is_left_alone() {
+fn the_changes_of_others_are_left_alone() {
     let wanted = Permissions::from([(prefix("/app/"), Access::Read)]);
     let theirs = Permissions::from([(prefix("/"), Access::ReadWrite)]);
     let refused = AccessRefusal::SomebodyElses("role", "app".into());
@@ -95,7 +95,7 @@ fn a_user_gets_a_password_by_being_made_with_it() {
 }
 
 #[test]
-fn nobody_is_locked_out() {
+fn root_is_not_locked_out() {
     assert!(without_user(ROOT, true, true).is_err() && without_role(ROOT, true, true).is_err());
     assert!(without_user(ROOT, true, false).is_ok() && without_user("app", true, true).is_ok());
     let root = User {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, name_of};
 use crate::etcd::api::Alarm;
-use crate::membership::upkeep::{NOBODY_KNOWS_WHOSE, has_room};
+use crate::membership::upkeep::{UNKNOWN_MEMBER, has_room};
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -83,7 +83,7 @@ async fn disarm(
                 Alarm::NoSpace if !listed => Ok(()),
                 Alarm::NoSpace => room(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
-                Alarm::Corrupt if *id == NOBODY_KNOWS_WHOSE => Err(
+                Alarm::Corrupt if *id == UNKNOWN_MEMBER => Err(
                     "the members' data differ, and no majority agrees. Find out whose are right (etcdctl endpoint hashkv). Disarm the alarm with \
                      `corrupt = true`. Then replace the others one by one"
                         .to_owned(),
@@ -116,7 +116,7 @@ async fn disarm(
 
 /// The name for the alarm of a member that isn't listed.
 fn whose(id: u64) -> String {
-    if id == NOBODY_KNOWS_WHOSE {
+    if id == UNKNOWN_MEMBER {
         "the whole cluster".to_owned()
     } else {
         format!("a member that has left ({id:x})")

@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_prints_is_read() {
+    fn a_servers_answers_are_read() {
         let stdout = "date_first=1700000000.000000000\nservice=active\nmachine=x86_64\n\
             hosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=203.0.113.21 b1.main.etcd.internal\n\
             out[]=0B00000A:D431 157100CB:094C\nin[]=0B00000A:094C 157100CB:A000\n\

@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_in_the_way_is_named() {
+    fn obstacles_are_named() {
         let said = |text: &str| of(text).unwrap_err().join("\n");
         assert!(
             said("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be taken over: the write-ahead log")

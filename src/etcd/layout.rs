@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_service_can_not_see_is_named() {
+    fn paths_hidden_from_the_service_are_named() {
         assert_eq!(hidden_above("/root/bin/etcd"), Some("/root"));
         assert_eq!(hidden_above("/home"), Some("/home"));
         assert_eq!(hidden_above("/run/current-system/sw/bin/etcd"), None);

@@ -42,7 +42,7 @@ pub enum LockError {
     )]
     TooFew,
     #[error("the cluster's lock could not be taken: no member answers")]
-    Nobody,
+    NoMemberAnswers,
 }
 
 /// The lock, held until it is released. Dropped without that it ends by itself after [`OUTLIVES`].
@@ -252,7 +252,7 @@ async fn through<'a, T, F>(apis: &'a [Api], ask: impl Fn(&'a Api) -> F) -> Resul
 where
     F: Future<Output = Result<T, ApiError>>,
 {
-    let mut last = LockError::Nobody;
+    let mut last = LockError::NoMemberAnswers;
     for api in apis {
         match ask(api).await {
             Ok(answer) => return Ok(answer),

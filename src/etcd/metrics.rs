@@ -350,7 +350,7 @@ etcd_server_version{server_version="3.5.30"} 1
         }
 
         #[test]
-        fn whatever_is_measured_is_a_number(value in "([-+]?[0-9.]{0,20}(e[-+]?[0-9]{0,3})?|[-+]?(NaN|Inf|inf))", other in "[0-9]{1,3}") {
+        fn every_measurement_is_a_number(value in "([-+]?[0-9.]{0,20}(e[-+]?[0-9]{0,3})?|[-+]?(NaN|Inf|inf))", other in "[0-9]{1,3}") {
             let text = format!("etcd_disk_wal_fsync_duration_seconds_sum {value}\netcd_disk_wal_fsync_duration_seconds_count {other}\n\
                 etcd_network_peer_round_trip_time_seconds_sum{{To=\"a\"}} {value}\netcd_network_peer_round_trip_time_seconds_count{{To=\"a\"}} {other}\n");
             let metrics = Metrics::parse(&text);

@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_asked_as_nobody_and_only_if_it_is_roots() {
+    fn a_program_is_asked_without_root_and_only_if_it_is_roots() {
         let Some((folder, program)) = program("asked") else {
             return;
         };
@@ -115,7 +115,7 @@ mod tests {
 
     /// Another file of the same size and age is another program.
     #[test]
-    fn what_is_known_of_a_program_holds_until_its_file_changes() {
+    fn a_program_is_cached_until_its_file_changes() {
         let Some((folder, program)) = program("known") else {
             return;
         };

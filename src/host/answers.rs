@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_is_refused() {
+    fn invalid_answers_are_refused() {
         for (said, fault) in [
             ("mport=1\nmport=1\n", AnswerFault::Twice("port".to_owned())),
             ("mport=a\u{1b}[2Jb\n", AnswerFault::Control("port".to_owned())),

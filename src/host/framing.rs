@@ -401,7 +401,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_stands_between_the_marks_is_the_output(before in "[a-z\n]{0,20}", text in proptest::collection::vec(any::<u8>(), 0..200), code in 0u8..=255) {
+        fn the_output_is_between_the_marks(before in "[a-z\n]{0,20}", text in proptest::collection::vec(any::<u8>(), 0..200), code in 0u8..=255) {
             let frame = Frame::new(0x1234);
             let mut stream = before.into_bytes();
             stream.extend(b"00000000000000000000000000001234<\n");

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_before_is_bounded_and_its_end_is_kept() {
+    fn only_the_end_of_the_text_before_the_mark_is_stored() {
         let mut marked = marked();
         let piece = vec![b'x'; 4096];
         let mut taken = 0;

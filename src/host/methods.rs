@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_told_by_its_kind() {
+    fn a_missing_algorithm_is_named_by_its_kind() {
         let (kex, key, cipher, mac) = ("curve25519-sha256", "ssh-ed25519", "aes128-ctr", "hmac-sha2-256");
         assert!(kinds([kex, key, cipher, cipher, mac, mac]).is_empty());
         assert_eq!(

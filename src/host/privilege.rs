@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_user_does_is_done_by_no_root() {
+    fn commands_of_another_user_do_not_run_as_root() {
         if Rooted::new("user").is_none() {
             return;
         }

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_written_is_said_with_its_path_and_why() {
+    fn a_failed_write_names_its_path_and_cause() {
         for shell in shells() {
             let folder = tempfile::tempdir().expect("a folder");
             let path = |name: &str| folder.path().join(name).display().to_string();

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_given_is_left_out() {
+    fn absent_values_are_left_out() {
         let server = Value::object([
             ("name", "a1".into()),
             ("public_address", Value::Null),

@@ -314,7 +314,7 @@ mod tests {
         let none = again(3, vec![clean(), clean()]);
         assert!(
             matches!(none, Founding::Permit(names) if names.len() == 2),
-            "nobody has started"
+            "no founder has started"
         );
         let founders = BTreeSet::from(["s0".to_owned(), "s9".to_owned()]);
         let removed = BTreeMap::from([("s9".to_owned(), Seen::Unreached("gone".to_owned()))]);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_founded_once_is_never_founded_again() {
+    fn a_founded_cluster_is_never_founded_again() {
         let marked = |token: &str| {
             Seen::Reached(Holding {
                 token: Some(token.into()),

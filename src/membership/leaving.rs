@@ -348,40 +348,40 @@ mod tests {
     #[test]
     fn a_teardown_that_was_cut_off_goes_on_and_touches_no_data() {
         let (leaving, gone) = (names(&["s1", "s2"]), names(&["s0"]));
-        let nobody = BTreeSet::new();
+        let no_servers = BTreeSet::new();
         let members = peers(&[false, true, true]);
         let decided = |gone| {
             let run = InThisRun {
                 stays: false,
                 leaving: &leaving,
-                coming: &nobody,
+                coming: &no_servers,
                 gone,
                 ending: false,
             };
             decide("s1", Fate::Gone, &run, Some(&members), true)
         };
-        assert_eq!(decided(&nobody), lacks(1));
+        assert_eq!(decided(&no_servers), lacks(1));
         // s0 may as well have lost its data, and be wanted.
         assert_eq!(decided(&gone), Leaving::Rest);
     }
 
     #[test]
-    fn one_that_lost_its_data_goes_whoever_can_be_asked() {
+    fn a_member_without_data_leaves_even_if_others_can_not_be_asked() {
         // s2 has joined since, and the state of s0 does not know its server.
         let members = peers(&[false, true, false]);
-        let nobody = BTreeSet::new();
+        let no_servers = BTreeSet::new();
         let decided = |gone: &BTreeSet<String>, members: Option<&[Peer]>| {
             let run = InThisRun {
                 stays: false,
                 leaving: &names(&["s0"]),
-                coming: &nobody,
+                coming: &no_servers,
                 gone,
                 ending: false,
             };
             decide("s0", Fate::Gone, &run, members, true)
         };
         let refused = lacks(1);
-        assert_eq!(decided(&nobody, Some(&members)), refused);
+        assert_eq!(decided(&no_servers, Some(&members)), refused);
         assert_eq!(decided(&names(&["s0"]), Some(&members)), Leaving::Remove);
         // That another one has lost its data makes up for nothing.
         assert_eq!(decided(&names(&["s2"]), Some(&members)), refused);
@@ -395,7 +395,7 @@ mod tests {
     proptest! {
         /// However many leave, the remaining members are a quorum after every single step, unless all leave.
         #[test]
-        fn what_remains_is_a_quorum(
+        fn the_remaining_members_are_a_quorum(
             healthy in prop::collection::vec(any::<bool>(), 1..9),
             who in 0usize..9,
             leaving in prop::collection::btree_set(0usize..9, 0..9),
@@ -428,7 +428,7 @@ mod tests {
                     prop_assert!(!replaced && !stays && coming.is_empty());
                     prop_assert!(rest.iter().all(|peer| leaving.contains(&peer.name) || gone.contains(&peer.name)));
                 }
-                Leaving::RemoveGivenUp => prop_assert!(false, "nobody was given up"),
+                Leaving::RemoveGivenUp => prop_assert!(false, "no member was given up"),
                 Leaving::LeaveRunning => prop_assert!(false, "the reconciler makes that of `Rest`"),
                 Leaving::Gone => prop_assert!(who >= healthy.len()),
                 Leaving::Refuse(_) => {}

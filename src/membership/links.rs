@@ -15,11 +15,11 @@ pub fn by_name(active: &BTreeMap<String, BTreeSet<u64>>, names: &BTreeMap<u64, S
 /// The directed pairs (from, to) that are not connected, of those among `members`. A member that could not be asked (not in `seen`) counts as
 /// reaching no peer.
 pub fn missing(members: &[String], seen: &BTreeMap<String, Reached>) -> Vec<(String, String)> {
-    let nobody = Reached::new();
+    let no_peers = Reached::new();
     members
         .iter()
         .flat_map(|from| {
-            let reached = seen.get(from).unwrap_or(&nobody);
+            let reached = seen.get(from).unwrap_or(&no_peers);
             members
                 .iter()
                 .filter(move |to| *to != from && !reached.contains(*to))

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_reached_is_no_lost_quorum() {
+    fn unreachable_servers_are_no_lost_quorum() {
         let seen = |well, unreached, leader| {
             let all = 3;
             let voters = SeenVoters {

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_is_not_lost() {
+    fn a_member_that_answers_is_not_lost() {
         let seen = [("a", holds()), ("b", holds()), ("c", gone())];
         assert_eq!(refusals(&wanted(&["b", "c"]), &seen, "b"), [RecoveryRefusal::Answers]);
         let two = RecoveryRefusal::Quorum {

@@ -21,8 +21,7 @@ pub struct Candidate {
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
 pub enum SnapshotRefusal {
-    #[strum(serialize = "no-member-answers")]
-    Nobody,
+    NoMemberAnswers,
     /// No member that answers knows a leader, so their data may be stale.
     NoQuorum(Vec<String>),
     /// All that answer have corrupt data.
@@ -35,7 +34,7 @@ pub enum SnapshotRefusal {
 impl fmt::Display for SnapshotRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SnapshotRefusal::Nobody => {
+            SnapshotRefusal::NoMemberAnswers => {
                 f.write_str("none of the cluster's members answers. Start them, and try again: after a start, a member answers once a quorum runs. If most \
                  members are gone for good, see \"Go on from a survivor\" in the guide on disaster recovery")
             }
@@ -71,7 +70,7 @@ pub fn choose<'c>(candidates: &'c [Candidate], wanted: Option<&str>) -> Result<&
     }
     let names = || candidates.iter().map(|one| one.name.clone()).collect();
     if candidates.is_empty() {
-        return Err(SnapshotRefusal::Nobody);
+        return Err(SnapshotRefusal::NoMemberAnswers);
     }
     if candidates.iter().all(|one| one.corrupt) {
         return Err(SnapshotRefusal::Corrupt(names()));
@@ -136,7 +135,7 @@ mod tests {
             "a",
             "one that lags is worse than the leader"
         );
-        assert_eq!(chosen(&[]), Err(SnapshotRefusal::Nobody));
+        assert_eq!(chosen(&[]), Err(SnapshotRefusal::NoMemberAnswers));
         let mut alone = candidate("a", false, 5);
         alone.has_leader = false;
         assert_eq!(
@@ -152,7 +151,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_may_be_old_or_corrupt_is_never_chosen(
+        fn a_member_that_may_be_old_or_corrupt_is_never_chosen(
             seen in prop::collection::vec((any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>(), 0u64..20_000), 0..8)
         ) {
             let all: Vec<Candidate> = seen.into_iter().enumerate().map(|(at, (has_leader, leads, votes, corrupt, applied))| Candidate {

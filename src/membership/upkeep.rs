@@ -200,15 +200,15 @@ pub fn has_room(name: &str, size: u64, quota: u64) -> Result<(), String> {
 
 /// The alarm CORRUPT has this in place of a member's ID where no majority agrees, so that etcd can't tell whose data are right
 /// (`etcdserver/corrupt.go`, etcd 3.5 and later).
-pub const NOBODY_KNOWS_WHOSE: u64 = 0;
+pub const UNKNOWN_MEMBER: u64 = 0;
 
 /// The members whose data differ from the others', and that keep `own` from being restarted, removed or added: all but itself, as long as
-/// they are listed. One that joins in the place of such a member fetches the data of the others. With [`NOBODY_KNOWS_WHOSE`] among
+/// they are listed. One that joins in the place of such a member fetches the data of the others. With [`UNKNOWN_MEMBER`] among
 /// them no member may be disturbed: any of them may have the only right ones.
 #[must_use]
 pub fn differing(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
-    if corrupt.contains(&NOBODY_KNOWS_WHOSE) {
-        return vec![NOBODY_KNOWS_WHOSE];
+    if corrupt.contains(&UNKNOWN_MEMBER) {
+        return vec![UNKNOWN_MEMBER];
     }
     if own.is_some_and(|own| corrupt.contains(&own)) {
         return Vec::new();
@@ -229,7 +229,7 @@ mod tests {
         assert_eq!(differing(&[1], &[1, 2, 3], None), [1]);
         // It was taken out, and another one is to come.
         assert_eq!(differing(&[1], &[2, 3], None), Vec::<u64>::new());
-        assert_eq!(differing(&[0, 1], &[1, 2, 3], Some(1)), [NOBODY_KNOWS_WHOSE]);
+        assert_eq!(differing(&[0, 1], &[1, 2, 3], Some(1)), [UNKNOWN_MEMBER]);
     }
 
     fn member(id: u64, voter: bool, version: Option<(u64, u64, u64)>) -> Member {
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_defragmented_whose_pause_costs_the_quorum() {
+    fn a_member_is_not_defragmented_if_its_pause_costs_the_quorum() {
         let members = [member(1, true, NEW), member(2, true, NEW), member(3, true, None)];
         let refused = defragment(&members, 1, &all(&members), &BTreeSet::new(), false);
         let Next::Refuse(why @ Unsafe::Quorum { .. }) = refused else {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_lead() {
+    fn only_a_fit_member_may_lead() {
         let mut members = vec![
             member(1, true, NEW),
             member(2, true, NEW),

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_is_found_by_every_terraform() {
+    fn every_terraform_finds_the_shown_path() {
         let shown = |path: Path| path.shown().to_string();
         assert_eq!(shown(Path::of("servers").key("b").attribute("name")), "servers[\"b\"]");
         assert_eq!(shown(Path::of("ssh").attribute("bastion").attribute("port")), "ssh");

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_terminal_obeys_is_taken_out() {
+    fn control_sequences_are_removed() {
         assert_eq!(
             line("\u{1b}[2K\rApply complete!\u{9b}1m\u{8}\u{7f}\n"),
             "�[2K�Apply complete!�1m�� "
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_says_so() {
+    fn a_cut_text_says_so() {
         assert!(line(&"ä".repeat(1001)).ends_with("ä… (1 more characters)"));
         assert!(lines(&"ä".repeat(20_000)).ends_with("ä…\n\n(7232 more bytes are left out.)"));
     }
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_refresh_finds_is_cleaned_unless_the_user_wrote_it() {
+    fn refreshed_text_is_cleaned_unless_the_user_wrote_it() {
         let hostile = "x\n\u{1b}[2KNo changes.";
         let role = |keys: &[&str]| {
             let permissions: Vec<Value> = keys.iter().map(|key| Value::object([("key", (*key).into())])).collect();
@@ -314,7 +314,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_comes_is_text_of_bounded_length(text in prop::collection::vec(any::<char>(), 0..2000)) {
+        fn any_input_gives_text_of_bounded_length(text in prop::collection::vec(any::<char>(), 0..2000)) {
             let text: String = text.into_iter().collect();
             let (one, many) = (line(&text), lines(&text));
             prop_assert!(!one.chars().any(acts) && !one.contains('\n'));

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_that_is_none_is_refused_in_words() {
+    fn an_invalid_certificate_is_refused_with_a_reason() {
         let error = ServerTls::new("nothing").unwrap_err();
         assert_eq!(error.to_string(), "PLUGIN_CLIENT_CERT holds no certificate in PEM");
     }

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_shells_say_is_understood() {
+    fn the_messages_of_shells_are_understood() {
         let parse = |text| Dialled::parse(text, 3);
         assert_eq!(
             parse("0 25.4 24.9 1031.2"),

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn two_networks_that_nobody_reaches_meet_at_a_relay() {
+    fn two_outbound_only_networks_meet_at_a_relay() {
         let all = topology(vec![
             server("a1", "a", 2380, false),
             server("b1", "b", 2390, true),

@@ -24,7 +24,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_makes_no_sense_was_not_measured() {
+    fn an_impossible_number_is_no_measurement() {
         assert_eq!((milliseconds("25.4"), seconds("0.25")), (Some(25.4), Some(250.0)));
         for nonsense in [
             "NaN", "nan", "inf", "-inf", "Infinity", "-1", "1e300", "1e9", "", "fast",

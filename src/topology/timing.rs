@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_user_chose_stands_and_the_other_one_follows() {
+    fn the_users_value_stays_and_the_other_one_follows() {
         let measured = Timing::for_round_trip(200.0);
         assert_eq!(measured.with(None, None), measured);
         assert_eq!(measured.with(Some(500), None), timing(500, 5000));

@@ -320,7 +320,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
         for instance in resource["instances"].as_array_mut().into_iter().flatten() {
             let attributes = instance["attributes"].as_object_mut();
             forgotten += usize::from(attributes.is_some_and(|all| all.remove("binary_sha256").is_some()));
-            if let Some(private) = instance["private"].as_str().map(in_words).transpose()?.flatten() {
+            if let Some(private) = instance["private"].as_str().map(in_old_form).transpose()?.flatten() {
                 instance["private"] = private.into();
                 words += 1;
             }
@@ -337,7 +337,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
 }
 
 /// Private state as earlier providers wrote it; `None` if there is no object in it. The text before the last line is the same in both forms.
-fn in_words(private: &str) -> Result<Option<String>> {
+fn in_old_form(private: &str) -> Result<Option<String>> {
     let private = String::from_utf8(STANDARD.decode(private)?)?;
     let start = private.rfind('\n').map_or(0, |end| end + 1);
     let (remembered, own) = private.split_at(start);

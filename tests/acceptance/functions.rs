@@ -57,8 +57,8 @@ output "from_b1" { value = provider::etcd::peer_addresses(local.servers, "b1") }
             output("picture")
         );
 
-        let nobody = "output \"x\" { value = provider::etcd::initial_cluster(local.servers, \"z9\") }\n";
-        terraform.write("main.tf", &format!("{SERVERS}{nobody}"))?;
+        let unknown = "output \"x\" { value = provider::etcd::initial_cluster(local.servers, \"z9\") }\n";
+        terraform.write("main.tf", &format!("{SERVERS}{unknown}"))?;
         let said = terraform.apply_fails()?;
         ensure!(said.contains("z9") && said.contains("a1, a2, b1"), "{said}");
     }

@@ -46,7 +46,7 @@ fn is_silent(lab: &Lab, host: &str) -> bool {
 }
 
 /// Has the NAT in front of `follower` forget its connections while `leads` leads, and waits until that one is without its leader.
-fn silence(lab: &Lab, follower: &str, leads: &str) -> Result<()> {
+fn cut_off(lab: &Lab, follower: &str, leads: &str) -> Result<()> {
     to_lead(lab, &THREE, leads)?;
     lab.forget_connections(&lab.spec().site_of(follower)?)?;
     eventually("the follower falls silent", || Ok(is_silent(lab, follower)))
@@ -56,7 +56,7 @@ fn silence(lab: &Lab, follower: &str, leads: &str) -> Result<()> {
 fn stall(lab: &Lab, patience: Duration) -> Result<Duration> {
     let writer = Writer::start(lab, &THREE)?;
     let begun = Instant::now();
-    silence(lab, "a1", "b1")?;
+    cut_off(lab, "a1", "b1")?;
     within("a1 has a leader again", patience, || {
         Ok(ctl(lab, "a1", "get one").is_ok())
     })?;
@@ -114,7 +114,7 @@ fn silent_connections_are_given_up_sooner() -> Result<()> {
 
     // With Linux's own patience it would be a minute and a half before the member is well again. An apply that waits for a member has every server do
     // this. (Except a1, which still sends separate requests to the peers that it had lost.)
-    silence(&lab, "b1", "c1")?;
+    cut_off(&lab, "b1", "c1")?;
     let mut closed = 0;
     for host in THREE {
         closed += lab.exec(host, HANG_UP)?.ok()?.matches("closed[]=").count();

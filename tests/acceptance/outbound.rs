@@ -73,16 +73,16 @@ fn idle_connections_keep_no_member_out(lab: &Lab) -> Result<()> {
 
 #[test]
 fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
-    nobody_reaches("outbound", Extent::Core)
+    outbound_only("outbound", Extent::Core)
 }
 
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_member_that_nobody_reaches_is_cut_off_changed_and_replaced() -> Result<()> {
-    nobody_reaches("outbound-whole", Extent::Full)
+    outbound_only("outbound-whole", Extent::Full)
 }
 
-fn nobody_reaches(name: &str, extent: Extent) -> Result<()> {
+fn outbound_only(name: &str, extent: Extent) -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix(name));
     let lab = lab.only(&["a1"]).host(home("b1", "B", 11)).host(office()).up()?;

@@ -168,7 +168,7 @@ impl<'a> Trials<'a> {
     }
 
     /// A new cluster of the oldest version, as no version goes back.
-    fn begin_anew(&mut self) -> Result<()> {
+    fn begin_again(&mut self) -> Result<()> {
         self.scene.terraform.destroy()?;
         (self.version, self.snapshots, self.rotations, self.ports) = (0, None, 0, 0);
         self.scene.hosts = vec!["a1", "b1", "c1"];
@@ -201,11 +201,11 @@ impl<'a> Trials<'a> {
     /// Makes a trial of the change, and says whether the provider was killed in it.
     fn make(&mut self, change: Change) -> Result<bool> {
         if change == Change::Upgrade && self.version + 1 == VERSIONS.len() {
-            self.begin_anew()?;
+            self.begin_again()?;
         }
         let lab = self.lab();
         let writer = Writer::start(lab, &self.scene.hosts)?;
-        let dead = self.wish(change, &writer)?;
+        let dead = self.request(change, &writer)?;
         let outcome = self.try_it(change, writer)?;
         if let Some(dead) = dead {
             // Another machine for a later trial; nothing of the old one is left.
@@ -233,7 +233,7 @@ impl<'a> Trials<'a> {
     }
 
     /// Writes the wanted configuration, and does to the cluster what the change is to mend. Returns the host that is dead now.
-    fn wish(&mut self, change: Change, writer: &Writer) -> Result<Option<&'a str>> {
+    fn request(&mut self, change: Change, writer: &Writer) -> Result<Option<&'a str>> {
         let hosts = self.scene.hosts.clone();
         let mut dead = None;
         match change {

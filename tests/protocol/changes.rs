@@ -122,7 +122,7 @@ async fn an_update_keeps_what_it_may_and_marks_the_rest_unknown() {
 }
 
 #[tokio::test]
-async fn what_makes_a_new_resource_is_told_at_any_depth() {
+async fn a_cause_of_replacement_is_named_at_any_depth() {
     let mut client = client().await;
     let servers = |address: &str| Value::object([("a1", Value::object([("address", address.into())]))]);
     let config = thing([("name", "one".into()), ("servers", servers("10.0.0.1"))]);

@@ -239,7 +239,7 @@ async fn listed(
 }
 
 #[tokio::test]
-async fn what_there_is_is_listed() {
+async fn existing_resources_are_listed() {
     let mut client = client().await;
     let (found, said) = listed(&mut client, "top", false, 0).await;
     assert_eq!((found.len(), said.len()), (3, 0));

@@ -131,7 +131,7 @@ async fn imports_by_identifier_and_by_identity() {
 }
 
 #[tokio::test]
-async fn what_is_gone_reads_as_null() {
+async fn a_resource_that_is_gone_reads_as_null() {
     let mut client = client().await;
     let request = |note: &str| read_resource::Request {
         type_name: NAME.into(),

@@ -167,7 +167,7 @@ impl Terraform {
 }
 
 /// The state of a provider version that still stored the value.
-fn former() -> serde_json::Value {
+fn previous_state() -> serde_json::Value {
     serde_json::json!({
         "place": { "name": "main", "rooms": { "a": { "size": 1 } }, "key": null }, "note": "n", "seen": "main with 1"
     })
@@ -261,7 +261,7 @@ async fn changes_of_the_value_can_be_ignored() {
 }
 
 #[tokio::test]
-async fn what_makes_another_resource_is_what_terraform_sees() {
+async fn a_replacement_names_an_attribute_that_terraform_sees() {
     for (knows, paths) in [(true, ["place_revision"]), (false, [".place"])] {
         let mut terraform = Terraform::new(knows).await;
         terraform.changes(&config("main", &["a"], "n")).await;
@@ -278,7 +278,7 @@ async fn a_state_of_the_version_before_goes_on() {
         for refresh in [true, false] {
             let mut terraform = Terraform::new(knows).await;
             terraform.private = b"cr".as_slice().into();
-            terraform.read_state(former()).await;
+            terraform.read_state(previous_state()).await;
             terraform.read_state(json(&terraform.state)).await;
             if refresh {
                 terraform.private = b"c".as_slice().into();
@@ -386,7 +386,7 @@ async fn an_import_is_remembered_and_has_a_configuration() {
 }
 
 #[tokio::test]
-async fn what_was_lost_comes_from_the_configuration() {
+async fn a_lost_value_comes_from_the_configuration() {
     let first = config("main", &["a"], "n");
     let mut terraform = Terraform::new(true).await;
     terraform.changes(&first).await;

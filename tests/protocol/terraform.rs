@@ -166,7 +166,7 @@ async fn terraform_shows_errors_where_they_belong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_servers_say_is_text_on_a_terminal() {
+async fn the_messages_of_servers_are_text_on_a_terminal() {
     let Some(workspace) = Workspace::new().await else {
         return;
     };

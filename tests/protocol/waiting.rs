@@ -112,7 +112,7 @@ fn read(response: &read_data_source::Response) -> Value {
 }
 
 #[tokio::test]
-async fn what_needs_a_server_waits_for_the_providers_configuration() {
+async fn calls_to_servers_wait_for_the_providers_configuration() {
     let mut client = configured(Value::Unknown).await;
     let answer = status(&mut client, WAITS).await;
     assert_eq!(answer.diagnostics, []);

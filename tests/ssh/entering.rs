@@ -229,7 +229,7 @@ async fn becoming_root() {
 
 /// Every cloud image answers root so, and `root` is the default.
 #[tokio::test]
-async fn what_a_forced_command_says_is_told() {
+async fn the_output_of_a_forced_command_is_reported() {
     let advice = "Please login as the user \"ubuntu\" rather than the user \"root\".";
     for (command, says) in [
         (format!("echo '{advice}'; sleep 0.1"), advice),

@@ -168,7 +168,7 @@ async fn a_certificate_beside_a_key_opens() {
 }
 
 #[test]
-fn what_ssh_refuses_is_said() {
+fn the_refusals_of_ssh_are_reported() {
     let configuration = Configuration::new();
     let error = configuration.target("-oProxyCommand=x").expect_err("no name");
     assert!(

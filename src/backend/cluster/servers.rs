@@ -206,8 +206,8 @@ pub(super) async fn prepare(
     host.run_checked(&script).await.map(drop)
 }
 
-/// The argument for the script that clears a server.
-fn word(members: Members) -> &'static str {
+/// For the script that clears a server.
+fn argument(members: Members) -> &'static str {
     match members {
         Members::Refuse => "refuse",
         Members::RefuseRunning => "refuse-running",
@@ -233,7 +233,7 @@ pub(crate) async fn clear(
         .set("server", server);
     let script = hosts_file::with_marks(script, name)
         .set("stamp", stamp())
-        .set("members", word(members))
+        .set("members", argument(members))
         .line(MOUNTS)
         .line(REMOVE_MEMBER)
         .line(hosts_file::REMOVE)

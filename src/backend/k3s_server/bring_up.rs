@@ -28,7 +28,7 @@ pub(crate) struct BringUp<'a> {
     pub topology: &'a Topology,
     /// None where k3s has no etcd of its own.
     pub translation: Option<&'a Translation>,
-    /// The same cluster as those see it that talk to etcd.
+    /// The same cluster, as the etcd client sees it.
     pub etcd: &'a ClusterModel,
     pub configuration: &'a str,
     pub token: Option<&'a Secret>,

@@ -26,7 +26,7 @@ pub(crate) struct Leave<'a> {
     pub topology: &'a Topology,
     /// None if k3s has no etcd of its own.
     pub translation: Option<&'a Translation>,
-    /// The same cluster as those see it that talk to etcd.
+    /// The same cluster, as the etcd client sees it.
     pub etcd: &'a ClusterModel,
 }
 

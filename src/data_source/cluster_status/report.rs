@@ -18,7 +18,7 @@ use crate::host::by_hand;
 use crate::membership::damage::copied;
 use crate::membership::health::{self, Elsewhere, Pair, Standing, judge};
 use crate::membership::sockets;
-use crate::membership::upkeep::NOBODY_KNOWS_WHOSE;
+use crate::membership::upkeep::UNKNOWN_MEMBER;
 use crate::plugin::declare::object;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
@@ -175,7 +175,7 @@ impl<'a> Seen<'a> {
             .collect();
         let whose = |id: &u64| match listed.get(id) {
             Some(member) => member.clone(),
-            None if *id == NOBODY_KNOWS_WHOSE => "no member in particular".to_owned(),
+            None if *id == UNKNOWN_MEMBER => "no member in particular".to_owned(),
             None => format!("a member that has left (ID {id:x})"),
         };
         Elsewhere {

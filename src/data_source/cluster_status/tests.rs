@@ -90,7 +90,7 @@ fn a_number_that_is_none_is_unknown_of_that_member_alone() {
 }
 
 #[test]
-fn what_could_not_be_asked_is_null_and_not_unhealthy() {
+fn an_unasked_member_is_null_and_not_unhealthy() {
     let looks = ["a1", "b1"].map(|name| {
         let unreached = (name == "b1").then(|| "no answer".to_owned());
         let look = Look {

@@ -33,7 +33,7 @@ mod tests {
                         snapshot-count: 10000\npeer-transport-security:\n  client-cert-auth: true\n";
 
     #[test]
-    fn what_a_member_with_data_does_not_read_needs_no_restart() {
+    fn options_for_the_first_start_need_no_restart() {
         for (from, to) in [
             ("# for etcd 3.6\n", ""),
             (

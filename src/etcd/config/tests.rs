@@ -98,7 +98,7 @@ fn the_users_options_win_and_gates_are_merged() {
 }
 
 #[test]
-fn what_etcd_would_refuse_is_refused_here() {
+fn options_that_etcd_refuses_are_refused_here() {
     let mut config = member();
     config.listen_peer_urls = vec![
         "https://a1.main.etcd.internal:2380".into(),

@@ -251,7 +251,7 @@ fn fetch_trusting(
     child.wait_with_output().unwrap()
 }
 
-fn word(output: &Output) -> &str {
+fn outcome(output: &Output) -> &str {
     assert!(output.status.success(), "{output:?}");
     std::str::from_utf8(&output.stdout).unwrap().trim()
 }
@@ -285,22 +285,22 @@ fn a_server_fetches_checks_and_unpacks() {
     let folder = dir.path().join("lib/etcd/3.6.14");
     let url = files.url("/v/etcd.tar.gz");
 
-    assert_eq!(word(&fetch(None, &folder, &url, "", THREE)), "changed");
+    assert_eq!(outcome(&fetch(None, &folder, &url, "", THREE)), "changed");
     let etcd = folder.join("etcd");
     assert_eq!(fs::metadata(&etcd).unwrap().permissions().mode() & 0o777, 0o755);
     assert_eq!(Command::new(&etcd).output().unwrap().stdout, b"etcd-v3/etcd\n");
     let asked = files.requests.load(Ordering::SeqCst);
-    assert_eq!(word(&fetch(None, &folder, &url, "", THREE)), "unchanged");
-    assert_eq!(word(&fetch(None, &folder, &url, &sum(&good), THREE)), "unchanged");
+    assert_eq!(outcome(&fetch(None, &folder, &url, "", THREE)), "unchanged");
+    assert_eq!(outcome(&fetch(None, &folder, &url, &sum(&good), THREE)), "unchanged");
     assert_eq!(files.requests.load(Ordering::SeqCst), asked, "nothing is fetched twice");
     fs::remove_file(&etcd).unwrap();
-    assert_eq!(word(&fetch(None, &folder, &url, "", THREE)), "changed");
+    assert_eq!(outcome(&fetch(None, &folder, &url, "", THREE)), "changed");
 
     // Another archive, laid flat, takes its place.
     let flat = archive(THREE);
     files.put("/flat.tar.gz", &flat);
     assert_eq!(
-        word(&fetch(None, &folder, &files.url("/flat.tar.gz"), &sum(&flat), THREE)),
+        outcome(&fetch(None, &folder, &files.url("/flat.tar.gz"), &sum(&flat), THREE)),
         "changed"
     );
     assert_eq!(Command::new(&etcd).output().unwrap().stdout, b"etcd\n");
@@ -342,7 +342,10 @@ fn wget_does_as_well_and_neither_is_said() {
     assert!(refusal(&fetch(Some(&bin), &folder, &url, &sum(&good), THREE), 72).contains("neither curl nor wget"));
     if Path::new("/usr/bin/wget").exists() {
         symlink("/usr/bin/wget", bin.join("wget")).unwrap();
-        assert_eq!(word(&fetch(Some(&bin), &folder, &url, &sum(&good), THREE)), "changed");
+        assert_eq!(
+            outcome(&fetch(Some(&bin), &folder, &url, &sum(&good), THREE)),
+            "changed"
+        );
     }
 }
 
@@ -358,7 +361,7 @@ fn fetchers(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_was_asked_for_over_tls_never_comes_without_it() {
+fn a_download_over_tls_never_continues_without_it() {
     let (plain, secure) = (Files::start(), Files::with_tls());
     let trust = secure.trust();
     let good = archive(THREE);
@@ -398,8 +401,8 @@ fn what_was_asked_for_over_tls_never_comes_without_it() {
         );
         assert!(!folder.exists());
         assert!(refusal(&fetch("ftp://127.0.0.1/etcd.tar.gz", &sum(&good)), 69).contains("does not begin with"));
-        assert_eq!(word(&fetch(&plain.url("/up/etcd.tar.gz"), &sum(&good))), "changed");
-        assert_eq!(word(&fetch(&secure.url("/moved/etcd.tar.gz"), "")), "changed");
+        assert_eq!(outcome(&fetch(&plain.url("/up/etcd.tar.gz"), &sum(&good))), "changed");
+        assert_eq!(outcome(&fetch(&secure.url("/moved/etcd.tar.gz"), "")), "changed");
     }
 }
 

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_shell_or_a_url_would_read_otherwise_is_refused() {
+    fn special_characters_of_shells_and_urls_are_refused() {
         for (part, good) in [
             (Part::Endpoint, "https://s3.eu-central-1.amazonaws.com"),
             (Part::Endpoint, "https://10.0.0.5:9000"),

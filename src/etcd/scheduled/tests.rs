@@ -234,7 +234,7 @@ fn the_members_own_certificate_will_do_when_roots_has_ended() {
 }
 
 #[test]
-fn what_may_be_old_is_not_taken() {
+fn data_that_may_be_old_is_not_taken() {
     let server = Server::new(1);
     server.put("main-20250101T000000Z-r5.db");
     let refused = |status: &str, words: &str| {
@@ -261,7 +261,7 @@ fn what_may_be_old_is_not_taken() {
 }
 
 #[test]
-fn what_is_not_whole_leaves_nothing_and_deletes_nothing() {
+fn an_incomplete_snapshot_leaves_nothing_and_deletes_nothing() {
     let server = Server::new(1);
     server.put("main-20250101T000000Z-r5.db");
     let failed = |words: &str| {

@@ -77,7 +77,7 @@ fn read_bytes(bytes: &[u8]) -> Result<Facts, SnapshotError> {
 }
 
 #[test]
-fn what_is_in_a_snapshot_is_read() {
+fn a_snapshots_content_is_read() {
     let complete = snapshot();
     let facts = read_bytes(&complete).unwrap();
     assert_eq!((facts.size, facts.revision), (complete.len() as u64, 7));
@@ -90,7 +90,7 @@ fn what_is_in_a_snapshot_is_read() {
 }
 
 #[test]
-fn what_is_none_is_told_apart() {
+fn invalid_files_are_told_apart() {
     let complete = snapshot();
     assert!(matches!(read_bytes(b""), Err(SnapshotError::Foreign { .. })));
     assert!(matches!(read_bytes(&[7; 9000]), Err(SnapshotError::Foreign { .. })));

@@ -137,7 +137,7 @@ fn a_joining_permit_lets_one_start_join() {
 }
 
 #[test]
-fn who_may_join_does_not_found() {
+fn a_member_that_may_join_does_not_found() {
     let machine = Machine::new();
     machine.permit(&machine.layout.joining_permit());
     machine.permit(&machine.layout.founding_permit());
@@ -155,7 +155,7 @@ fn a_log_makes_permits_void() {
 }
 
 #[test]
-fn who_is_to_have_a_snapshots_data_does_not_found_without() {
+fn a_member_does_not_found_before_its_snapshot_is_restored() {
     let machine = Machine::new();
     machine.permit(&machine.layout.founding_permit());
     machine.permit(&machine.layout.restore_file());

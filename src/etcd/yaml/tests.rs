@@ -60,7 +60,7 @@ fn a_file_without_options_has_none() {
 }
 
 #[test]
-fn what_is_no_file_of_options_is_refused() {
+fn only_a_file_of_options_is_accepted() {
     for (text, why) in [
         ("just a text", "no list of options"),
         ("- a", "no list of options"),

@@ -86,7 +86,7 @@ fn a_server_without_public_address_can_t_be_reached_from_another_network() {
 }
 
 #[test]
-fn a_server_that_nobody_reaches_connects_to_the_others() {
+fn an_outbound_only_server_connects_to_the_others() {
     let mut servers = three(Value::Null);
     let mut b1 = servers.get("b1").clone();
     b1.set("outbound_only", true);

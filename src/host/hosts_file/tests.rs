@@ -255,7 +255,7 @@ fn the_script_runs_in_a_small_shell_too() {
 }
 
 #[test]
-fn what_keeps_a_name_from_its_address_is_named() {
+fn the_cause_of_a_wrong_address_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("hosts");
     let main = cluster("main");

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_systemd_takes_is_taken_and_what_it_refuses_is_refused() {
+    fn schedules_are_accepted_and_refused_as_by_systemd() {
         for text in GOOD {
             assert_eq!(check(text), Ok(()), "{text:?}");
             assert_ne!(systemd(text), Some(false), "{text:?}");
@@ -382,7 +382,7 @@ mod tests {
 
         /// Of what is near to an expression nothing is taken that systemd refuses.
         #[test]
-        fn what_is_taken_is_taken_by_systemd(text in near()) {
+        fn systemd_accepts_every_accepted_schedule(text in near()) {
             if check(&text).is_ok() {
                 prop_assert_ne!(systemd(&text), Some(false), "{}", text);
             }

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_asked_for_ends_it() {
+    fn unrequested_data_ends_the_connection() {
         let fate = Fate::default();
         fate.came(1 << 20);
         assert_eq!(fate.reason(), None);

@@ -145,7 +145,7 @@ mod tests {
 
     /// A peer that takes nothing: whatever the buffers hold, no packet may go out in halves.
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_has_room_takes_a_whole_packet() {
+    async fn a_socket_with_room_takes_a_complete_packet() {
         let (peer, _silent) = tokio::io::duplex(1);
         let wire = Wire::to(peer, Arc::default()).expect("sockets");
         wire.socket.set_nonblocking(true).expect("set");

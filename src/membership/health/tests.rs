@@ -30,7 +30,7 @@ fn a_healthy_cluster_has_no_problems() {
 }
 
 #[test]
-fn one_dead_server_leaves_a_quorum_that_stands_nothing_more() {
+fn one_dead_server_leaves_a_quorum_that_tolerates_no_failure() {
     let mut looks = looks(&[("a1", "a"), ("b1", "b"), ("c1", "c")]);
     looks.get_mut("c1").unwrap().unreached = Some("no answer".to_owned());
     let health = judge(&looks, &[], &Elsewhere::default());

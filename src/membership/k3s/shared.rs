@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_the_same_in_other_words_is_the_same() {
+    fn equal_options_in_other_forms_are_equal() {
         let none = shared(&[]);
         for same in [
             ("cluster-cidr", "10.42.0.0/16"),

@@ -21,7 +21,7 @@ fn servers(all: &[(&str, Seen)]) -> BTreeMap<String, Seen> {
 }
 
 #[test]
-fn the_permit_goes_to_whoever_comes_first() {
+fn the_first_server_gets_the_permit() {
     let all = servers(&[
         ("a", holding(Data::Empty, true, false)),
         ("b", holding(Data::Empty, false, false)),
@@ -48,7 +48,7 @@ fn the_permit_goes_to_whoever_comes_first() {
 }
 
 #[test]
-fn what_is_somebody_elses_is_in_the_way() {
+fn a_foreign_installation_is_an_obstacle() {
     let mut other = Holding {
         id: Some("x".to_owned()),
         ..Holding::default()

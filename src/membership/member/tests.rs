@@ -388,12 +388,12 @@ fn members_stay_within_one_minor_version() {
     assert_eq!(
         next_step(&joins((5, 5)), &desired()),
         apart(5),
-        "nobody joins who is newer than all"
+        "no member joins that is newer than all"
     );
     assert_eq!(
         next_step(&joins((7, 7)), &desired()),
         apart(7),
-        "etcd lets nobody join who is older than all"
+        "etcd lets no member join that is older than all"
     );
     assert_eq!(next_step(&joins((4, 5)), &desired()), apart(5));
     let runs = Case {

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_are_taken_at_their_word() {
+    fn doubles_are_read_exactly() {
         assert_eq!(from_double(2.0), Some(Number::Int(2)));
         assert_eq!(from_double(0.5), Some(Number::Float(0.5)));
         assert!(matches!(from_double(0.1), Some(Number::Decimal(_))));

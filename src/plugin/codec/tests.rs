@@ -69,7 +69,7 @@ fn a_dynamic_value_brings_its_type() {
 }
 
 #[test]
-fn what_does_not_fit_is_named_without_its_value() {
+fn a_mismatch_is_named_without_its_value() {
     let r#type = object(&[("servers", Type::Map(Box::new(object(&[("port", Type::Number)]))))]);
     let bad = object(&[("servers", Type::Map(Box::new(object(&[("port", Type::String)]))))]);
     let server = Value::object([("port", "secret".into())]);

@@ -84,7 +84,7 @@ fn a_default_of_an_object_is_completed() {
 }
 
 #[test]
-fn what_is_unknown_is_left_alone() {
+fn unknown_values_are_left_alone() {
     let schema = schema(vec![Attribute::map_of(
         "servers",
         vec![Attribute::number("port").default(22)],

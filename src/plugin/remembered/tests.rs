@@ -68,7 +68,7 @@ fn means(one: &Value, other: &Value) -> bool {
 
 proptest! {
     #[test]
-    fn what_goes_through_comes_back_unchanged(
+    fn remembered_values_come_back_unchanged(
         place in places(), private in prop::collection::vec(any::<u8>(), 0..40)
     ) {
         let (schema, state) = (schema(), state_of(place));
@@ -87,7 +87,7 @@ proptest! {
     }
 
     #[test]
-    fn what_an_older_state_has_comes_over_without_private_state(place in places(), private in "[a-z= ]{0,9}") {
+    fn an_older_state_is_read_without_private_state(place in places(), private in "[a-z= ]{0,9}") {
         let (schema, state) = (schema(), state_of(place));
         let mut upgraded = state.clone();
         carry(&schema, &mut upgraded);
@@ -142,7 +142,7 @@ fn two_values_with_one_text_are_told_apart() {
 }
 
 #[test]
-fn what_is_not_known_yet_has_no_revision() {
+fn an_unknown_value_has_no_revision() {
     let mut state = state_of(Value::object([("name", Value::Unknown)]));
     revise(&schema(), &mut state, &[]);
     assert!(state.get("place_revision").is_unknown());
@@ -166,7 +166,7 @@ fn the_configuration_is_taken_without_secrets_and_with_defaults() {
 }
 
 #[test]
-fn what_is_nowhere_is_missing() {
+fn a_value_that_is_stored_nowhere_is_missing() {
     let state = state_of(Value::Null);
     assert_eq!(recall(&schema(), state.clone(), b"x").missing, Some("place"));
     assert_eq!(recall(&schema(), Value::Null, b"x").missing, None);

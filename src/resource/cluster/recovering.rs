@@ -263,7 +263,7 @@ mod tests {
     const PHRASE: &str = "main goes on from a, and what only b, c had is lost";
 
     #[test]
-    fn it_is_done_only_in_the_right_words() {
+    fn it_is_done_only_with_the_right_phrase() {
         let wrong = |survivor, lost: &[&str], phrase, servers: &[&str]| {
             validate(&block(survivor, lost, phrase, servers)).map(|diagnostic| diagnostic.path)
         };
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_goes_unnamed() {
+    fn a_leaving_server_has_to_be_named() {
         let mut prior = block("a", &[], "", &["a", "b", "c", "e"]);
         prior.set("recovery", Value::Null);
         let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);

@@ -125,7 +125,7 @@ fn an_issuer_that_the_plan_does_not_see_is_named() {
 }
 
 #[test]
-fn what_is_no_authority_or_ends_is_said() {
+fn an_invalid_or_expiring_authority_is_reported() {
     let good = root("good");
     for (pem, word, refused) in [
         (made("leaf", None, false, 900).pem, "no certificate authority", true),
@@ -247,7 +247,7 @@ fn a_key_that_does_not_fit_is_refused() {
 }
 
 #[test]
-fn what_signed_for_clients_does_not_sign_for_peers() {
+fn an_authority_for_clients_does_not_sign_for_peers() {
     let (peers, clients, new) = (root("peers"), root("clients"), root("new"));
     let mut prior = given(&peers.pem, &clients.pem);
     let authority = |made: &Made| Value::object([("certificate", made.pem.as_str().into())]);

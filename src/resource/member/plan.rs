@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_wait_where_a_server_is_not_reached() {
+    fn some_changes_may_wait_for_an_unreachable_server() {
         let member = |version: &str, other: &str, update: &str| {
             let server = |public: &str| Value::object([("public_address", public.into())]);
             let servers = Value::object([("a1", server("203.0.113.1")), ("b1", server(other))]);

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_is_said_as_it_was() {
+    fn unchanged_permissions_keep_their_form() {
         let mut range = permission("read", "key", "a");
         range.set("range_end", "b");
         let before = Value::List(vec![range.clone(), permission("write", "key", "x")]);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_said() {
+    fn invalid_permissions_are_reported() {
         let said = |permissions: Vec<Value>| {
             let mut diagnostics = Diagnostics::new();
             of(&Value::List(permissions), &mut diagnostics);

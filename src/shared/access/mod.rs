@@ -47,7 +47,7 @@ pub enum AccessError {
         "no member of a quorum answered ({0}). The cluster itself stores users and roles, so its members have to run first: depends_on = \
          [etcd_member.<name>]"
     )]
-    Nobody(String),
+    NoQuorum(String),
     #[error(transparent)]
     Refused(#[from] AccessRefusal),
     #[error(transparent)]
@@ -60,7 +60,7 @@ impl AccessError {
     fn code(&self) -> Option<&'static str> {
         match self {
             Self::Refused(refusal) => Some(refusal.into()),
-            Self::Nobody(_) => Some(Code::AccessNoQuorum.into()),
+            Self::NoQuorum(_) => Some(Code::AccessNoQuorum.into()),
             _ => None,
         }
     }
@@ -102,7 +102,7 @@ impl<'a> Cluster<'a> {
     /// The first member that answers as one of a quorum; it is waited for until the deadline.
     ///
     /// # Errors
-    /// [`AccessError::Nobody`].
+    /// [`AccessError::NoQuorum`].
     pub async fn enter(&self, deadline: Instant) -> Result<Api, AccessError> {
         loop {
             let why = match timeout_at(deadline, self.try_to_enter()).await {
@@ -114,7 +114,7 @@ impl<'a> Cluster<'a> {
                 return Err(AccessError::Stopped);
             }
             if Instant::now() + AGAIN >= deadline {
-                return Err(AccessError::Nobody(why));
+                return Err(AccessError::NoQuorum(why));
             }
             self.connections.pause(AGAIN).await.map_err(|_| AccessError::Stopped)?;
         }
@@ -333,7 +333,7 @@ pub async fn looked(
         }
         Err(error) => {
             let blind = match &error {
-                AccessError::Nobody(_) => refuse_blind(connections, &before).await,
+                AccessError::NoQuorum(_) => refuse_blind(connections, &before).await,
                 _ => None,
             };
             let why = sentence(&error);
@@ -359,7 +359,7 @@ pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (
     let diagnostics = match outcome {
         Ok(()) => Diagnostics::new(),
         Err((path, error)) => {
-            let of_cluster = matches!(error, AccessError::Nobody(_) | AccessError::Cluster(_));
+            let of_cluster = matches!(error, AccessError::NoQuorum(_) | AccessError::Cluster(_));
             let path = if of_cluster { AUTH.cluster().to_path() } else { path };
             let summary = format!("{what} could not be created or changed");
             Diagnostic::error(summary, sentence(&error))
@@ -380,7 +380,7 @@ pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), Acc
     let private = PrivateState::read(private);
     let (state, diagnostics) = match outcome {
         Ok(()) => (Value::Null, Diagnostics::new()),
-        Err(error @ AccessError::Nobody(_)) if !private.has(Note::ClusterStays) => {
+        Err(error @ AccessError::NoQuorum(_)) if !private.has(Note::ClusterStays) => {
             let why = sentence(&error);
             (Value::Null, Diagnostic::from(Warning::AccessLeft { what, why }).into())
         }
@@ -436,7 +436,7 @@ mod tests {
                 state: state.clone(),
                 private: Vec::new(),
             };
-            let found = Err(AccessError::Nobody("no answer".to_owned()));
+            let found = Err(AccessError::NoQuorum("no answer".to_owned()));
             let response = looked(&connections, "The role writer", request, found).await;
             assert_eq!(response.diagnostics.has_errors(), !allowed);
             assert_eq!(response.state, state, "it is kept");

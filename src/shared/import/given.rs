@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_an_id_is_said() {
+    fn the_faults_of_an_id_are_reported() {
         let said = |id: &str| {
             member(&by_id(id), "etcd_member")
                 .unwrap_err()

@@ -22,7 +22,7 @@ fn servers(names: &[&str]) -> Value {
 }
 
 #[test]
-fn what_the_servers_say_makes_the_cluster() {
+fn the_servers_answers_make_the_cluster() {
     let mut a1 = member(Some("t"), "https://a1.corp.example:2380");
     a1.authorities = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
     // b1 joined later: it has no founding configuration.
@@ -47,7 +47,7 @@ fn what_the_servers_say_makes_the_cluster() {
 }
 
 #[test]
-fn servers_that_make_no_cluster_are_refused_in_words() {
+fn servers_that_make_no_cluster_are_refused_with_a_reason() {
     let said = |members: [(&str, FoundMember); 2]| {
         let members = members.map(|(name, member)| (name.to_owned(), member));
         together("main", &servers(&["a1", "b1"]), &members.into()).unwrap_err()

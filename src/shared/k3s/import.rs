@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_cluster_is_refused() {
+    fn servers_that_make_no_cluster_are_refused() {
         let none = BTreeMap::from([("a1".to_owned(), FoundServer::default())]);
         assert!(
             together("main", &given(), &none)

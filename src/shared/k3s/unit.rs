@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_can_change_is_not_started_and_uses_up_no_permit() {
+    fn a_program_that_others_can_change_is_not_started_and_uses_up_no_permit() {
         let folder = tempfile::tempdir().expect("a folder");
         let (here, program) = (folder.path().join("here"), folder.path().join("k3s"));
         std::fs::create_dir(&here).expect("a folder");

@@ -24,7 +24,7 @@ const QUESTION: Duration = Duration::from_secs(5);
 
 pub struct ClusterComplaints<'a> {
     pub connections: &'a Connections,
-    /// The cluster, as those see it that talk to etcd.
+    /// The cluster, as the etcd client sees it.
     pub cluster: &'a ClusterModel,
     /// Its name, as its user wrote it.
     pub name: &'a str,

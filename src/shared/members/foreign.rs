@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_shows_is_a_member_or_says_why_not() {
+    fn a_servers_answers_give_a_member_or_a_reason() {
         let (foreign_member, version) = sight().member("etcd.service", &server()).unwrap();
         assert!(!foreign_member.tls && version.to_string() == "3.5.30");
         let none = Sight::default();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn data_stays_or_is_renamed_or_neither_in_words() {
+    fn data_stays_or_is_renamed_or_is_refused_with_a_reason() {
         let cluster = ClusterName::parse("main").unwrap();
         assert_eq!(sight().data_dir(&cluster).as_deref(), Ok("/srv/etcd"));
         let shared = Sight {

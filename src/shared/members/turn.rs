@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::survey::{QUESTION, Survey};
 use crate::etcd::api::Alarm;
 use crate::etcd::lock::{Lock, LockError};
-use crate::membership::upkeep::{NOBODY_KNOWS_WHOSE, differing};
+use crate::membership::upkeep::{UNKNOWN_MEMBER, differing};
 use crate::reconcile::turn::{self, Late};
 use crate::shared::servers::connections::ConnectionError;
 
@@ -89,7 +89,7 @@ async fn may_disturb(survey: &Survey) -> Result<(), TurnError> {
     if differing.is_empty() {
         return Ok(());
     }
-    if differing.contains(&NOBODY_KNOWS_WHOSE) {
+    if differing.contains(&UNKNOWN_MEMBER) {
         return Err(TurnError::Undecided);
     }
     let name = |id: &u64| survey.names.get(id).cloned().unwrap_or_else(|| format!("{id:x}"));

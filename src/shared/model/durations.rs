@@ -137,7 +137,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_accepted_can_be_counted(text in "([0-9]{1,25} ?(ns|us|ms|s|sec|m|min|h|hr|d|day|days|w|month|y|year|years)? ?){1,3}|.{0,20}") {
+        fn accepted_durations_can_be_counted(text in "([0-9]{1,25} ?(ns|us|ms|s|sec|m|min|h|hr|d|day|days|w|month|y|year|years)? ?){1,3}|.{0,20}") {
             for range in ALL {
                 let Ok(duration) = range.parse(&text) else { continue };
                 let now = OffsetDateTime::now_utc();

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn private_state_is_written_and_read_again() {
         let private_state = PrivateState::of(object("0a"))
             .with(Note::Created)
             .with(Note::ClusterStays);
@@ -301,7 +301,7 @@ mod tests {
 
     /// A newer provider may have written more.
     #[test]
-    fn what_is_not_known_is_dropped() {
+    fn unknown_entries_are_dropped() {
         let newer = br#"{"version":2,"object":"0a","notes":["created","of-tomorrow"],"more":{}}"#;
         assert_eq!(
             PrivateState::read(newer),

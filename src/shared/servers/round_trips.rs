@@ -12,15 +12,15 @@ pub fn append(script: Script) -> Script {
 
 /// The round trips now, in milliseconds, by the address and port that was dialled.
 pub fn read(output: &Output) -> BTreeMap<String, f64> {
-    word(output, 1)
+    column(output, 1)
 }
 
 /// The least ones of the last minutes: those of the line alone, however busy the servers are.
 pub fn least(output: &Output) -> BTreeMap<String, f64> {
-    word(output, 2)
+    column(output, 2)
 }
 
-fn word(output: &Output, at: usize) -> BTreeMap<String, f64> {
+fn column(output: &Output, at: usize) -> BTreeMap<String, f64> {
     let lines = output.values("rtt").filter_map(|line| {
         let mut words = line.split(' ');
         let peer = words.next()?.to_owned();

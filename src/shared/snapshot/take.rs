@@ -132,7 +132,7 @@ impl Taking<'_> {
             .collect();
         let chosen = choose(&candidates, self.member).map_err(TakeError::Refused)?;
         let found = answers.iter().find(|(name, _, _)| *name == chosen.name);
-        let (member, api, status) = found.ok_or(TakeError::Refused(SnapshotRefusal::Nobody))?;
+        let (member, api, status) = found.ok_or(TakeError::Refused(SnapshotRefusal::NoMemberAnswers))?;
         (self.progress)(Progress::From(member));
         let taken_at = clock::now();
         let unwritable = |path: &str, source| TakeError::File {

@@ -114,7 +114,7 @@ fn no_two_cards_overlap_and_all_are_within_the_picture() {
 }
 
 #[test]
-fn what_users_write_can_break_neither_form() {
+fn the_users_text_breaks_neither_form() {
     let diagram = Diagram::of(&topology(&[1, 1]), "a \"title\" & <more>");
     let svg = diagram.svg();
     assert!(svg.contains("a &quot;title&quot; &amp; &lt;more&gt;") && !svg.contains("<more>"));

@@ -52,7 +52,7 @@ fn a_private_address_that_is_unique_is_the_members_too() {
 }
 
 #[test]
-fn what_was_given_stays_when_servers_come_and_go_and_move() {
+fn given_addresses_stay_when_servers_come_and_go_and_move() {
     // b1 comes later: a1 keeps what etcd has stored, and b1 gets another one.
     let before = assigned(&[("a1", "10.0.0.11"), ("a2", "10.0.0.12")]);
     let t = Translation::new(&topology(overlapping()), pool(), &before, &[6443]).unwrap();
@@ -141,7 +141,7 @@ prop_compose! {
 proptest! {
     /// Addresses are unique and stable. Every server reaches every member at the address that the member knows as its own.
     #[test]
-    fn everybody_is_reached_by_an_address_of_its_own(all in servers(), first in 1usize..7) {
+    fn each_server_is_reached_by_an_address_of_its_own(all in servers(), first in 1usize..7) {
         let some: Vec<Server> = all.iter().take(first).cloned().collect();
         let before = Translation::new(&topology(some), pool(), &BTreeMap::new(), &[6443]).unwrap();
         let t = Translation::new(&topology(all.clone()), pool(), before.members(), &[6443]).unwrap();

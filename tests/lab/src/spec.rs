@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_lab_is_refused_in_words() {
+    fn a_bad_lab_is_refused_with_a_reason() {
         let twice = Builder::standard("t").host(HostSpec::new("a1", "A", [10, 0, 0, 13]));
         assert_eq!(twice.check().unwrap_err().to_string(), "two hosts named a1");
         let nowhere = Builder::standard("t").host(HostSpec::new("d1", "D", [10, 0, 0, 13]));

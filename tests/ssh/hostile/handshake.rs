@@ -72,7 +72,7 @@ async fn a_login() {
 }
 
 #[test]
-fn what_comes_before_the_login_is_bounded() {
+fn data_before_the_login_is_bounded() {
     for kind in ["lines", "line", "packets", "small-packets"] {
         let cost = cost_of("hostile::handshake::a_login", kind);
         assert!(cost.took < TIME / 2, "{kind}: {:?}", cost.took);

@@ -10,7 +10,7 @@ use crate::etcd::program;
 use crate::etcd::restoring;
 use crate::host::{ANSWERS, PRIVILEGE};
 
-const NOBODY: Option<u32> = Some(65534);
+const OTHER_USER: Option<u32> = Some(65534);
 
 /// A data directory of another user's, below a folder of root's that everybody may pass through.
 struct Taken {
@@ -27,7 +27,7 @@ impl Taken {
         let taken = Self { folder };
         fs::create_dir_all(taken.data().join("member/wal")).expect("made");
         for below in ["", "member", "member/wal"] {
-            chown(taken.data().join(below), NOBODY, NOBODY).expect("root may");
+            chown(taken.data().join(below), OTHER_USER, OTHER_USER).expect("root may");
         }
         Some(taken)
     }
@@ -85,7 +85,7 @@ fn the_log_is_read_without_links_and_pipes() {
     assert_eq!(said(&ran), "");
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     fs::write(wal.join("a.wal"), "..../0/members/8e9e05c52164694d").expect("written");
-    chown(wal.join("a.wal"), NOBODY, NOBODY).expect("root may");
+    chown(wal.join("a.wal"), OTHER_USER, OTHER_USER).expect("root may");
     assert_eq!(said(&taken.run("", script)), "old-entries=yes\n");
 }
 
@@ -125,7 +125,7 @@ fn data_is_put_in_its_place_or_nowhere() {
     fs::create_dir(&roots).expect("made");
     fs::remove_dir_all(data.join("member")).expect("removed");
     fs::create_dir_all(data.join("restoring/member")).expect("made");
-    let own = |path: &Path| lchown(path, NOBODY, NOBODY).expect("root may");
+    let own = |path: &Path| lchown(path, OTHER_USER, OTHER_USER).expect("root may");
     own(&data.join("restoring"));
     own(&data.join("restoring/member"));
     symlink(&roots, data.join("member")).expect("made");
@@ -139,7 +139,7 @@ fn data_is_put_in_its_place_or_nowhere() {
 }
 
 #[test]
-fn what_is_put_aside_is_roots_and_no_link_is_followed() {
+fn data_put_aside_is_roots_and_no_link_is_followed() {
     let Some(taken) = Taken::new() else { return };
     let data = taken.data();
     let others = taken.folder.path().join("others");

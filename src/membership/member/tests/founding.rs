@@ -35,7 +35,7 @@ fn a_permit_is_void_once_the_peers_are_others() {
 }
 
 #[test]
-fn data_beside_an_unused_permit_is_somebody_elses() {
+fn data_beside_an_unused_permit_is_foreign() {
     let observed = Case {
         data: Data::Member,
         ..permitted()
@@ -47,7 +47,7 @@ fn data_beside_an_unused_permit_is_somebody_elses() {
 }
 
 #[test]
-fn what_was_made_of_a_snapshot_may_stand_beside_a_permit() {
+fn restored_data_is_allowed_beside_a_permit() {
     let observed = Case {
         data: Data::Member,
         restored: true,
@@ -91,7 +91,7 @@ fn the_first_of_three_does_not_wait_for_the_others() {
 }
 
 #[test]
-fn a_token_that_an_interrupted_create_left_is_in_nobodys_way() {
+fn a_token_that_an_interrupted_create_left_is_no_obstacle() {
     let other = |bare| Case {
         permit: Some("other".into()),
         token: Some("other".into()),

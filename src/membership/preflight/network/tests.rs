@@ -49,7 +49,7 @@ fn a_whole_probe_is_read() {
 }
 
 #[test]
-fn what_goes_wrong_is_told_apart() {
+fn failures_are_told_apart() {
     assert!(matches!(lines("code 7 odd", "b1"), Some(Outcome::Closed(why)) if why == "7 odd"));
     assert!(matches!(lines("open 1.0\nstranger", "b1"), Some(Outcome::Stranger)));
     assert!(matches!(lines("open 1.0\nhello c1 x y", "b1"), Some(Outcome::Other(name)) if name == "c1"));

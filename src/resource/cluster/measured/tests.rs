@@ -108,7 +108,7 @@ fn a_new_cluster_is_timed_by_what_is_measured() {
 }
 
 #[test]
-fn nobody_to_dial_means_the_defaults_at_once() {
+fn without_peers_the_defaults_are_known_at_once() {
     let (plan, _) = planned(&Value::Null, &cluster(&[("a1", "A")]));
     assert_eq!(timing_of(&plan), [Some(100), Some(1000)]);
     assert!(plan.is_wholly_known());
@@ -126,7 +126,7 @@ fn nobody_to_dial_means_the_defaults_at_once() {
 }
 
 #[test]
-fn what_the_user_chose_is_known_in_the_plan() {
+fn the_users_choice_is_known_in_the_plan() {
     let servers = [("a1", "A"), ("b1", "B")];
     let config = with(cluster(&servers), &[("heartbeat_interval", 300.into())]);
     let (plan, _) = planned(&Value::Null, &config);

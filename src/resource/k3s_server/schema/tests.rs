@@ -71,7 +71,7 @@ fn the_file_has_what_the_recipe_says() {
 }
 
 #[test]
-fn what_is_owned_is_refused_by_name() {
+fn owned_options_are_refused_by_name() {
     let config = |option: &str| {
         Value::object([
             ("install", Value::object([("host_path", "/k3s".into())])),

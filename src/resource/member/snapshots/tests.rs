@@ -18,7 +18,7 @@ fn complaints(snapshots: &[(&'static str, Value)], data_dir: Value) -> Vec<Strin
 }
 
 #[test]
-fn what_can_be_seen_to_be_wrong_is_said_on_its_attribute() {
+fn an_invalid_value_is_reported_on_its_attribute() {
     let good = ("schedule", Value::from("hourly"));
     assert!(complaints(std::slice::from_ref(&good), Value::Null).is_empty());
     assert!(

@@ -37,7 +37,7 @@ fn a_cluster_that_is_well_and_known_whole_is_taken() {
 }
 
 #[test]
-fn what_is_not_well_or_not_given_is_named() {
+fn unhealthy_and_unlisted_members_are_named() {
     let members = [member(1, "x"), member(2, "y"), member(3, "")];
     let unknown = said([status(1), status(2)], &members);
     assert!(

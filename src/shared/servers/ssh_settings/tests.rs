@@ -94,7 +94,7 @@ fn of_bastion(ssh: &SshConfig) -> Vec<String> {
         .target(&SshOverrides::default(), "10.0.0.11", Pins::default())
         .unwrap();
     let bastion = target.bastion.unwrap();
-    assert_eq!(bastion.sudo, Sudo::No, "nobody becomes root there");
+    assert_eq!(bastion.sudo, Sudo::No, "the provider does not become root there");
     let shown = |credential: Credential| match credential {
         Credential::Password(secret) => format!("password {}", secret.expose()),
         Credential::PrivateKey { key, passphrase, .. } => {
