@@ -4,11 +4,14 @@
 //!
 //! `PROSE_SHOW=README.md cargo test --test prose` prints the sentences of a place. `PROSE_UPDATE=1` writes the counts as they are.
 
+#[path = "prose/names.rs"]
+mod names;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-/// The longest sentence, in words.
+/// The most words that a sentence may have.
 const LONGEST: usize = 20;
 /// Words that users don't search for, or that hide the actor; as whole words.
 const AVOIDED: &[&str] = &[
@@ -273,7 +276,7 @@ fn everything() -> BTreeMap<String, Found> {
     files(&root().join("src"), ".rs", &mut sources);
     for source in sources {
         let path = name(&source);
-        if path.contains("/tests") || path.ends_with("tests.rs") || path.contains("membership/world") {
+        if path.contains("/tests") || path.ends_with("tests.rs") {
             continue;
         }
         // A file may move within its room.
@@ -336,8 +339,8 @@ fn no_place_breaks_more_rules_than_before() {
     );
 }
 
-/// The sentences in a file's comment lines that begin with one of [`BEGINNINGS`], capitalized.
-fn clauses_in_comments(source: &str, mark: &str) -> Vec<String> {
+/// The sentences in a file's comment lines that begin with one of [`BEGINNINGS`], capitalized. In Rust, also those with one of [`AVOIDED`].
+fn faults_in_comments(source: &str, mark: &str) -> Vec<String> {
     let mut page = String::new();
     for line in source.lines() {
         // A line of code becomes an empty line, which ends the paragraph.
@@ -351,7 +354,12 @@ fn clauses_in_comments(source: &str, mark: &str) -> Vec<String> {
     }
     all.retain(|sentence| {
         let first = sentence.split_whitespace().next().unwrap_or_default();
-        first.contains(char::is_uppercase) && BEGINNINGS.contains(&bare(first).as_str())
+        let words: Vec<String> = sentence.split_whitespace().map(bare).collect();
+        let text = format!(" {} ", words.join(" "));
+        // A comment may mean a word of the shell. In scripts, `nobody` is a user.
+        let is_used = |avoided: &&str| *avoided != "word" && text.contains(&format!(" {avoided} "));
+        (first.contains(char::is_uppercase) && BEGINNINGS.contains(&bare(first).as_str()))
+            || (mark == "//" && AVOIDED.iter().any(is_used))
     });
     all
 }
@@ -364,28 +372,39 @@ const STORED_ON_SERVERS: [&str; 3] = [
 ];
 
 #[test]
-fn no_comment_begins_a_sentence_with_what_or_who() {
+fn comments_are_plain() {
     let mut wrong = String::new();
-    for (ending, mark) in [(".rs", "//"), (".sh", "#")] {
+    let places = [
+        ("src", ".rs", "//"),
+        ("src", ".sh", "#"),
+        ("tests", ".rs", "//"),
+        ("examples", ".tf", "#"),
+    ];
+    for (folder, ending, mark) in places {
         let mut sources = Vec::new();
-        files(&root().join("src"), ending, &mut sources);
+        files(&root().join(folder), ending, &mut sources);
+        sources.retain(|source| !source.starts_with(root().join("tests/fuzz/target")));
         sources.retain(|source| !STORED_ON_SERVERS.iter().any(|stored| source.ends_with(stored)));
         for source in sources {
-            for sentence in clauses_in_comments(&std::fs::read_to_string(&source).unwrap(), mark) {
+            for sentence in faults_in_comments(&std::fs::read_to_string(&source).unwrap(), mark) {
                 let _ = writeln!(wrong, "{}: {sentence}", source.display());
             }
         }
     }
-    assert!(wrong.is_empty(), "Name the actor or the thing first:\n{wrong}");
+    assert!(
+        wrong.is_empty(),
+        "Name the actor or the thing first, and use plain words:\n{wrong}"
+    );
 }
 
 #[test]
-fn clauses_in_comments_are_found() {
+fn faults_in_comments_are_found() {
     let source =
         "//! What runs\nf(\"Who\");\n  /// It waits. Whoever\n  /// comes joins.\n// `What` says\n// what runs.";
-    assert_eq!(clauses_in_comments(source, "//"), ["What runs", "Whoever comes joins."]);
+    assert_eq!(faults_in_comments(source, "//"), ["What runs", "Whoever comes joins."]);
+    assert_eq!(faults_in_comments("// It joins anew.", "//"), ["It joins anew."]);
     let script = "#!/bin/sh\necho What\n  # It waits. Who\n  # comes joins.";
-    assert_eq!(clauses_in_comments(script, "#"), ["Who comes joins."]);
+    assert_eq!(faults_in_comments(script, "#"), ["Who comes joins."]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-# Whether a crate that the program is made of has a known vulnerability, or is kept by nobody any more. Each day, and when the crates change.
+# Whether a crate that the program is made of has a known vulnerability, or is unmaintained. Each day, and when the crates change.
 name: advisories
 
 on:

@@ -5,7 +5,7 @@ variable "k3s" {
 }
 
 variable "k3s_version" {
-  description = "What it says with --version."
+  description = "The version that it prints with --version."
   type        = string
   default     = "v1.36.3+k3s1"
 }

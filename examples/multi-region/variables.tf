@@ -63,7 +63,7 @@ variable "regions" {
 }
 
 variable "ssh_user" {
-  description = "Who logs in, where a region has no user of its own: root, or a user with sudo."
+  description = "The SSH user if a region has none of its own: root, or a user with sudo."
   type        = string
   default     = "admin"
 }

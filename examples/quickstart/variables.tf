@@ -1,5 +1,5 @@
 variable "ssh_user" {
-  description = "Who logs in: root, or a user with sudo."
+  description = "The SSH user: root, or a user with sudo."
   type        = string
   default     = "admin"
 }

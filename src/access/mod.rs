@@ -76,7 +76,7 @@ pub enum AccessRefusal {
          and changes it too, change it first, and replace it in another apply"
     )]
     #[strum(serialize = "already-exists")]
-    SomebodyElses(&'static str, String),
+    AlreadyExists(&'static str, String),
     /// The last way in.
     #[error(
         "access control is on, and {0}: no user could administer the cluster any more. Switch it off first, or keep this one. If an etcd_auth is \
@@ -114,7 +114,7 @@ pub fn role(
     };
     let begun = || observed.iter().all(|(range, access)| wanted.get(range) == Some(access));
     if !ours && !begun() {
-        return Err(AccessRefusal::SomebodyElses("role", name.to_owned()));
+        return Err(AccessRefusal::AlreadyExists("role", name.to_owned()));
     }
     let missing = wanted
         .iter()
@@ -181,7 +181,7 @@ pub fn user(
         return Ok([vec![add], grants(&BTreeSet::new())].concat());
     };
     if !ours && !observed.is_subset(&wanted.roles) {
-        return Err(AccessRefusal::SomebodyElses("user", name()));
+        return Err(AccessRefusal::AlreadyExists("user", name()));
     }
     // etcd gives no password to a user that was made without one, and does not say so. Root can't be made again while it is needed.
     if (!ours || wanted.old_data) && wanted.password && !(wanted.name == ROOT && enabled) {

@@ -42,7 +42,7 @@ fn a_range_is_said_as_it_would_be_configured() {
 fn the_changes_of_others_are_left_alone() {
     let wanted = Permissions::from([(prefix("/app/"), Access::Read)]);
     let theirs = Permissions::from([(prefix("/"), Access::ReadWrite)]);
-    let refused = AccessRefusal::SomebodyElses("role", "app".into());
+    let refused = AccessRefusal::AlreadyExists("role", "app".into());
     assert_eq!(role("app", &wanted, Some(&theirs), false), Err(refused));
     assert_eq!(
         role("app", &wanted, Some(&theirs), true),

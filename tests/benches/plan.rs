@@ -1,4 +1,4 @@
-//! How long `terraform plan` takes for a fresh configuration of many servers that nobody reaches, and how much memory the provider
+//! How long `terraform plan` takes for a fresh configuration of many unreachable servers, and how much memory the provider
 //! takes for it. See `tests/benches/README.md`.
 //!
 //!     cargo bench --bench plan
@@ -36,12 +36,12 @@ struct Arguments {
     /// Fail when the longest plan takes more than this many seconds.
     #[arg(long)]
     at_most_s: Option<f64>,
-    /// What cargo says to every benchmark.
+    /// Cargo gives this to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-/// What is planned.
+/// The configuration that is planned.
 #[derive(Clone, Copy)]
 enum Shape {
     /// As many resources of Terraform's own: what a plan costs without any provider of ours.
@@ -169,7 +169,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// What one plan took.
+/// The cost of one plan.
 struct Plan {
     took: Duration,
     /// The most memory that the provider has had, in MB (10^6 bytes); 0 where there is no provider.

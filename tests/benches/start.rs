@@ -46,7 +46,7 @@ struct Arguments {
     /// Fail when the memory is more than this many MB (10^6 bytes).
     #[arg(long)]
     at_most_mb: Option<f64>,
-    /// What cargo says to every benchmark.
+    /// Cargo gives this to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -85,7 +85,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// What one start took.
+/// The cost of one start.
 struct Seen {
     took: Duration,
     memory_mb: f64,

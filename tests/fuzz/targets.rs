@@ -1,4 +1,4 @@
-//! What reads bytes that others send: none of it may panic, or take time or memory without bound. Each function is a target of `cargo fuzz`
+//! The readers of bytes that others send. None may panic, or take time or memory without bound. Each function is a target of `cargo fuzz`
 //! (`fuzz_targets/`), and runs for some seconds in `cargo test` (`tests/fuzz.rs`).
 
 use std::io::Write as _;
@@ -40,7 +40,7 @@ static TYPES: LazyLock<Vec<Type>> = LazyLock::new(|| {
     types.chain([Type::Dynamic]).collect()
 });
 
-/// Terraform's values, as msgpack and as JSON. What could be decoded can be encoded, and is the same then.
+/// Terraform's values, as msgpack and as JSON. A decoded value can be encoded, and is the same then.
 pub(crate) fn msgpack(data: &[u8]) {
     for r#type in TYPES.iter() {
         let (data, none) = (data.to_vec().into(), Bytes::new());
@@ -109,7 +109,7 @@ pub(crate) fn certificate(data: &[u8]) {
     }
 }
 
-/// What comes back from a script, in pieces whose length the first byte says.
+/// A script's output, in pieces whose length the first byte says.
 pub(crate) fn framing(data: &[u8]) {
     let Some((length, data)) = data.split_first() else {
         return;

@@ -1,4 +1,4 @@
-//! FIDO keys. An agent of the test's stands in for the device, and a real SSH server checks its signatures (OpenSSH's `PROTOCOL.u2f`).
+//! FIDO keys. An agent of the test's plays the device, and a real SSH server checks its signatures (OpenSSH's `PROTOCOL.u2f`).
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};

@@ -33,7 +33,7 @@ data "etcd_cluster_status" "main" {
   depends_on = [etcd_member.this]
 }
 
-# What is wrong with the cluster is a warning of every plan and apply.
+# Every plan and apply warns about the problems of the cluster.
 check "etcd" {
   assert {
     condition     = data.etcd_cluster_status.main.healthy == true

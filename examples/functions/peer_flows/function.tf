@@ -7,7 +7,7 @@ locals {
   flows = provider::etcd::peer_flows(local.servers)
 }
 
-# What the firewall in front of b1 has to let in: 203.0.113.11/32 and 203.0.113.12/32, to TCP port 2380.
+# The firewall in front of b1 has to allow 203.0.113.11/32 and 203.0.113.12/32, to TCP port 2380.
 output "into_b1" {
   value = [for flow in local.flows : "${flow.source_cidr} ${flow.protocol} ${flow.port}" if flow.to == "b1"]
 }

@@ -10,7 +10,7 @@ resource "etcd_server" "this" {
   peer_port       = var.peer_port
   client_port     = var.client_port
 
-  # It goes with the server into the cluster: whoever enters the server enters it this way.
+  # The cluster gets these settings with the server. Every block logs in with them.
   ssh = {
     host     = each.value.ssh_host
     port     = each.value.ssh_port != null ? each.value.ssh_port : var.ssh.port

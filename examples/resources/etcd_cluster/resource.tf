@@ -30,7 +30,7 @@ output "addresses" {
   value = { for name, member in etcd_cluster.main.members : name => member.peers }
 }
 
-# What the preflight measured, and the timing that follows from it.
+# The preflight's measurements, and the timing that follows from them.
 output "timing" {
   value = {
     longest_round_trip_ms = etcd_cluster.main.measured.longest_round_trip_ms

@@ -21,7 +21,7 @@ resource "etcd_k3s_cluster" "main" {
   pool    = "100.64.77.0/24" # for members whose servers' private addresses are not unique
 }
 
-# What etcd knows its members by, the same text on every server.
+# etcd knows its members by these addresses. They are the same on every server.
 output "member_addresses" {
   value = etcd_k3s_cluster.main.addresses
 }

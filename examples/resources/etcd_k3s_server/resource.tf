@@ -35,7 +35,7 @@ resource "etcd_k3s_server" "this" {
   }
 }
 
-# What agents join with: K3S_URL and K3S_TOKEN.
+# Agents join with these: K3S_URL and K3S_TOKEN.
 output "join" {
   sensitive = true
   value     = { for name, server in etcd_k3s_server.this : name => { url = server.url, token = server.join_token } }

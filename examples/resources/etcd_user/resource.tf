@@ -34,7 +34,7 @@ resource "etcd_role" "app" {
   depends_on  = [etcd_member.this]
 }
 
-# Whoever shows a certificate with the common name "app".
+# This user logs in with a certificate that has the common name "app".
 resource "etcd_user" "app" {
   cluster = etcd_cluster.main
   name    = "app"
@@ -46,7 +46,7 @@ variable "guest_password" {
   ephemeral = true
 }
 
-# Whoever knows the password. It is stored nowhere but in etcd; raise the version to have another one set.
+# This user logs in with a password. Only etcd stores it. Raise the version to set another one.
 resource "etcd_user" "guest" {
   cluster             = etcd_cluster.main
   name                = "guest"

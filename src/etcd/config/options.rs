@@ -22,7 +22,7 @@ pub enum OptionError {
     },
     /// etcd of this version doesn't read it from its file.
     #[error(
-        "etcd {version} doesn't know the option {key} in its configuration file and would ignore it without a word{hint}"
+        "etcd {version} doesn't know the option {key} in its configuration file and would ignore it silently{hint}"
     )]
     Unknown {
         /// The option's name as the user wrote it.
@@ -154,7 +154,7 @@ mod tests {
     fn removed_and_misspelt_options_are_refused_with_a_hint() {
         let hint = |key, version| {
             let text = said(key, "true", version);
-            text.split_once("without a word").unwrap().1.to_owned()
+            text.split_once("silently").unwrap().1.to_owned()
         };
         assert_eq!(hint("enable-v2", "3.6.14"), "; it was removed in 3.6");
         assert_eq!(hint("snapshot_count", "3.6.14"), "; use snapshot-count");

@@ -25,7 +25,7 @@ const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
 /// Measures how long it takes to form a cluster in the lab, in three ways.
 #[derive(Parser)]
 struct Arguments {
-    /// Round-trip times between all sites and to whoever runs Terraform, in milliseconds.
+    /// Round-trip times between all sites and to the machine that runs Terraform, in milliseconds.
     #[arg(long, value_delimiter = ',', default_value = "0,100")]
     rtt: Vec<f64>,
     /// The lab's hosts that become members.
@@ -46,7 +46,7 @@ struct Arguments {
     /// Fail when a provider's median is more than this many times OpenSSH's.
     #[arg(long)]
     at_most: Option<f64>,
-    /// What cargo says to every benchmark.
+    /// Cargo gives this to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
 }

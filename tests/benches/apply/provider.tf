@@ -1,4 +1,4 @@
-# What the provider does, as a user writes it.
+# The provider's way, as a user writes it.
 
 variable "servers" { type = map(object({ network = string, private = string, public = string })) }
 variable "private_key_file" { type = string }

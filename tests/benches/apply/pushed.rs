@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use etcd_lab::Lab;
 use terraform_provider_etcd::host::shell;
 
-/// What makes a server's member, as one script.
+/// One script that makes a server's member.
 pub(crate) struct Gathered {
     /// The server.
     pub host: String,

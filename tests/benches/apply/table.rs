@@ -1,4 +1,4 @@
-//! What was measured, as lines to read.
+//! The measurements, as lines to read.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

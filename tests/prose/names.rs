@@ -1,0 +1,73 @@
+//! The names in the code follow the same rules as its texts.
+
+use super::{AVOIDED, BEGINNINGS, files, root};
+
+/// Sentences may have these. In a name, a term of the glossary says more.
+const AVOIDED_IN_NAMES: &[&str] = &["alike", "course", "former", "going on", "silence", "talk", "wish"];
+/// These are too vague as the complete name of a type.
+const VAGUE: &[&str] = &["Kept", "Refusal", "Whole", "Word"];
+/// The run counts of acceptance tests are recorded by name. `src/reconcile` has four old names.
+const EXEMPT: &[&str] = &["src/reconcile", "tests/acceptance", "tests/fuzz/target"];
+
+/// `NoRoom` and `NO_ROOM` both give " no room ".
+fn spaced(name: &str) -> String {
+    let mut text = String::from(" ");
+    let mut after_lowercase = false;
+    for letter in name.chars() {
+        if letter.is_uppercase() && after_lowercase {
+            text.push(' ');
+        }
+        after_lowercase = letter.is_lowercase();
+        text.push(letter.to_ascii_lowercase());
+    }
+    text.replace('_', " ") + " "
+}
+
+fn wrong_names(source: &str) -> Vec<&str> {
+    let mut wrong = Vec::new();
+    let mut is_test = false;
+    for line in source.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
+        let tokens: Vec<&str> = line.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+        let declared = tokens
+            .windows(2)
+            .filter(|pair| ["const", "enum", "fn", "struct", "trait", "type"].contains(&pair[0]))
+            .map(|pair| pair[1]);
+        let variant = line.starts_with(char::is_uppercase).then_some(tokens[0]);
+        wrong.extend(declared.chain(variant).filter(|name| {
+            let text = spaced(name);
+            // A name may mean a word of the shell.
+            let mut avoided = AVOIDED.iter().chain(AVOIDED_IN_NAMES).filter(|one| **one != "word");
+            VAGUE.contains(name)
+                || avoided.any(|one| text.contains(&format!(" {one} ")))
+                || (is_test && BEGINNINGS.iter().any(|one| text.starts_with(&format!(" {one} "))))
+        }));
+        is_test = line.starts_with("#[") && line.contains("test");
+    }
+    wrong
+}
+
+#[test]
+fn names_are_plain() {
+    let mut sources = Vec::new();
+    files(&root().join("src"), ".rs", &mut sources);
+    files(&root().join("tests"), ".rs", &mut sources);
+    // This file has the samples.
+    sources.retain(|source| !source.ends_with("prose/names.rs"));
+    sources.retain(|source| !EXEMPT.iter().any(|folder| source.starts_with(root().join(folder))));
+    let mut wrong = Vec::new();
+    for source in sources {
+        for name in wrong_names(&std::fs::read_to_string(&source).unwrap()) {
+            wrong.push(format!("{}: {name}", source.display()));
+        }
+    }
+    assert!(wrong.is_empty(), "Use the glossary's terms:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn wrong_names_are_found() {
+    let source = "enum Refusal {\n  NobodyStays,\n}\nfn take_course() {}\n#[test]\nfn what_runs() {}\nfn who_is_down() {}\n// fn anew";
+    assert_eq!(
+        wrong_names(source),
+        ["Refusal", "NobodyStays", "take_course", "what_runs"]
+    );
+}
