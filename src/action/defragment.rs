@@ -43,7 +43,7 @@ impl Backend for Members<'_> {
         (members(survey), survey.leader)
     }
 
-    async fn hand_to(&self, survey: &Survey, id: u64) {
+    async fn move_leader_to(&self, survey: &Survey, id: u64) {
         match self.transfer_leadership(survey, id).await {
             Ok(()) => self.progress.say(format!("{} leads now", name_of(survey, id))),
             Err(error) => tracing::debug!(error = error.detail, "the leader could not be moved"),

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
 use crate::etcd::version::Version;
+use crate::membership::member_list::MemberList;
 use crate::membership::upkeep::{Member, Says};
 use crate::plugin::block::Progress;
 use crate::plugin::declare::attributes;
@@ -17,10 +18,12 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::{Value, from_value};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::Admin;
 use crate::reconcile::session::Session;
-use crate::reconcile::upkeep::{self, Obstacle};
+use crate::reconcile::upkeep::Obstacle;
 use crate::shared::members::borrowing::borrow;
 use crate::shared::members::etcd_client::EtcdClient;
+use crate::shared::members::leaving::try_to_hand_over;
 use crate::shared::members::survey::{QUESTION, Survey, survey_as};
 use crate::shared::members::turn::take_lock;
 use crate::shared::model::cluster::{self as model, ClusterModel};
@@ -130,7 +133,7 @@ impl<'a> Invocation<'a> {
         survey.ok_or_else(|| self.explain(Obstacle::NoQuorum))
     }
 
-    /// Connects to the members, for the loops of [`upkeep`].
+    /// Connects to the members, for the loops of [`crate::reconcile::upkeep`].
     ///
     /// # Errors
     /// If no server was reached.
@@ -196,7 +199,7 @@ impl<'a> Invocation<'a> {
     }
 }
 
-/// The members of the cluster, as the backend of [`upkeep`]. Each action adds its own operations.
+/// The members of the cluster, as the backend of [`crate::reconcile::upkeep`]. Each action adds its own operations.
 pub(super) struct Members<'a> {
     pub invocation: &'a Invocation<'a>,
     pub etcd_client: EtcdClient<'a>,
@@ -206,25 +209,28 @@ pub(super) struct Members<'a> {
 }
 
 #[async_trait]
-impl upkeep::Backend for Members<'_> {
+impl Admin for Members<'_> {
     type Survey = Survey;
     type Lock = Lock;
     type Error = Diagnostic;
 
-    async fn survey(&self, own: Option<&str>) -> Option<Survey> {
-        survey_as(
-            &self.etcd_client,
-            own.unwrap_or_default(),
-            None,
-            &self.invocation.topology,
-        )
-        .await
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
+        let topology = &self.invocation.topology;
+        Ok(survey_as(&self.etcd_client, own.unwrap_or_default(), None, topology).await)
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.list.clone()
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
         take_lock(survey, limits.deadline)
             .await
             .map_err(|error| self.invocation.busy(&error))
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        try_to_hand_over(Some(&self.etcd_client), survey).await;
     }
 }
 

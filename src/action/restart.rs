@@ -10,13 +10,12 @@ use super::invocation::{self, COMMON, Invocation, Members};
 use crate::backend::member::restart;
 use crate::etcd::metrics::active_peers;
 use crate::membership::links;
-use crate::membership::member_list::MemberList;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
+use crate::reconcile::ports::Fleet;
 use crate::reconcile::upkeep::restart::{Backend, restart};
-use crate::shared::members::hand_over::hand_over;
 use crate::shared::members::stale_connections;
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::connections::Connections;
@@ -44,18 +43,22 @@ fn failed(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnos
 }
 
 #[async_trait]
+impl Fleet for Members<'_> {
+    async fn close_stale_connections(&self, _: Option<&Survey>) {
+        let invocation = self.invocation;
+        stale_connections::end(
+            invocation.connections,
+            &invocation.model,
+            &invocation.topology,
+            Some(&self.etcd_client),
+        )
+        .await;
+    }
+}
+
+#[async_trait]
 impl Backend for Members<'_> {
     type Missing = String;
-
-    fn list(&self, survey: &Survey) -> MemberList {
-        survey.list.clone()
-    }
-
-    async fn hand_over(&self, survey: &Survey) {
-        if let Err(error) = hand_over(&self.etcd_client, survey).await {
-            tracing::debug!(%error, "the leader could not be moved");
-        }
-    }
 
     async fn restart(&self, name: &str, _: &Survey) -> Result<(), Diagnostic> {
         let invocation = self.invocation;
@@ -94,24 +97,13 @@ impl Backend for Members<'_> {
         }
     }
 
-    fn came_back(&self, name: &str, after: Duration) {
+    fn report_back(&self, name: &str, after: Duration) {
         self.progress
             .say(format!("{name} is back after {:.1} s", after.as_secs_f64()));
     }
 
-    fn stays_away(&self, name: &str, last: String) -> Diagnostic {
+    fn not_back_error(&self, name: &str, last: String) -> Diagnostic {
         failed(self.invocation, name, &format!("it was restarted, and then: {last}"))
-    }
-
-    async fn mend(&self) {
-        let invocation = self.invocation;
-        stale_connections::end(
-            invocation.connections,
-            &invocation.model,
-            &invocation.topology,
-            Some(&self.etcd_client),
-        )
-        .await;
     }
 }
 

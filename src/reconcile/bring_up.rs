@@ -17,6 +17,7 @@ use tokio::time::Instant;
 pub use backend::{Backend, Links};
 
 use super::limits::{Limits, PATIENCE, Waited};
+use super::ports::survey_under_lock;
 use super::session::{Restarting, Session};
 use super::turn::{Late, Turn};
 use crate::membership::damage::Damage;
@@ -138,7 +139,7 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     if let (Err(_), true, Some(restarting)) = (&outcome, run.restarted, &run.restarting) {
         restarting.fail();
     }
-    run.give_turn_away().await;
+    run.end_turn().await;
     let stays = match &outcome {
         Ok(_) => true,
         Err(Obstacle::Stopped { runs: true }) => K::HAS_STATE_IF_STOPPED,
@@ -146,10 +147,10 @@ async fn bring_up<B: Backend, K: Kind<B>>(
         Err(_) => false,
     };
     if !stays {
-        backend.give_back(owner.as_ref()).await;
+        backend.restore_owner(owner.as_ref()).await;
     } else if claimed {
         // Also if Terraform asked to stop: the delete of the object before it may come when the server is down.
-        backend.tell_cluster(run.status.as_ref()).await;
+        backend.record_owner_in_cluster(run.status.as_ref()).await;
     }
     let verified = outcome?;
     Ok(Up {
@@ -209,7 +210,7 @@ impl<B: Backend> Run<'_, B> {
                 Step::Install(start) => {
                     // It changes no list, and others that are to make the quorum may wait for their turn.
                     if matches!(start, Start::Resume | Start::AsItIs) {
-                        self.give_turn_away().await;
+                        self.end_turn().await;
                     }
                     self.install(start).await?;
                 }
@@ -220,7 +221,7 @@ impl<B: Backend> Run<'_, B> {
                 }
                 Step::MoveLeader => {
                     if let Some(survey) = self.use_survey() {
-                        backend.hand_over(&survey).await;
+                        backend.move_leader(&survey).await;
                     }
                     self.memory.leader_moves += 1;
                 }
@@ -254,7 +255,7 @@ impl<B: Backend> Run<'_, B> {
     async fn install(&mut self, start: Start) -> Result<(), Obstacle<B::Error>> {
         self.installs += u8::from(matches!(start, Start::No | Start::Restart));
         if self.installs > MOST_INSTALLS {
-            return Err(self.backend.still_differs(&self.seen).into());
+            return Err(self.backend.still_differs_error(&self.seen).into());
         }
         match start {
             Start::Restart | Start::Snapshot => self.may_restart()?,
@@ -279,12 +280,12 @@ impl<B: Backend> Run<'_, B> {
 
     /// After a member that did not come back no other one is restarted.
     fn may_restart(&mut self) -> Result<(), Obstacle<B::Error>> {
-        self.nobody_failed()?;
+        self.check_no_restart_failed()?;
         self.restarted = true;
         Ok(())
     }
 
-    fn nobody_failed(&self) -> Result<(), Obstacle<B::Error>> {
+    fn check_no_restart_failed(&self) -> Result<(), Obstacle<B::Error>> {
         let failed = self.restarting.as_ref().and_then(Restarting::failed);
         failed.map_or(Ok(()), |failed| Err(Obstacle::Halted(failed)))
     }
@@ -296,7 +297,7 @@ impl<B: Backend> Run<'_, B> {
         let (backend, list) = (self.backend, self.backend.list(survey));
         match (step, list.own, list.never_voted(), list.other_learner()) {
             (Step::RemoveOld, Some(own), ..) => {
-                backend.close_stale_connections(survey).await;
+                backend.disconnect_member(survey).await;
                 backend.remove(survey, own).await?;
             }
             (Step::RemoveOther, _, Some(other), _) => backend.remove(survey, other.id).await?,

@@ -34,7 +34,7 @@ pub trait Backend: Clear {
     /// Observes all servers, also those that leave. The servers of [`Change::fresh`] and [`Change::moved`] listen for the preflight from now on.
     async fn observe(&self, leave: &BTreeSet<String>) -> Self::Look;
     /// Extracts the facts that the decisions need.
-    fn fleet(&self, look: &Self::Look) -> Fleet;
+    fn fleet(&self, look: &Self::Look) -> ObservedFleet;
     /// Asks whether the member of another server answers at the new public address of one that moved.
     async fn answered_by_others(&self, look: &Self::Look, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
     /// Asks all members of the cluster as it was. `None` if no quorum answers.
@@ -103,7 +103,7 @@ impl Observed {
 pub type Each = BTreeMap<String, Result<Observed, String>>;
 
 #[derive(Clone, Debug, Default)]
-pub struct Fleet {
+pub struct ObservedFleet {
     /// The servers that the cluster is to have.
     pub staying: Each,
     /// Those that leave it.
@@ -319,7 +319,7 @@ impl<B: Backend> Establishing<'_, B> {
     }
 
     /// Extracts the facts that the decisions need.
-    fn fleet(&self, look: &B::Look) -> Fleet {
+    fn fleet(&self, look: &B::Look) -> ObservedFleet {
         let mut fleet = self.backend.fleet(look);
         for observed in fleet.staying.values_mut().chain(fleet.leaving.values_mut()).flatten() {
             observed.compare_token(&self.change.token);

@@ -1,13 +1,15 @@
 //! A member leaves: out of its cluster first, then off its server.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::time::Duration;
 
 use async_trait::async_trait;
 
 use super::limits::{Limits, Stopped};
+use super::ports::{Fleet, RemoveMember, UnusedServers, survey_under_lock};
 use super::session::{Removing, Session};
-use super::turn::{Late, Lock, Turn};
+use super::turn::{Late, Turn};
 use crate::membership::leaving::{ClusterPlan, Fate, InThisRun, Leaving, LeavingRefusal, decide};
 use crate::membership::member_list::MemberList;
 
@@ -25,46 +27,20 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Performs the steps for one member.
 #[async_trait]
-pub trait Backend: Sync {
-    /// The members' answers, with a client for further requests.
-    type Survey: Send + Sync;
-    type Lock: Lock;
+pub trait Backend: RemoveMember + Fleet {
     type Outcome: Send;
-    /// Why a step could not be performed.
-    type Error: Send;
 
     /// Connects to the member's server. A server that does not answer is no error: its member leaves all the same.
-    async fn reach(&self) -> Result<(), Self::Error>;
-    /// Asks all members. `None` if no member answers as one that has a leader.
-    async fn survey(&self) -> Option<Self::Survey>;
-    /// The member list that a quorum confirms.
-    fn list(&self, survey: &Self::Survey) -> MemberList;
-    async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
+    async fn connect(&self) -> Result<(), Self::Error>;
     /// The member waits, as this may pass by itself.
-    fn waits(&self, refusal: &LeavingRefusal);
-    /// Of these servers, those that hold no member, one that rests, or one that no object has. A server that can't be asked is not one of them.
-    async fn without_member(&self, servers: &BTreeSet<String>) -> WithoutMember;
+    fn report_wait(&self, refusal: &LeavingRefusal);
     /// Whether another object of Terraform's has the member by now: this process has made one, or the cluster knows of one. A member's own server
     /// was asked before, if it was reached.
     async fn has_successor(&self, survey: Option<&Self::Survey>) -> Result<bool, Self::Error>;
     /// Looks whether the member could be taken off its server afterwards.
-    async fn may_be_taken_off(&self) -> Result<(), Self::Error>;
-    /// Moves the leadership away from the member, if it leads. A failure costs an election and nothing more.
-    async fn hand_over(&self, survey: &Self::Survey);
-    /// Has the others close their connections to the member, if it does not answer.
-    async fn close_stale_connections(&self, survey: &Self::Survey);
-    /// Asks for a member's removal until the member list no longer has it.
-    async fn remove(&self, survey: &Self::Survey, id: u64, limits: &Limits) -> Result<(), Self::Error>;
+    async fn check_removable(&self) -> Result<(), Self::Error>;
     /// Takes the member off its server, stops it there ([`Leaving::Rest`]), or notes there that no object has it ([`Leaving::LeaveRunning`]).
-    async fn off_the_server(&self, how: &Leaving) -> Result<Self::Outcome, Self::Error>;
-}
-
-/// Servers whose members nothing in the configuration needs.
-#[derive(Clone, Debug, Default)]
-pub struct WithoutMember {
-    pub servers: BTreeSet<String>,
-    /// Whether a member rests on one of them.
-    pub rests: bool,
+    async fn remove_from_server(&self, how: &Leaving) -> Result<Self::Outcome, Self::Error>;
 }
 
 /// The member that leaves, and the plans for it and its cluster.
@@ -132,7 +108,7 @@ pub async fn leave<B: Backend>(
 ///
 /// # Errors
 /// [`Obstacle`]; another try goes on from there.
-pub async fn off_the_server<B: Backend>(
+pub async fn leave_without_etcd<B: Backend>(
     backend: &B,
     session: &Session,
     desired: &DesiredState,
@@ -141,7 +117,7 @@ pub async fn off_the_server<B: Backend>(
     if desired.fate == Fate::Gone {
         session.announce_leaving(&desired.server);
     }
-    backend.reach().await.map_err(Obstacle::Step)?;
+    backend.connect().await.map_err(Obstacle::Step)?;
     if desired.fate == Fate::Gone {
         limits.pause(CREATES).await?;
     }
@@ -158,7 +134,7 @@ pub async fn off_the_server<B: Backend>(
         ClusterPlan::Unknown if is_last => Leaving::LeaveRunning,
         _ => Leaving::Gone,
     };
-    let outcome = backend.off_the_server(&how).await.map_err(Obstacle::Step);
+    let outcome = backend.remove_from_server(&how).await.map_err(Obstacle::Step);
     if let Some(turn) = turn {
         turn.end().await;
     }
@@ -178,14 +154,14 @@ async fn turn_with_others<B: Backend>(
     let until = tokio::time::Instant::now() + REPLACING;
     loop {
         let turn = Turn::take(session, limits.deadline).await.map_err(Obstacle::Late)?;
-        let without = backend.without_member(&desired.servers).await.servers;
+        let without = backend.unused_servers(&desired.servers).await.servers;
         // If this one does not run either, there is nothing to keep.
         let is_last = !others.is_empty() && without.is_superset(&others) && !without.contains(&desired.server);
         if !is_last || tokio::time::Instant::now() + AGAIN >= until.min(limits.deadline) {
             return Ok(turn);
         }
         turn.end().await;
-        backend.waits(&LeavingRefusal::LastServer);
+        backend.report_wait(&LeavingRefusal::LastServer);
         limits.pause(AGAIN).await?;
     }
 }
@@ -212,13 +188,13 @@ impl<B: Backend> Departure<'_, B> {
         if self.desired.fate == Fate::Gone {
             self.session.announce_leaving(&self.desired.server);
         }
-        self.backend.reach().await.map_err(Obstacle::Step)?;
+        self.backend.connect().await.map_err(Obstacle::Step)?;
         let mut removing = None;
         let (mut how, turn) = self.out_of_cluster(&mut removing).await?;
         if how == Leaving::Rest && self.desired.cluster == ClusterPlan::Unknown {
             how = Leaving::LeaveRunning;
         }
-        let outcome = self.backend.off_the_server(&how).await.map_err(Obstacle::Step);
+        let outcome = self.backend.remove_from_server(&how).await.map_err(Obstacle::Step);
         if let Some(turn) = turn {
             turn.end().await;
         }
@@ -248,11 +224,11 @@ impl<B: Backend> Departure<'_, B> {
             match self.alone(&mut turn).await {
                 Ok(Some(Leaving::Refuse(refusal))) => {
                     turn.end().await;
-                    if !refusal.may_pass() || !wait.goes_on(&refusal, self.limits) {
+                    if !refusal.may_pass() || !wait.continues(&refusal, self.limits) {
                         return Err(Obstacle::Refused(refusal));
                     }
                     *removing = None;
-                    self.backend.waits(&refusal);
+                    self.backend.report_wait(&refusal);
                     self.limits.pause(AGAIN).await?;
                 }
                 // The lock has to be given back while there is a quorum. The next one of this process looks when this member is stopped.
@@ -330,13 +306,9 @@ impl<B: Backend> Departure<'_, B> {
     }
 
     async fn alone(&self, turn: &mut Turn<B::Lock>) -> Result<Option<Leaving>, Obstacle<B::Error>> {
-        let mut survey = self.backend.survey().await;
-        if let Some(seen) = &survey {
-            let lock = self.backend.lock(seen, self.limits);
-            if turn.lock(lock).await.map_err(Obstacle::Step)? {
-                survey = self.backend.survey().await;
-            }
-        }
+        let own = Some(self.desired.server.as_str());
+        let survey = survey_under_lock(self.backend, turn, own, self.limits, ready(Ok(()))).await;
+        let survey = survey.map_err(Obstacle::Step)?;
         if self.desired.fate == Fate::Gone {
             let successor = self.backend.has_successor(survey.as_ref()).await;
             if successor.map_err(Obstacle::Step)? {
@@ -360,18 +332,19 @@ impl<B: Backend> Departure<'_, B> {
                 }
             }
             Leaving::Remove => {
-                self.backend.may_be_taken_off().await.map_err(Obstacle::Step)?;
-                self.backend.hand_over(survey).await;
+                self.backend.check_removable().await.map_err(Obstacle::Step)?;
+                self.backend.move_leader(survey).await;
                 // The others were seen to reach this leader. They may not reach each other.
                 if list.leads() {
-                    let now = self.backend.survey().await.map(|survey| self.backend.list(&survey));
+                    let now = self.backend.survey(own).await.map_err(Obstacle::Step)?;
+                    let now = now.map(|survey| self.backend.list(&survey));
                     match self.decide(now.as_ref()).await {
                         Leaving::Remove => {}
                         refusal @ Leaving::Refuse(_) => return Ok(Some(refusal)),
                         _ => return Ok(None),
                     }
                 }
-                self.backend.close_stale_connections(survey).await;
+                self.backend.disconnect_member(survey).await;
                 if let Some(id) = list.own {
                     self.remove(survey, id).await?;
                 }
@@ -384,10 +357,10 @@ impl<B: Backend> Departure<'_, B> {
     /// Whether others of this run rest already, which took the quorum. A quorum had confirmed the list by which they do.
     fn rests_with_others(&self) -> bool {
         let ending = self.session.ending();
-        ending.is_some_and(|list| self.decided(Some(&list), &WithoutMember::default()) == Leaving::Rest)
+        ending.is_some_and(|list| self.decided(Some(&list), &UnusedServers::default()) == Leaving::Rest)
     }
 
-    fn decided(&self, list: Option<&MemberList>, without: &WithoutMember) -> Leaving {
+    fn decided(&self, list: Option<&MemberList>, without: &UnusedServers) -> Leaving {
         let leaving = self.session.leaving();
         let run = InThisRun {
             stays: self.stays(),
@@ -410,19 +383,18 @@ impl<B: Backend> Departure<'_, B> {
 
     /// The servers are looked at only if the decision needs more than the member list.
     async fn decide(&self, list: Option<&MemberList>) -> Leaving {
-        let decision = self.decided(list, &WithoutMember::default());
+        let decision = self.decided(list, &UnusedServers::default());
         if !matches!(
             decision,
             Leaving::Refuse(LeavingRefusal::Quorum { .. } | LeavingRefusal::NoQuorum)
         ) {
             return decision;
         }
-        self.decided(list, &self.backend.without_member(&self.desired.servers).await)
+        self.decided(list, &self.backend.unused_servers(&self.desired.servers).await)
     }
 
     async fn remove(&self, survey: &B::Survey, id: u64) -> Result<(), Obstacle<B::Error>> {
-        let removed = self.backend.remove(survey, id, self.limits).await;
-        removed.map_err(Obstacle::Step)
+        self.backend.remove(survey, id).await.map_err(Obstacle::Step)
     }
 }
 
@@ -433,7 +405,7 @@ struct Wait {
 }
 
 impl Wait {
-    fn goes_on(&mut self, refusal: &LeavingRefusal, limits: &Limits) -> bool {
+    fn continues(&mut self, refusal: &LeavingRefusal, limits: &Limits) -> bool {
         let now = tokio::time::Instant::now();
         let until = *self.until.get_or_insert(now + PATIENCE);
         match refusal {

@@ -10,7 +10,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How long members that do not get well are left alone, before stale connections are closed, and between two times. A leader is elected
 /// within two seconds.
-const MEND_AFTER: Duration = Duration::from_secs(10);
+const CLOSE_STALE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("stopped on request")]
@@ -47,7 +47,7 @@ impl Limits {
     }
 }
 
-/// Since when members have been waited for, or what may be in the way was last mended.
+/// Since when members have been waited for, or stale connections were last closed.
 #[derive(Clone, Copy)]
 pub struct Waited(Instant);
 
@@ -56,10 +56,10 @@ impl Waited {
         Self(Instant::now())
     }
 
-    /// Mends what may be in the way, if it has taken long by now.
-    pub async fn mend(&mut self, mend: impl Future<Output = ()>) {
-        if self.0.elapsed() >= MEND_AFTER {
-            mend.await;
+    /// Closes stale connections, if the wait has been long enough.
+    pub async fn run_if_due(&mut self, close_stale: impl Future<Output = ()>) {
+        if self.0.elapsed() >= CLOSE_STALE_AFTER {
+            close_stale.await;
             *self = Self::from_now();
         }
     }

@@ -16,7 +16,7 @@ pub enum Unconfirmed<E> {
 }
 
 /// A change may time out and still be made. etcd also refuses some for a while: peers must have been connected for 5 s, and a learner must have caught
-/// up. So only `is_listed` counts, which is told whether etcd accepted the request. If that takes long, `mend` closes stale connections.
+/// up. So only `is_listed` counts, which is told whether etcd accepted the request. If that takes long, `close_stale` closes stale connections.
 ///
 /// # Errors
 /// [`Unconfirmed`]. The change may have been made.
@@ -24,7 +24,7 @@ pub async fn until_confirmed<E: Debug, A, L, M>(
     limits: &Limits,
     ask: impl Fn() -> A,
     is_listed: impl Fn(bool) -> L,
-    mend: impl Fn() -> M,
+    close_stale: impl Fn() -> M,
 ) -> Result<(), Unconfirmed<E>>
 where
     A: Future<Output = Result<(), E>>,
@@ -43,7 +43,7 @@ where
             return Err(Unconfirmed::Late(last));
         }
         tracing::info!(?last, "waiting for the member list to change");
-        waited.mend(mend()).await;
+        waited.run_if_due(close_stale()).await;
         limits.pause(AGAIN).await.map_err(|_| Unconfirmed::Stopped)?;
     }
 }

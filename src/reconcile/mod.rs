@@ -7,6 +7,7 @@ pub mod establish;
 pub mod leave;
 pub mod limits;
 pub mod list_change;
+pub mod ports;
 pub mod recover;
 pub mod session;
 pub mod turn;

@@ -3,31 +3,18 @@
 pub mod defragment;
 pub mod restart;
 
+use std::future::ready;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::limits::{Limits, Stopped};
+use super::ports::{Admin, survey_under_lock};
 use super::session::Session;
-use super::turn::{Late, Lock, Turn};
+use super::turn::{Late, Turn};
 use crate::membership::member::MemberRefusal;
 use crate::membership::upkeep::Unsafe;
 
 /// How long after the deadline the wait for the lock may take to name its holder.
 const GRACE: Duration = Duration::from_secs(5);
-
-/// Performs the steps that all of these loops have. It decides nothing.
-#[async_trait]
-pub trait Backend: Sync {
-    type Survey: Send + Sync;
-    type Lock: Lock;
-    /// Why a step could not be performed.
-    type Error: Send;
-
-    /// Asks all members, on behalf of the member on `own`. `None` if no member of a quorum answers.
-    async fn survey(&self, own: Option<&str>) -> Option<Self::Survey>;
-    async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
-}
 
 /// Why an action ends early. Its completed steps stay.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -72,7 +59,7 @@ impl<E> From<Stopped> for Obstacle<E> {
 ///
 /// # Errors
 /// If there is no quorum, or the turn does not come in time.
-pub async fn take_turn<B: Backend>(
+pub async fn take_turn<B: Admin>(
     backend: &B,
     session: &Session,
     own: Option<&str>,
@@ -80,10 +67,8 @@ pub async fn take_turn<B: Backend>(
 ) -> Result<(Turn<B::Lock>, B::Survey), Obstacle<B::Error>> {
     let taken = async {
         let mut turn = Turn::take(session, limits.deadline).await.map_err(Obstacle::Late)?;
-        let early = backend.survey(own).await.ok_or(Obstacle::NoQuorum)?;
-        turn.lock(backend.lock(&early, limits)).await.map_err(Obstacle::Step)?;
-        // Another process may have changed the cluster until it gave the lock back.
-        let Some(survey) = backend.survey(own).await else {
+        let survey = survey_under_lock(backend, &mut turn, own, limits, ready(Ok(()))).await;
+        let Some(survey) = survey.map_err(Obstacle::Step)? else {
             turn.end().await;
             return Err(Obstacle::NoQuorum);
         };

@@ -15,7 +15,7 @@ use crate::etcd::lock::Lock;
 use crate::membership::preflight::{Findings, Verdict, judge};
 use crate::membership::whereabouts::Misplaced;
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
-use crate::reconcile::establish::{self, Backend, Change, Fleet, Kind, Permit};
+use crate::reconcile::establish::{self, Backend, Change, Kind, ObservedFleet, Permit};
 use crate::shared::linking::{Down, Linking, linked};
 use crate::shared::members::etcd_client::{EtcdClient, Lent};
 use crate::shared::members::survey::{Survey, survey_as};
@@ -202,7 +202,7 @@ impl Backend for Establishing<'_> {
         Look { staying, leaving }
     }
 
-    fn fleet(&self, look: &Look) -> Fleet {
+    fn fleet(&self, look: &Look) -> ObservedFleet {
         let each = |servers: &Each<Observation>| {
             let seen = servers.iter().map(|(name, outcome)| {
                 let seen = outcome.as_ref().map(Observation::observed);
@@ -210,7 +210,7 @@ impl Backend for Establishing<'_> {
             });
             seen.collect()
         };
-        Fleet {
+        ObservedFleet {
             k3s: BTreeMap::new(),
             staying: each(&look.staying),
             leaving: each(&look.leaving),

@@ -17,7 +17,7 @@ use crate::membership::k3s::Data;
 use crate::membership::preflight::Findings;
 use crate::membership::whereabouts::{Misplaced, Server};
 use crate::reconcile::clear::{Clear, Cleared, Failure, Members};
-use crate::reconcile::establish::{self, Backend, Change, Fleet, Kind, Observed, Permit};
+use crate::reconcile::establish::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
 use crate::shared::k3s::DATA;
 use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::k3s::observe::{self, Observation};
@@ -124,7 +124,7 @@ impl Backend for Establishing<'_> {
         Look { staying, leaving }
     }
 
-    fn fleet(&self, look: &Look) -> Fleet {
+    fn fleet(&self, look: &Look) -> ObservedFleet {
         let places = self.places(&look.staying);
         let observed = |name: &String, seen: &Observation| Observed {
             holding: Holding {
@@ -146,7 +146,7 @@ impl Backend for Establishing<'_> {
             });
             all.collect()
         };
-        Fleet {
+        ObservedFleet {
             staying: each(&look.staying),
             leaving: each(&look.leaving),
             k3s: observe::seen(&look.staying),

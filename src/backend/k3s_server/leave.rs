@@ -67,14 +67,13 @@ impl Steps for Leave<'_> {
     }
 
     /// Removal of the member deletes nothing on the server, and k3s' folders may well have volumes mounted below while it runs.
-    async fn may_be_taken_off(&self, _: &Host) -> Result<(), StepError> {
+    async fn check_removable(&self, _: &Host) -> Result<(), StepError> {
         Ok(())
     }
 
-    async fn close_stale_connections(&self, survey: &Survey) {
+    async fn disconnect_member(&self, survey: &Survey) {
         if survey.list.own().is_some_and(|own| !own.healthy) {
-            etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, &survey.names)
-                .await;
+            self.close_stale_connections(Some(survey), None).await;
         }
     }
 
@@ -85,12 +84,12 @@ impl Steps for Leave<'_> {
         }
     }
 
-    async fn mend(&self, survey: &Survey, _: Option<&EtcdClient<'_>>) {
-        etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, &survey.names)
-            .await;
+    async fn close_stale_connections(&self, survey: Option<&Survey>, _: Option<&EtcdClient<'_>>) {
+        let names = survey.map(|survey| survey.names.clone()).unwrap_or_default();
+        etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, &names).await;
     }
 
-    async fn take_off(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
+    async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
         let mode = self.server.on_destroy.as_deref().unwrap_or("keep_data");
         let script = Script::new("taking k3s off the server")
             .set("cluster", &self.server.cluster.name)

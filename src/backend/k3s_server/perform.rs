@@ -23,9 +23,10 @@ use crate::membership::k3s::versions::upgrades;
 use crate::membership::k3s::{self, Other};
 use crate::membership::member::{Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
 use crate::membership::member_list::MemberList;
-use crate::reconcile::bring_up::k3s::{Fleet, bring_up};
+use crate::reconcile::bring_up::k3s::{ObservedFleet, bring_up};
 use crate::reconcile::bring_up::{self, Backend, DesiredState, Links};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::{Admin, Fleet, RemoveMember};
 use crate::shared::k3s::{directory, etcd_client, observe};
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::leaving::try_to_hand_over;
@@ -130,15 +131,78 @@ impl<'b> Reached<'_, 'b> {
 }
 
 #[async_trait]
-impl Backend for Reached<'_, '_> {
-    type Seen = Installed;
+impl Admin for Reached<'_, '_> {
     type Survey = Survey;
     type Lock = Lock;
+    type Error = BringUpError;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, BringUpError> {
+        self.last().in_doubt = false;
+        let Some(etcd_client) = self.etcd_client().await else {
+            return Ok(None);
+        };
+        let survey = survey_as(&etcd_client, own.unwrap_or_default(), None, self.up.topology).await;
+        let mut last = self.last();
+        last.in_doubt = etcd_client.is_in_doubt();
+        if let Some(survey) = &survey {
+            (last.names, last.answering) = (survey.names.clone(), survey.list.answering());
+        }
+        Ok(survey)
+    }
+
+    /// The version of etcd follows that of k3s, which has rules of its own.
+    fn list(&self, survey: &Survey) -> MemberList {
+        let mut list = survey.list.clone();
+        list.entries.iter_mut().for_each(|one| one.minor = None);
+        list
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
+        let server = self.name().to_owned();
+        take_lock(survey, limits.deadline)
+            .await
+            .map_err(|source| BringUpError::Turn { server, source })
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        try_to_hand_over(self.etcd_client().await.as_ref(), survey).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for Reached<'_, '_> {
+    /// Only the server's own previous member is removed.
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        let script = install::stop_joining(&self.up.server.cluster.name);
+        self.host.run_checked(&script).await?;
+        let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
+        let remove = || survey.api.member_remove(id, QUESTION);
+        self.up.listed("removing its old member", survey, gone, remove).await?;
+        self.up.forget(self.host).await
+    }
+}
+
+#[async_trait]
+impl Fleet for Reached<'_, '_> {
+    async fn close_stale_connections(&self, survey: Option<&Survey>) {
+        let names = survey.map_or_else(|| self.last().names.clone(), |survey| survey.names.clone());
+        self.up.end_stale_connections(&names).await;
+    }
+
+    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        tracing::info!(server = self.name(), ?refusal, "waiting for other servers");
+        let down = self.up.others_down().await;
+        !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+    }
+}
+
+#[async_trait]
+impl Backend for Reached<'_, '_> {
+    type Seen = Installed;
     type Status = Answer;
     type NoAnswer = ();
     type Verified = ();
-    type Lacks = Vec<String>;
-    type Error = BringUpError;
+    type MissingLinks = Vec<String>;
 
     async fn observe(&self) -> Result<Installed, BringUpError> {
         // The checksum of the program is needed only before it may be replaced.
@@ -181,8 +245,8 @@ impl Backend for Reached<'_, '_> {
         Ok(self.up.claim.take(self.host, &self.folder(), now).await?)
     }
 
-    async fn tell_cluster(&self, _: Option<&Answer>) {
-        if let Ok(Some(survey)) = self.survey().await
+    async fn record_owner_in_cluster(&self, _: Option<&Answer>) {
+        if let Ok(Some(survey)) = self.survey(Some(self.name())).await
             && let Some(id) = survey.list.own
         {
             let in_cluster = InCluster {
@@ -193,33 +257,12 @@ impl Backend for Reached<'_, '_> {
         }
     }
 
-    async fn give_back(&self, before: Option<&Incarnation>) {
+    async fn restore_owner(&self, before: Option<&Incarnation>) {
         self.up.claim.give_back(self.host, &self.folder(), before).await;
     }
 
     fn left_running(&self, _: &BringUpError) -> bool {
         false
-    }
-
-    async fn survey(&self) -> Result<Option<Survey>, BringUpError> {
-        self.last().in_doubt = false;
-        let Some(etcd_client) = self.etcd_client().await else {
-            return Ok(None);
-        };
-        let survey = survey_as(&etcd_client, self.name(), None, self.up.topology).await;
-        let mut last = self.last();
-        last.in_doubt = etcd_client.is_in_doubt();
-        if let Some(survey) = &survey {
-            (last.names, last.answering) = (survey.names.clone(), survey.list.answering());
-        }
-        Ok(survey)
-    }
-
-    /// The version of etcd follows that of k3s, which has rules of its own.
-    fn list(&self, survey: &Survey) -> MemberList {
-        let mut list = survey.list.clone();
-        list.entries.iter_mut().for_each(|one| one.minor = None);
-        list
     }
 
     fn peer_url(&self, _: &Survey) -> PeerUrl {
@@ -234,14 +277,7 @@ impl Backend for Reached<'_, '_> {
         survey?.damage((self.name(), seen.runs()), seen.data_id)
     }
 
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
-        let server = self.name().to_owned();
-        take_lock(survey, limits.deadline)
-            .await
-            .map_err(|source| BringUpError::Turn { server, source })
-    }
-
-    fn still_differs(&self, _: &Installed) -> BringUpError {
+    fn still_differs_error(&self, _: &Installed) -> BringUpError {
         self.up
             .not_now("its files differ again each time that they are written".to_owned())
     }
@@ -265,24 +301,6 @@ impl Backend for Reached<'_, '_> {
         self.up.set_aside(self.host).await
     }
 
-    async fn hand_over(&self, survey: &Survey) {
-        try_to_hand_over(self.etcd_client().await.as_ref(), survey).await;
-    }
-
-    async fn close_stale_connections(&self, survey: &Survey) {
-        self.up.end_stale_connections(&survey.names).await;
-    }
-
-    /// Only the server's own previous member is removed.
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
-        let script = install::stop_joining(&self.up.server.cluster.name);
-        self.host.run_checked(&script).await?;
-        let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
-        let remove = || survey.api.member_remove(id, QUESTION);
-        self.up.listed("removing its old member", survey, gone, remove).await?;
-        self.up.forget(self.host).await
-    }
-
     /// k3s promotes learners too, every 15 seconds.
     async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
         let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
@@ -295,7 +313,8 @@ impl Backend for Reached<'_, '_> {
 
     /// A k3s that is ready has caught up.
     async fn ask(&self, _: bool) -> Result<Result<Answer, ()>, BringUpError> {
-        match self.survey().await?.and_then(|survey| survey.list.own().cloned()) {
+        let survey = self.survey(Some(self.name())).await?;
+        match survey.and_then(|survey| survey.list.own().cloned()) {
             Some(own) if own.voter && own.healthy => Ok(Ok(Answer::Voter)),
             Some(own) if !own.voter && own.started => Ok(Ok(Answer::Learner)),
             _ => Ok(self.up.connections.pause(AGAIN).await.map(Err)?),
@@ -318,7 +337,7 @@ impl Backend for Reached<'_, '_> {
         Ok(!install::has_failed(&self.host.run_checked(&script).await?))
     }
 
-    async fn has_ended(&self) -> BringUpError {
+    async fn exited_error(&self) -> BringUpError {
         self.failure("k3s ended several times there, and its etcd is no voter yet. Apply again")
             .await
     }
@@ -351,19 +370,64 @@ impl Backend for Reached<'_, '_> {
         })
     }
 
-    async fn is_unconnected(&self, _: Duration, missing: Vec<String>) -> BringUpError {
+    async fn not_connected_error(&self, _: Duration, missing: Vec<String>) -> BringUpError {
         BringUpError::Links(missing)
     }
+}
 
-    async fn waits_in_vain(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
-        tracing::info!(server = self.name(), ?refusal, "waiting for other servers");
-        let down = self.up.others_down().await;
-        !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+#[async_trait]
+impl bring_up::k3s::Fleet for Reached<'_, '_> {
+    async fn observe_all(&self) -> ObservedFleet {
+        let cluster = &self.up.server.cluster;
+        let observed = on_each(
+            self.up.connections,
+            &cluster.servers,
+            QUESTION * 3,
+            false,
+            |_, host| async move { observe::observe(&host, cluster).await },
+        )
+        .await;
+        let reached = observed
+            .iter()
+            .filter_map(|(name, seen)| Some((name, seen.as_ref().ok()?)));
+        let with_data = reached.filter(|(_, seen)| {
+            seen.holding.data == k3s::Data::Etcd && seen.holding.id.as_deref() == Some(cluster.id())
+        });
+        let options = with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
+        let options: BTreeMap<_, _> = options.collect();
+        self.last().lender = options.keys().next().cloned();
+        ObservedFleet {
+            servers: observe::seen(&observed),
+            options,
+        }
     }
 
-    async fn mend(&self) {
-        let names = self.last().names.clone();
-        self.up.end_stale_connections(&names).await;
+    async fn others(&self) -> Vec<Other> {
+        let server = self.up.server;
+        let mut looked = on_each(
+            self.up.connections,
+            &server.cluster.servers,
+            QUESTION * 3,
+            false,
+            |_, host| async move { install::look(&host, server, "").await },
+        )
+        .await;
+        looked.remove(self.name());
+        let how = |seen: Installed| match (seen.runs(), seen.ended.is_empty()) {
+            (false, _) => Other::Stopped,
+            (true, false) => Other::Expired,
+            (true, true) => Other::Well,
+        };
+        looked
+            .into_values()
+            .flatten()
+            .filter(|seen| !seen.is_nothing())
+            .map(how)
+            .collect()
+    }
+
+    async fn take_permit(&self, holder: &str) -> Result<bool, BringUpError> {
+        self.up.take_permit(holder).await
     }
 }
 
@@ -402,55 +466,6 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
         self.up.fit_in(seen, &self.program().await?.version).await
     }
 
-    async fn fleet(&self) -> Fleet {
-        let cluster = &self.up.server.cluster;
-        let observed = on_each(
-            self.up.connections,
-            &cluster.servers,
-            QUESTION * 3,
-            false,
-            |_, host| async move { observe::observe(&host, cluster).await },
-        )
-        .await;
-        let reached = observed
-            .iter()
-            .filter_map(|(name, seen)| Some((name, seen.as_ref().ok()?)));
-        let with_data = reached.filter(|(_, seen)| {
-            seen.holding.data == k3s::Data::Etcd && seen.holding.id.as_deref() == Some(cluster.id())
-        });
-        let options = with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
-        let options: BTreeMap<_, _> = options.collect();
-        self.last().lender = options.keys().next().cloned();
-        Fleet {
-            servers: observe::seen(&observed),
-            options,
-        }
-    }
-
-    async fn others(&self) -> Vec<Other> {
-        let server = self.up.server;
-        let mut looked = on_each(
-            self.up.connections,
-            &server.cluster.servers,
-            QUESTION * 3,
-            false,
-            |_, host| async move { install::look(&host, server, "").await },
-        )
-        .await;
-        looked.remove(self.name());
-        let how = |seen: Installed| match (seen.runs(), seen.ended.is_empty()) {
-            (false, _) => Other::Stopped,
-            (true, false) => Other::Expired,
-            (true, true) => Other::Well,
-        };
-        looked
-            .into_values()
-            .flatten()
-            .filter(|seen| !seen.is_nothing())
-            .map(how)
-            .collect()
-    }
-
     fn unlisted(&self, survey: &Survey) -> Unlisted {
         // k3s appends eight characters of its own to the name of a member.
         let named = |one: &Member| {
@@ -467,10 +482,6 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
 
     fn is_in_doubt(&self) -> bool {
         self.last().in_doubt
-    }
-
-    async fn take_permit(&self, holder: &str) -> Result<bool, BringUpError> {
-        self.up.take_permit(holder).await
     }
 
     async fn until_ready(&self) -> Result<(), BringUpError> {

@@ -71,22 +71,22 @@ impl Steps for Leave<'_> {
         })
     }
 
-    async fn may_be_taken_off(&self, host: &Host) -> Result<(), StepError> {
+    async fn check_removable(&self, host: &Host) -> Result<(), StepError> {
         let script = self.removing().line("nothing_mounted_in \"$cluster\" \"$mode\" || :");
         let mounted = mounted::read(&host.run_checked(&script).await?);
         let state = "Nothing was changed. The member is still in its cluster.";
         mounted::refusal(&self.member.server, &mounted, state).map_or(Ok(()), |detail| Err(StepError::Mounted(detail)))
     }
 
-    async fn close_stale_connections(&self, survey: &Survey) {
+    async fn disconnect_member(&self, survey: &Survey) {
         close_stale_connections(self.connections, self.member, self.topology, self.layout, survey).await;
     }
 
-    async fn mend(&self, _: &Survey, etcd_client: Option<&EtcdClient<'_>>) {
+    async fn close_stale_connections(&self, _: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>) {
         stale_connections::end(self.connections, &self.member.cluster, self.topology, etcd_client).await;
     }
 
-    async fn take_off(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
+    async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
         let script = self
             .removing()
             .line("if is_anothers \"$cluster\" \"$server\"; then exit 0; fi");

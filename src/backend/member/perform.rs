@@ -26,9 +26,10 @@ use crate::membership::member::{Answer, Desired, MemberRefusal, Observed, PeerUr
 use crate::membership::member_list::MemberList;
 use crate::reconcile::bring_up::{self, Backend, DesiredState, Links, Obstacle};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::{Admin, Fleet, RemoveMember};
 use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::shared::members::hand_over::hand_over;
-use crate::shared::members::survey::Survey;
+use crate::shared::members::leaving::try_to_hand_over;
+use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::members::turn::{TurnError, take_lock};
 
 /// The server's observed state, compared with the desired state.
@@ -155,15 +156,80 @@ impl BringUp<'_> {
 }
 
 #[async_trait]
-impl Backend for Reached<'_, '_> {
-    type Seen = Sight;
+impl Admin for Reached<'_, '_> {
     type Survey = Survey;
     type Lock = Lock;
+    type Error = BringUpError;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, BringUpError> {
+        let etcd_client = self.member.etcd_client()?;
+        let (own, id) = (own.unwrap_or_default(), self.member.member.id());
+        let survey = survey_as(etcd_client, own, id, self.member.topology).await;
+        match survey.is_none() && etcd_client.is_in_doubt() {
+            true => Err(BringUpError::InDoubt {
+                server: self.member.member.server.clone(),
+            }),
+            false => Ok(survey),
+        }
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.list.clone()
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
+        let refused = |source: TurnError| BringUpError::Turn {
+            server: self.member.member.server.clone(),
+            source,
+        };
+        take_lock(survey, limits.deadline).await.map_err(refused)
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        try_to_hand_over(self.member.etcd_client().ok(), survey).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for Reached<'_, '_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        self.member.remove(survey, id).await
+    }
+}
+
+#[async_trait]
+impl Fleet for Reached<'_, '_> {
+    async fn close_stale_connections(&self, _: Option<&Survey>) {
+        self.member.end_stale_connections().await;
+    }
+
+    async fn disconnect_member(&self, survey: &Survey) {
+        let BringUp {
+            connections,
+            member,
+            topology,
+            layout,
+            ..
+        } = self.member;
+        close_stale_connections(connections, member, topology, layout, survey).await;
+    }
+
+    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        self.member.others_stay_down(refusal, coming).await
+    }
+
+    async fn founders_started(&self) -> usize {
+        self.member.count_founders().await
+    }
+}
+
+#[async_trait]
+impl Backend for Reached<'_, '_> {
+    type Seen = Sight;
     type Status = Status;
     type NoAnswer = EtcdClientError;
     type Verified = Verified;
-    type Lacks = Lacks;
-    type Error = BringUpError;
+    type MissingLinks = Lacks;
 
     async fn observe(&self) -> Result<Sight, BringUpError> {
         self.member.compared(self.member.observe(self.host).await?)
@@ -204,16 +270,16 @@ impl Backend for Reached<'_, '_> {
         Ok(self.member.claim.take(self.host, folder, now).await?)
     }
 
-    async fn tell_cluster(&self, status: Option<&Status>) {
+    async fn record_owner_in_cluster(&self, status: Option<&Status>) {
         self.member.tell_cluster(status).await;
     }
 
-    async fn give_back(&self, before: Option<&Incarnation>) {
+    async fn restore_owner(&self, before: Option<&Incarnation>) {
         let folder = self.member.layout.etc_dir().as_str();
         self.member.claim.give_back(self.host, folder, before).await;
     }
 
-    fn still_differs(&self, sight: &Sight) -> BringUpError {
+    fn still_differs_error(&self, sight: &Sight) -> BringUpError {
         let differing = sight.plan.files.iter().filter(|file| !file.is_there(&sight.seen));
         BringUpError::StillDiffers {
             server: self.member.member.server.clone(),
@@ -223,21 +289,6 @@ impl Backend for Reached<'_, '_> {
 
     fn left_running(&self, error: &BringUpError) -> bool {
         matches!(error, BringUpError::Stopped { runs: true })
-    }
-
-    async fn survey(&self) -> Result<Option<Survey>, BringUpError> {
-        let etcd_client = self.member.etcd_client()?;
-        let survey = self.member.member.survey(etcd_client, self.member.topology).await;
-        match survey.is_none() && etcd_client.is_in_doubt() {
-            true => Err(BringUpError::InDoubt {
-                server: self.member.member.server.clone(),
-            }),
-            false => Ok(survey),
-        }
-    }
-
-    fn list(&self, survey: &Survey) -> MemberList {
-        survey.list.clone()
     }
 
     fn peer_url(&self, survey: &Survey) -> PeerUrl {
@@ -250,14 +301,6 @@ impl Backend for Reached<'_, '_> {
 
     fn copied(&self, sight: &Sight, survey: Option<&Survey>) -> Option<Damage> {
         copied::of_data(self.member.member, self.member.topology, &sight.seen, survey)
-    }
-
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
-        let refused = |source: TurnError| BringUpError::Turn {
-            server: self.member.member.server.clone(),
-            source,
-        };
-        take_lock(survey, limits.deadline).await.map_err(refused)
     }
 
     async fn install(&self, sight: &Sight, start: Start, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
@@ -274,31 +317,6 @@ impl Backend for Reached<'_, '_> {
 
     async fn set_aside(&self) -> Result<(), BringUpError> {
         Ok(self.member.set_aside(self.host).await?)
-    }
-
-    async fn hand_over(&self, survey: &Survey) {
-        let moved = match self.member.etcd_client() {
-            Ok(etcd_client) => hand_over(etcd_client, survey).await.map_err(BringUpError::from),
-            Err(error) => Err(error),
-        };
-        if let Err(error) = moved {
-            tracing::debug!(%error, "the leader could not be moved");
-        }
-    }
-
-    async fn close_stale_connections(&self, survey: &Survey) {
-        let BringUp {
-            connections,
-            member,
-            topology,
-            layout,
-            ..
-        } = self.member;
-        close_stale_connections(connections, member, topology, layout, survey).await;
-    }
-
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
-        self.member.remove(survey, id).await
     }
 
     async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
@@ -324,7 +342,7 @@ impl Backend for Reached<'_, '_> {
         self.member.runs(self.host).await
     }
 
-    async fn has_ended(&self) -> BringUpError {
+    async fn exited_error(&self) -> BringUpError {
         BringUpError::Failed {
             server: self.member.member.server.clone(),
             log: self.member.log(self.host).await,
@@ -343,19 +361,11 @@ impl Backend for Reached<'_, '_> {
         self.member.links(self.host, scope, last).await
     }
 
-    async fn is_unconnected(&self, waited: Duration, last: Lacks) -> BringUpError {
+    async fn not_connected_error(&self, waited: Duration, last: Lacks) -> BringUpError {
         match last.what {
             Missing::Links(lines) => BringUpError::Links(lines),
             Missing::Answer(last) => self.member.no_health(self.host, waited, last).await,
         }
-    }
-
-    async fn waits_in_vain(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
-        self.member.waits_in_vain(refusal, coming).await
-    }
-
-    async fn mend(&self) {
-        self.member.end_stale_connections().await;
     }
 }
 
@@ -421,9 +431,5 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
 
     async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
         self.member.settle_url(survey).await
-    }
-
-    async fn founders_started(&self) -> usize {
-        self.member.count_founders().await
     }
 }

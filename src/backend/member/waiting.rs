@@ -35,7 +35,7 @@ impl BringUp<'_> {
     }
 
     /// Says for which members this one waits. Returns whether all of those stay down.
-    pub(super) async fn waits_in_vain(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+    pub(super) async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
         let down = self.who_is_down().await.down;
         tracing::info!(server = self.member.server, %refusal, down = lines(&down), "waiting for other members");
         !down.is_empty() && down.iter().all(|one| one.stays_down(coming))

@@ -38,8 +38,6 @@ pub trait Backend: super::Backend {
     async fn add_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Makes the wanted peer URL the only one.
     async fn settle_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
-    /// How many founders have started, this member included, as far as their servers can be reached.
-    async fn founders_started(&self) -> usize;
 }
 
 /// Brings an etcd member up.
@@ -154,7 +152,7 @@ impl<B: Backend> Run<'_, B> {
         if self.turn.is_some() || !goes_on(&self.memory, Cluster::NoQuorum) {
             return Ok(false);
         }
-        let survey = self.backend.survey().await?;
+        let survey = self.backend.survey(Some(self.desired.server.as_str())).await?;
         if !goes_on(&self.memory, self.cluster(survey.as_ref())) {
             return Ok(false);
         }

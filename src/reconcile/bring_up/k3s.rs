@@ -11,19 +11,30 @@ use crate::membership::k3s::step::{Facts, Operation, Progress, Step, Unlisted, n
 use crate::membership::k3s::{Other, Seen};
 use crate::membership::member::{Data, MemberRefusal, Service, Start};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::Admin;
 use crate::reconcile::session::Session;
 
 /// All servers of a cluster, by their names.
-pub struct Fleet {
+pub struct ObservedFleet {
     /// Their data and permits.
     pub servers: BTreeMap<String, Seen>,
     /// The options that all must share, as each has them.
     pub options: BTreeMap<String, Shared>,
 }
 
+/// The scripts on other servers that only k3s needs.
+#[async_trait]
+pub trait Fleet: Admin {
+    async fn observe_all(&self) -> ObservedFleet;
+    /// The other servers that were reached and have k3s.
+    async fn others(&self) -> Vec<Other>;
+    /// Removes the founding permit from a server. Returns whether it was still there.
+    async fn take_permit(&self, holder: &str) -> Result<bool, Self::Error>;
+}
+
 /// Performs the operations. It decides nothing.
 #[async_trait]
-pub trait Backend: super::Backend {
+pub trait Backend: super::Backend + Fleet {
     /// The number of servers with etcd in them. 0 with a `datastore`.
     fn members(&self) -> usize;
     /// The desired values of the options that all servers must share.
@@ -32,15 +43,10 @@ pub trait Backend: super::Backend {
     async fn prepare(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
     /// Fails if the version is too far from that of a running server. Deletes the node password of a previous machine with this name.
     async fn fit_in(&self, seen: &Self::Seen) -> Result<(), Self::Error>;
-    async fn fleet(&self) -> Fleet;
-    /// The other servers that were reached and have k3s.
-    async fn others(&self) -> Vec<Other>;
     /// The reason why the member list lacks this server, if it does.
     fn unlisted(&self, survey: &Self::Survey) -> Unlisted;
     /// Whether the last survey found a quorum, and no member list that most members confirm.
     fn is_in_doubt(&self) -> bool;
-    /// Removes the founding permit from a server. Returns whether it was still there.
-    async fn take_permit(&self, holder: &str) -> Result<bool, Self::Error>;
     /// Waits until k3s says that it is ready, and marks the server as one of a founded cluster.
     async fn until_ready(&self) -> Result<(), Self::Error>;
     /// Notes on the server that k3s was started with its present files. Fails if k3s has ended.
@@ -111,13 +117,13 @@ impl<B: Backend> Kind<B> for K3s {
                 run.take_turn().await?;
                 run.seen = backend.observe().await?;
                 backend.fit_in(&run.seen).await?;
-                let survey = backend.survey().await?;
+                let survey = backend.survey(Some(facts.server.as_str())).await?;
                 run.saw(survey.as_ref());
                 run.survey = survey;
                 (facts.servers, facts.others, facts.entry, facts.locked) = (None, None, None, false);
             }
             Operation::LookAtServers => {
-                let mut fleet = backend.fleet().await;
+                let mut fleet = backend.observe_all().await;
                 let answers = |name: &String| run.scope.as_ref().is_some_and(|scope| scope.contains(name));
                 fleet.options.retain(|name, _| *name != facts.server && answers(name));
                 facts.entry = Some(entry(&backend.options(), &fleet.options, run.session.restarts_wait()));
@@ -154,7 +160,7 @@ impl<B: Backend> Kind<B> for K3s {
                 facts.progress = Progress::Left;
             }
             Operation::Yield(why) => {
-                run.give_turn_away().await;
+                run.end_turn().await;
                 if run.limits.remaining() <= AGAIN * 2 {
                     return Err(Obstacle::Refused(MemberRefusal::K3s(why), None));
                 }

@@ -25,14 +25,10 @@ impl<B: Backend> Run<'_, B> {
     pub(super) async fn look(&mut self) -> Result<(), Obstacle<B::Error>> {
         let (backend, limits) = (self.backend, self.limits);
         self.take_turn().await?;
-        let mut survey = backend.survey().await?;
-        // Without a quorum there is no lock, and no step runs that would need one.
-        if let (Some(found), Some(turn)) = (&survey, &mut self.turn)
-            && turn.lock(backend.lock(found, limits)).await?
-        {
-            let (asked, seen) = tokio::join!(backend.survey(), backend.observe());
-            (survey, self.seen) = (asked?, seen?);
-        }
+        let turn = self.turn.as_mut().expect("the turn was just taken");
+        let (own, seen) = (Some(self.desired.server.as_str()), &mut self.seen);
+        let observe_again = async move { backend.observe().await.map(|now| *seen = now) };
+        let survey = survey_under_lock(backend, turn, own, limits, observe_again).await?;
         self.saw(survey.as_ref());
         self.survey = survey;
         Ok(())
@@ -51,7 +47,7 @@ impl<B: Backend> Run<'_, B> {
         self.memory.cluster = Some(self.cluster(survey));
     }
 
-    pub(super) async fn give_turn_away(&mut self) {
+    pub(super) async fn end_turn(&mut self) {
         self.use_survey();
         if let Some(turn) = self.turn.take() {
             turn.end().await;
@@ -59,7 +55,7 @@ impl<B: Backend> Run<'_, B> {
     }
 
     pub(super) async fn let_others_first(&mut self) -> Result<(), Obstacle<B::Error>> {
-        self.give_turn_away().await;
+        self.end_turn().await;
         while self.others_wait() {
             self.limits.pause(SOON).await.map_err(|_| self.stopped())?;
             if Instant::now() >= self.limits.deadline {
@@ -71,10 +67,10 @@ impl<B: Backend> Run<'_, B> {
 
     /// Some refusals pass by themselves: others get the turn meanwhile.
     pub(super) async fn wait_or_refuse(&mut self, refusal: MemberRefusal) -> Result<(), Obstacle<B::Error>> {
-        self.give_turn_away().await;
+        self.end_turn().await;
         // It would wait for the one that did not come back.
         if refusal.may_pass() {
-            self.nobody_failed()?;
+            self.check_no_restart_failed()?;
         }
         let now = Instant::now();
         let over = self.patience.as_ref().is_some_and(|patience| now >= patience.until);
@@ -85,8 +81,8 @@ impl<B: Backend> Run<'_, B> {
         let mut patience = match self.patience.take() {
             Some(patience) => patience,
             None => {
-                let in_vain = self.backend.waits_in_vain(&refusal, &self.session.coming()).await;
-                let time = if in_vain { SHORT_PATIENCE } else { PATIENCE };
+                let stay_down = self.backend.others_stay_down(&refusal, &self.session.coming()).await;
+                let time = if stay_down { SHORT_PATIENCE } else { PATIENCE };
                 Patience {
                     until: self.limits.deadline.min(now + time),
                     waited: Waited::from_now(),
@@ -95,7 +91,10 @@ impl<B: Backend> Run<'_, B> {
         };
         tracing::debug!(%refusal, "not yet");
         // A stale connection may be the reason for the wait.
-        patience.waited.mend(self.backend.mend()).await;
+        patience
+            .waited
+            .run_if_due(self.backend.close_stale_connections(None))
+            .await;
         self.patience = Some(patience);
         self.limits.pause(AGAIN).await.map_err(|_| self.stopped())
     }
@@ -122,10 +121,10 @@ impl<B: Backend> Run<'_, B> {
                 Err(last) => last,
             };
             if !backend.runs().await? {
-                return Err(backend.has_ended().await.into());
+                return Err(backend.exited_error().await.into());
             }
             // etcd waits on a stale connection as long as the kernel does, and sends into it meanwhile.
-            waited.mend(backend.mend()).await;
+            waited.run_if_due(backend.close_stale_connections(None)).await;
             self.pause_running(SOON).await?;
             if Instant::now() >= self.limits.deadline {
                 return Err(backend.no_answer_error(began.elapsed(), last).await.into());
@@ -141,19 +140,19 @@ impl<B: Backend> Run<'_, B> {
         let (mut pause, longest) = LOOKS;
         let (mut waited, mut last) = (Waited::from_now(), None);
         loop {
-            let lacks = match backend.links(self.scope.as_ref(), last.take()).await? {
+            let missing = match backend.links(self.scope.as_ref(), last.take()).await? {
                 Links::Connected(verified) => return Ok(verified),
-                Links::Missing(lacks) => lacks,
+                Links::Missing(missing) => missing,
             };
             if yields && self.session.only_others_restart(&self.desired.server) {
-                self.give_turn_away().await;
+                self.end_turn().await;
                 until = self.limits.deadline.min(Instant::now() + VERIFY);
             }
             if Instant::now() >= until {
-                return Err(backend.is_unconnected(began.elapsed(), lacks).await.into());
+                return Err(backend.not_connected_error(began.elapsed(), missing).await.into());
             }
-            last = Some(lacks);
-            waited.mend(backend.mend()).await;
+            last = Some(missing);
+            waited.run_if_due(backend.close_stale_connections(None)).await;
             self.pause_running(pause).await?;
             pause = (pause * 2).min(longest);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Backend, Decided, DesiredState, Each, Established, Establishing, Fleet, Kind, Obstacle};
+use super::{Backend, Decided, DesiredState, Each, Established, Establishing, Kind, ObservedFleet, Obstacle};
 use crate::membership::founding::{Founding, FoundingRefusal, Seen, found, found_again};
 use crate::membership::k3s;
 use crate::membership::preflight::judge;
@@ -91,7 +91,7 @@ impl<B: Backend> Establishing<'_, B> {
     fn found(
         &self,
         desired: DesiredState,
-        fleet: &Fleet,
+        fleet: &ObservedFleet,
         done: &mut Established<B::Snapshot>,
     ) -> Result<bool, Obstacle> {
         let servers = seen(&fleet.staying);
@@ -122,7 +122,7 @@ impl<B: Backend> Establishing<'_, B> {
     fn found_k3s(
         &self,
         desired: DesiredState,
-        fleet: &Fleet,
+        fleet: &ObservedFleet,
         done: &mut Established<B::Snapshot>,
     ) -> Result<bool, Obstacle> {
         let (id, has_etcd) = (&self.change.token, self.change.kind != Kind::K3sWithoutEtcd);
@@ -143,7 +143,7 @@ impl<B: Backend> Establishing<'_, B> {
         &self,
         votes: bool,
         places: &Places,
-        fleet: &Fleet,
+        fleet: &ObservedFleet,
         look: &B::Look,
     ) -> Result<BTreeMap<String, Vacating>, Obstacle> {
         let Some(before) = self.change.before.as_ref().filter(|_| !fleet.leaving.is_empty()) else {

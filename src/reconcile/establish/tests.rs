@@ -8,7 +8,7 @@ use crate::reconcile::clear::{Cause, Cleared, Members};
 /// Servers that answer as a test says, and note what is asked of them.
 #[derive(Default)]
 struct Scripted {
-    fleet: Fleet,
+    fleet: ObservedFleet,
     founded: Option<bool>,
     members: Option<BTreeMap<String, u64>>,
     /// Whether another run adds `c1` again before the lock is had.
@@ -83,7 +83,7 @@ impl Backend for Scripted {
         self.note("observe");
     }
 
-    fn fleet(&self, (): &()) -> Fleet {
+    fn fleet(&self, (): &()) -> ObservedFleet {
         self.fleet.clone()
     }
 
@@ -216,9 +216,9 @@ const ALL: [&str; 3] = ["a1", "b1", "c1"];
 #[tokio::test]
 async fn a_server_that_is_cut_off_does_not_keep_the_others_from_their_views() {
     let mut backend = Scripted {
-        fleet: Fleet {
+        fleet: ObservedFleet {
             staying: running(&ALL),
-            ..Fleet::default()
+            ..ObservedFleet::default()
         },
         founded: Some(true),
         failing: BTreeMap::from([("b1".to_owned(), Cause::CutOff), ("c1".to_owned(), Cause::Failed)]),
@@ -236,9 +236,9 @@ async fn a_server_that_is_cut_off_does_not_keep_the_others_from_their_views() {
 #[tokio::test]
 async fn a_cluster_is_founded_after_everything_was_looked_at() {
     let mut backend = Scripted {
-        fleet: Fleet {
+        fleet: ObservedFleet {
             staying: clean(&ALL),
-            ..Fleet::default()
+            ..ObservedFleet::default()
         },
         snapshot: Some(Ok(())),
         ..Scripted::default()
@@ -280,9 +280,9 @@ async fn what_is_refused_changes_nothing() {
         done.obstacle.unwrap()
     };
     let on = |staying: Each| Scripted {
-        fleet: Fleet {
+        fleet: ObservedFleet {
             staying,
-            ..Fleet::default()
+            ..ObservedFleet::default()
         },
         founded: Some(true),
         ..Scripted::default()
@@ -328,7 +328,7 @@ async fn what_is_refused_changes_nothing() {
 #[tokio::test]
 async fn a_server_leaves_after_the_others_have_their_views() {
     let mut backend = Scripted {
-        fleet: Fleet {
+        fleet: ObservedFleet {
             k3s: BTreeMap::new(),
             staying: running(&["a1", "b1"]),
             leaving: running(&["c1"]),
@@ -370,9 +370,9 @@ async fn a_server_leaves_after_the_others_have_their_views() {
 #[tokio::test]
 async fn a_founding_that_was_begun_is_found_again() {
     let mut backend = Scripted {
-        fleet: Fleet {
+        fleet: ObservedFleet {
             staying: clean(&ALL),
-            ..Fleet::default()
+            ..ObservedFleet::default()
         },
         founded: Some(false),
         snapshot: Some(Ok(())),
@@ -402,7 +402,7 @@ async fn what_may_have_been_founded_is_not_risked() {
         seen.holding.permit = true;
     }
     let backend = Scripted {
-        fleet: Fleet {
+        fleet: ObservedFleet {
             k3s: BTreeMap::new(),
             staying,
             leaving: BTreeMap::from([("d1".to_owned(), unreached())]),

@@ -7,15 +7,16 @@ use async_trait::async_trait;
 use super::{Obstacle, take_turn};
 use crate::membership::upkeep::{self, Member, Next};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::Admin;
 use crate::reconcile::session::Session;
 
 /// Performs the steps of a defragmentation. It decides nothing.
 #[async_trait]
-pub trait Backend: super::Backend {
+pub trait Backend: Admin {
     /// The members of the list, and the leader's ID.
     fn members(&self, survey: &Self::Survey) -> (Vec<Member>, u64);
     /// Moves the leadership to this member. If that fails, clients wait while the leader is defragmented.
-    async fn hand_to(&self, survey: &Self::Survey, id: u64);
+    async fn move_leader_to(&self, survey: &Self::Survey, id: u64);
     /// Defragments a member, and waits until it serves again. Returns the bytes that were freed.
     async fn defragment(&self, survey: &Self::Survey, id: u64) -> Result<u64, Self::Error>;
 }
@@ -41,7 +42,7 @@ pub async fn defragment<B: Backend>(
             Next::MoveLeader(_) => {
                 moved = true;
                 if let Ok(Some(id)) = upkeep::successor(&members, leader, None) {
-                    backend.hand_to(&survey, id).await;
+                    backend.move_leader_to(&survey, id).await;
                 }
                 Ok(())
             }

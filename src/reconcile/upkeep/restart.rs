@@ -10,6 +10,7 @@ use super::{Obstacle, take_turn};
 use crate::membership::member::{Cluster, Desired, Memory, Observed, PeerUrl, Start, Step, next_step};
 use crate::membership::member_list::MemberList;
 use crate::reconcile::limits::{Limits, PATIENCE, Waited};
+use crate::reconcile::ports::Fleet;
 use crate::reconcile::session::Session;
 
 /// How often to look again at a cluster that does not allow the restart yet.
@@ -19,23 +20,17 @@ const SOON: Duration = Duration::from_millis(100);
 
 /// Performs the steps of a restart. It decides nothing.
 #[async_trait]
-pub trait Backend: super::Backend {
+pub trait Backend: Fleet {
     /// Why a restarted member does not count as back yet.
     type Missing: Send;
 
-    /// The member list that a quorum confirms.
-    fn list(&self, survey: &Self::Survey) -> MemberList;
-    /// Moves the leadership away from the member. A failure costs an election and nothing more.
-    async fn hand_over(&self, survey: &Self::Survey);
     async fn restart(&self, server: &str, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Whether the member has caught up, and is connected both ways with all that answered `before`.
     async fn is_back(&self, server: &str, before: &Self::Survey) -> Result<(), Self::Missing>;
     /// Reports that the member is back.
-    fn came_back(&self, server: &str, after: Duration);
+    fn report_back(&self, server: &str, after: Duration);
     /// The error for a member that is not back in time.
-    fn stays_away(&self, server: &str, last: Self::Missing) -> Self::Error;
-    /// Closes stale connections between the members.
-    async fn mend(&self);
+    fn not_back_error(&self, server: &str, last: Self::Missing) -> Self::Error;
 }
 
 /// Restarts the members of these servers one at a time, the leader last. If one does not come back, no other one is restarted.
@@ -60,7 +55,8 @@ async fn next<B: Backend>(backend: &B, servers: &BTreeSet<String>) -> Result<Opt
     if servers.len() < 2 {
         return Ok(servers.first().cloned());
     }
-    let list = backend.list(&backend.survey(None).await.ok_or(Obstacle::NoQuorum)?);
+    let survey = backend.survey(None).await.map_err(Obstacle::Step)?;
+    let list = backend.list(&survey.ok_or(Obstacle::NoQuorum)?);
     let leader = list.entries.iter().find(|one| Some(one.id) == list.leader);
     let leader = leader.and_then(|one| one.server.as_ref());
     Ok(servers.iter().find(|server| Some(*server) != leader).cloned())
@@ -87,7 +83,7 @@ async fn restart_one<B: Backend>(
             Step::LetOthersFirst => Ok(Some(false)),
             Step::MoveLeader => {
                 memory.leader_moves += 1;
-                backend.hand_over(&survey).await;
+                backend.move_leader(&survey).await;
                 Ok(None)
             }
             Step::Refuse(refusal) if refusal.may_pass() && Instant::now() < patience => Ok(None),
@@ -98,7 +94,7 @@ async fn restart_one<B: Backend>(
         if let Some(restarted) = outcome? {
             return Ok(restarted);
         }
-        waited.mend(backend.mend()).await;
+        waited.run_if_due(backend.close_stale_connections(None)).await;
         limits.pause(AGAIN).await?;
     }
 }
@@ -126,11 +122,11 @@ async fn perform<B: Backend>(
     backend.restart(server, survey).await.map_err(Obstacle::Step)?;
     while let Err(last) = backend.is_back(server, survey).await {
         if limits.remaining().is_zero() {
-            return Err(Obstacle::Step(backend.stays_away(server, last)));
+            return Err(Obstacle::Step(backend.not_back_error(server, last)));
         }
-        waited.mend(backend.mend()).await;
+        waited.run_if_due(backend.close_stale_connections(None)).await;
         limits.pause(SOON).await?;
     }
-    backend.came_back(server, began.elapsed());
+    backend.report_back(server, began.elapsed());
     Ok(())
 }

@@ -16,13 +16,14 @@ use super::history::{Id, List, Listed, founding_id, url};
 use super::leave::HeldLock;
 use super::machine::{Machine, Ports, Process as Runs, Server, Servers, Wanted};
 use super::shared::Shared;
-use super::turn::{Process, name, servers};
+use super::turn::{Process, name, own_server, servers};
 use crate::membership::damage::{Damage, by_list, copied};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::member::{Adoption, Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
 use crate::membership::member_list::MemberList;
 use crate::reconcile::bring_up::{self, Backend, DesiredState, Links, Obstacle};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::{Admin, Fleet, RemoveMember};
 
 const DEADLINE: Duration = Duration::from_secs(300);
 
@@ -113,15 +114,91 @@ impl BringUp {
 }
 
 #[async_trait]
-impl Backend for Member<'_> {
-    type Seen = Machine;
+impl Admin for Member<'_> {
     type Survey = Survey;
     type Lock = HeldLock;
+    type Error = Why;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Why> {
+        self.world.moment().await;
+        let survey = self.world.lock().survey(&self.plan.servers, own_server(own));
+        self.last.lock().unwrap().clone_from(&survey);
+        Ok(survey)
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.seen_from(&self.plan.servers)
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
+        self.world.take_lock(self.process, survey, limits).await
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        self.world.move_leader(survey, survey.own).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for Member<'_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), Why> {
+        let (history, id) = (survey.history, member_id(id));
+        if survey.own == Some(id) {
+            self.world.lock().stop_joining(self.plan.server);
+        }
+        self.until_listed(|world| {
+            world.tell(|| format!("s{} has {id} removed from {:?}", self.plan.server, survey.list.keys()));
+            let locked = self.is_locked(world, survey);
+            world.may_remove(history, id, survey, locked)?;
+            Ok(world.remove(history, id))
+        })
+        .await
+    }
+}
+
+#[async_trait]
+impl Fleet for Member<'_> {
+    async fn close_stale_connections(&self, _: Option<&Survey>) {
+        self.world.close_stale_connections(&self.plan.servers).await;
+    }
+
+    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        self.world.moment().await;
+        let mut world = self.world.lock();
+        world.tell(|| format!("s{} waits: {refusal:?}", self.plan.server));
+        let takes_part = |machine: &Machine| machine.up && machine.runs() && machine.knows_leader;
+        let stays_down = |server: &Server| {
+            let machine = &world.machines[*server];
+            !machine.up || (!machine.runs() && !coming.contains(&name(*server)))
+        };
+        let mut down = self
+            .plan
+            .servers
+            .iter()
+            .filter(|one| !takes_part(&world.machines[**one]))
+            .peekable();
+        down.peek().is_some() && down.all(stays_down)
+    }
+
+    async fn founders_started(&self) -> usize {
+        self.world.moment().await;
+        let (world, plan) = (self.world.lock(), self.plan);
+        let others = plan.founders.intersection(&plan.servers);
+        let started = others
+            .filter(|other| **other != plan.server)
+            .map(|other| &world.machines[*other])
+            .filter(|machine| machine.up && machine.permit.is_none() && machine.running_log().is_some());
+        1 + started.count()
+    }
+}
+
+#[async_trait]
+impl Backend for Member<'_> {
+    type Seen = Machine;
     type Status = Says;
     type NoAnswer = ();
     type Verified = ();
-    type Lacks = ();
-    type Error = Why;
+    type MissingLinks = ();
 
     async fn observe(&self) -> Result<Machine, Why> {
         self.script(|world| Ok(world.machines[self.plan.server].clone())).await
@@ -181,7 +258,7 @@ impl Backend for Member<'_> {
         .await
     }
 
-    async fn tell_cluster(&self, _: Option<&Says>) {
+    async fn record_owner_in_cluster(&self, _: Option<&Says>) {
         self.world.moment().await;
         let mut world = self.world.lock();
         if let Some(log) = world.machines[self.plan.server].log
@@ -194,7 +271,7 @@ impl Backend for Member<'_> {
         }
     }
 
-    async fn give_back(&self, before: Option<&Incarnation>) {
+    async fn restore_owner(&self, before: Option<&Incarnation>) {
         if self.plan.existed {
             return;
         }
@@ -206,23 +283,12 @@ impl Backend for Member<'_> {
         let _ = given.await;
     }
 
-    fn still_differs(&self, _: &Self::Seen) -> Why {
+    fn still_differs_error(&self, _: &Self::Seen) -> Why {
         Why::Late
     }
 
     fn left_running(&self, _: &Why) -> bool {
         false
-    }
-
-    async fn survey(&self) -> Result<Option<Survey>, Why> {
-        self.world.moment().await;
-        let survey = self.world.lock().survey(&self.plan.servers, self.plan.server);
-        self.last.lock().unwrap().clone_from(&survey);
-        Ok(survey)
-    }
-
-    fn list(&self, survey: &Survey) -> MemberList {
-        survey.seen_from(&self.plan.servers)
     }
 
     fn peer_url(&self, survey: &Survey) -> PeerUrl {
@@ -254,10 +320,6 @@ impl Backend for Member<'_> {
             .collect();
         let (id, listed) = (own.map(|log| log.id.into()), survey.own.map(Into::into));
         by_list((&server, seen.runs()), id, listed, &survey.names(), &copies)
-    }
-
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
-        self.world.take_lock(self.process, survey, limits).await
     }
 
     async fn install(&self, seen: &Machine, start: Start, survey: Option<&Survey>) -> Result<Machine, Why> {
@@ -306,31 +368,6 @@ impl Backend for Member<'_> {
         .await
     }
 
-    async fn hand_over(&self, survey: &Survey) {
-        self.world.moment().await;
-        if let Some(own) = survey.own {
-            self.world.lock().move_leader(survey.history, own);
-        }
-    }
-
-    async fn close_stale_connections(&self, _: &Survey) {
-        self.mend().await;
-    }
-
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), Why> {
-        let (history, id) = (survey.history, member_id(id));
-        if survey.own == Some(id) {
-            self.world.lock().stop_joining(self.plan.server);
-        }
-        self.until_listed(|world| {
-            world.tell(|| format!("s{} has {id} removed from {:?}", self.plan.server, survey.list.keys()));
-            let locked = self.is_locked(world, survey);
-            world.may_remove(history, id, survey, locked)?;
-            Ok(world.remove(history, id))
-        })
-        .await
-    }
-
     async fn promote(&self, survey: &Survey, id: u64) -> Result<(), Why> {
         let (history, id) = (survey.history, member_id(id));
         self.until_listed(|world| {
@@ -371,7 +408,7 @@ impl Backend for Member<'_> {
         Ok(!machine.up || machine.runs() || (self.k3s && machine.process == Runs::Crashed))
     }
 
-    async fn has_ended(&self) -> Why {
+    async fn exited_error(&self) -> Why {
         Why::EndedWhileStarting
     }
 
@@ -406,30 +443,8 @@ impl Backend for Member<'_> {
         })
     }
 
-    async fn is_unconnected(&self, _: Duration, (): ()) -> Why {
+    async fn not_connected_error(&self, _: Duration, (): ()) -> Why {
         Why::Links
-    }
-
-    async fn waits_in_vain(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
-        self.world.moment().await;
-        let mut world = self.world.lock();
-        world.tell(|| format!("s{} waits: {refusal:?}", self.plan.server));
-        let takes_part = |machine: &Machine| machine.up && machine.runs() && machine.knows_leader;
-        let stays_down = |server: &Server| {
-            let machine = &world.machines[*server];
-            !machine.up || (!machine.runs() && !coming.contains(&name(*server)))
-        };
-        let mut down = self
-            .plan
-            .servers
-            .iter()
-            .filter(|one| !takes_part(&world.machines[**one]))
-            .peekable();
-        down.peek().is_some() && down.all(stays_down)
-    }
-
-    async fn mend(&self) {
-        self.world.mend(&self.plan.servers).await;
     }
 }
 

@@ -11,16 +11,17 @@ use super::call::{Outcome, Why};
 use super::etcd::{Survey, Violation, World};
 use super::machine::{Machine, Server, Servers};
 use super::shared::Shared;
-use super::turn::{Process, name, servers};
+use super::turn::{Process, name, own_server, servers};
 use crate::membership::incarnation::{Incarnation, is_superseded};
 use crate::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::membership::member_list::{Entry, MemberList};
-use crate::reconcile::leave::{Backend, DesiredState, Obstacle, WithoutMember, leave};
+use crate::reconcile::leave::{Backend, DesiredState, Obstacle, leave};
 use crate::reconcile::limits::Limits;
 use crate::reconcile::list_change::{Unconfirmed, until_confirmed};
+use crate::reconcile::ports::{Admin, Fleet, RemoveMember, UnusedServers};
 use crate::reconcile::turn::Lock;
 
-const DEADLINE: Duration = Duration::from_secs(300);
+pub(super) const DEADLINE: Duration = Duration::from_secs(300);
 
 pub(super) struct Leave<'a> {
     pub world: &'a Shared,
@@ -30,6 +31,7 @@ pub(super) struct Leave<'a> {
     pub servers: &'a Servers,
     /// The object of Terraform's that is deleted.
     pub object: &'a Incarnation,
+    pub limits: Limits,
 }
 
 impl Leave<'_> {
@@ -41,8 +43,7 @@ impl Leave<'_> {
             fate,
             cluster,
         };
-        let limits = self.process.limits(DEADLINE);
-        match leave(self, &self.process.session, &desired, &limits).await {
+        match leave(self, &self.process.session, &desired, &self.limits).await {
             Ok(()) => Outcome::Done,
             Err(Obstacle::Refused(refusal)) => Outcome::Failed(Why::Leaving(refusal)),
             Err(Obstacle::Late(_)) => Outcome::Failed(Why::Late),
@@ -112,7 +113,7 @@ impl Shared {
         &self,
         limits: &Limits,
         ask: impl Fn(&mut World) -> Result<bool, Violation>,
-        mend: impl Fn() -> M,
+        close_stale: impl Fn() -> M,
     ) -> Result<(), Why> {
         let made = AtomicBool::new(false);
         let request = || async {
@@ -127,7 +128,7 @@ impl Shared {
                 .then(|| made.load(Ordering::Relaxed))
                 .ok_or(())
         };
-        until_confirmed(limits, request, is_listed, mend)
+        until_confirmed(limits, request, is_listed, close_stale)
             .await
             .map_err(|error| match error {
                 Unconfirmed::Stopped => Why::Stopped,
@@ -155,26 +156,20 @@ impl Shared {
 }
 
 #[async_trait]
-impl Backend for Leave<'_> {
+impl Admin for Leave<'_> {
     type Survey = Survey;
     type Lock = HeldLock;
-    type Outcome = ();
     type Error = Why;
 
-    async fn reach(&self) -> Result<(), Why> {
-        self.world.moment().await;
-        Ok(())
-    }
-
     /// Asked with a certificate that is borrowed from any server that has one.
-    async fn survey(&self) -> Option<Survey> {
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Why> {
         self.world.moment().await;
         let world = self.world.lock();
         let mut asked = self.servers.iter().map(|server| &world.machines[*server]);
         if !asked.any(|machine| machine.up && machine.files.is_some()) {
-            return None;
+            return Ok(None);
         }
-        world.survey(self.servers, self.server)
+        Ok(world.survey(self.servers, own_server(own)))
     }
 
     fn list(&self, survey: &Survey) -> MemberList {
@@ -185,15 +180,42 @@ impl Backend for Leave<'_> {
         self.world.take_lock(self.process, survey, limits).await
     }
 
-    fn waits(&self, refusal: &LeavingRefusal) {
-        let mut world = self.world.lock();
-        world.tell(|| format!("s{} waits: {refusal:?}", self.server));
-        if matches!(refusal, LeavingRefusal::Awaited { .. }) {
-            world.note("waited for a successor");
-        }
+    async fn move_leader(&self, survey: &Survey) {
+        let leading = survey.own.filter(|_| survey.own == survey.leader);
+        self.world.move_leader(survey, leading).await;
     }
+}
 
-    async fn without_member(&self, asked: &BTreeSet<String>) -> WithoutMember {
+#[async_trait]
+impl RemoveMember for Leave<'_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), Why> {
+        let id = u32::try_from(id).unwrap_or(u32::MAX);
+        self.world.lock().stop_joining(self.server);
+        let remove = |world: &mut World| {
+            world.tell(|| format!("s{} has {id} removed from {:?}", self.server, survey.list.keys()));
+            let locked = world.has_lock(survey.history, self.process.number);
+            if let Err(violation) = world.may_remove(survey.history, id, survey, locked) {
+                world.violated(violation);
+            }
+            let owner = world.owners.get(&(survey.history, id, self.server)).cloned();
+            let owner = owner.filter(|owner| !world.unrecorded.contains(owner));
+            if survey.own == Some(id) && is_superseded(Some(self.object), owner.as_ref()) {
+                world.violated(format!(
+                    "the member of s{} is removed for an object that it does not belong to",
+                    self.server
+                ));
+            }
+            Ok(world.remove(survey.history, id))
+        };
+        self.world.until_listed(&self.limits, remove, || async {}).await
+    }
+}
+
+#[async_trait]
+impl Fleet for Leave<'_> {
+    async fn close_stale_connections(&self, _: Option<&Survey>) {}
+
+    async fn unused_servers(&self, asked: &BTreeSet<String>) -> UnusedServers {
         self.world.moment().await;
         let world = self.world.lock();
         let holds_none = |machine: &Machine| {
@@ -203,9 +225,27 @@ impl Backend for Leave<'_> {
             .into_iter()
             .filter(|one| holds_none(&world.machines[*one]));
         let without: Servers = without.collect();
-        WithoutMember {
+        UnusedServers {
             rests: without.iter().any(|one| world.machines[*one].resting),
             servers: without.into_iter().map(name).collect(),
+        }
+    }
+}
+
+#[async_trait]
+impl Backend for Leave<'_> {
+    type Outcome = ();
+
+    async fn connect(&self) -> Result<(), Why> {
+        self.world.moment().await;
+        Ok(())
+    }
+
+    fn report_wait(&self, refusal: &LeavingRefusal) {
+        let mut world = self.world.lock();
+        world.tell(|| format!("s{} waits: {refusal:?}", self.server));
+        if matches!(refusal, LeavingRefusal::Awaited { .. }) {
+            world.note("waited for a successor");
         }
     }
 
@@ -228,44 +268,11 @@ impl Backend for Leave<'_> {
         Ok(other)
     }
 
-    async fn may_be_taken_off(&self) -> Result<(), Why> {
+    async fn check_removable(&self) -> Result<(), Why> {
         Ok(())
     }
 
-    async fn hand_over(&self, survey: &Survey) {
-        self.world.moment().await;
-        if survey.own == survey.leader
-            && let Some(own) = survey.own
-        {
-            self.world.lock().move_leader(survey.history, own);
-        }
-    }
-
-    async fn close_stale_connections(&self, _: &Survey) {}
-
-    async fn remove(&self, survey: &Survey, id: u64, limits: &Limits) -> Result<(), Why> {
-        let id = u32::try_from(id).unwrap_or(u32::MAX);
-        self.world.lock().stop_joining(self.server);
-        let remove = |world: &mut World| {
-            world.tell(|| format!("s{} has {id} removed from {:?}", self.server, survey.list.keys()));
-            let locked = world.has_lock(survey.history, self.process.number);
-            if let Err(violation) = world.may_remove(survey.history, id, survey, locked) {
-                world.violated(violation);
-            }
-            let owner = world.owners.get(&(survey.history, id, self.server)).cloned();
-            let owner = owner.filter(|owner| !world.unrecorded.contains(owner));
-            if survey.own == Some(id) && is_superseded(Some(self.object), owner.as_ref()) {
-                world.violated(format!(
-                    "the member of s{} is removed for an object that it does not belong to",
-                    self.server
-                ));
-            }
-            Ok(world.remove(survey.history, id))
-        };
-        self.world.until_listed(limits, remove, || async {}).await
-    }
-
-    async fn off_the_server(&self, how: &Leaving) -> Result<(), Why> {
+    async fn remove_from_server(&self, how: &Leaving) -> Result<(), Why> {
         self.world.moment().await;
         let mut world = self.world.lock();
         world.tell(|| format!("s{} off its server: {how:?}", self.server));

@@ -4,7 +4,7 @@ use super::etcd::{Survey, Violation, World};
 use super::history::{History, Id, voters};
 use super::machine::{Machine, Ports, Server, Servers};
 use crate::membership::quorum;
-use crate::reconcile::establish::{Change, Established, Fleet, Obstacle};
+use crate::reconcile::establish::{Change, Established, ObservedFleet, Obstacle};
 
 impl World {
     /// Whether a decision rests on all that has happened. The provider is not at fault if a server fails after it was observed.
@@ -184,7 +184,7 @@ impl World {
     pub(super) fn may_write(
         &mut self,
         change: &Change,
-        look: Option<&Fleet>,
+        look: Option<&ObservedFleet>,
         permits: bool,
         previous: Option<&Servers>,
     ) -> Result<(), Violation> {

@@ -4,7 +4,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::etcd::World;
+use super::etcd::{Survey, World};
+use super::history::Id;
 use super::machine::Servers;
 
 #[derive(Clone)]
@@ -26,8 +27,15 @@ impl Shared {
         tokio::time::sleep(time).await;
     }
 
+    pub(super) async fn move_leader(&self, survey: &Survey, from: Option<Id>) {
+        self.moment().await;
+        if let Some(from) = from {
+            self.lock().move_leader(survey.history, from);
+        }
+    }
+
     /// Closes the stale connections of these servers.
-    pub(super) async fn mend(&self, servers: &Servers) {
+    pub(super) async fn close_stale_connections(&self, servers: &Servers) {
         self.moment().await;
         let mut world = self.lock();
         for server in servers {

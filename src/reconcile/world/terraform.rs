@@ -113,7 +113,7 @@ pub(super) struct Run {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PlanRefused {
-    NobodyStays,
+    AllServersReplaced,
     Version,
 }
 
@@ -275,7 +275,7 @@ impl Run {
             return Ok(fresh);
         };
         if self.founded != Some(false) && before.servers.is_disjoint(&config.servers) {
-            return Err(PlanRefused::NobodyStays);
+            return Err(PlanRefused::AllServersReplaced);
         }
         let moved = before.ports != fresh.ports || before.addresses != fresh.addresses;
         let changed = moved || config.places != Places::default();

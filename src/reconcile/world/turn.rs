@@ -29,6 +29,11 @@ pub(super) fn server(name: &str) -> Option<Server> {
     name.strip_prefix('s')?.parse().ok()
 }
 
+/// The server that a survey is for. No member is on [`Server::MAX`].
+pub(super) fn own_server(name: Option<&str>) -> Server {
+    name.and_then(server).unwrap_or(Server::MAX)
+}
+
 pub(super) fn servers<'n>(names: impl IntoIterator<Item = &'n String>) -> Servers {
     names.into_iter().filter_map(|name| server(name)).collect()
 }

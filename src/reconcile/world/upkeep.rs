@@ -10,11 +10,12 @@ use super::etcd::{Survey, World};
 use super::leave::HeldLock;
 use super::machine::{Server, Servers};
 use super::shared::Shared;
-use super::turn::{Process, name, server};
+use super::turn::{Process, name, own_server, server};
 use crate::membership::member_list::MemberList;
 use crate::membership::upkeep::{Member, Says};
 use crate::reconcile::limits::Limits;
-use crate::reconcile::upkeep::{Backend, defragment, restart};
+use crate::reconcile::ports::{Admin, Fleet};
+use crate::reconcile::upkeep::{defragment, restart};
 
 /// One invocation of an action.
 pub(super) struct Action<'a> {
@@ -51,36 +52,39 @@ fn serves(world: &World, server: Server) -> bool {
 }
 
 #[async_trait]
-impl Backend for Action<'_> {
+impl Admin for Action<'_> {
     type Survey = Survey;
     type Lock = HeldLock;
     type Error = Why;
 
-    async fn survey(&self, own: Option<&str>) -> Option<Survey> {
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Why> {
         self.world.moment().await;
-        let own = own.and_then(server).unwrap_or(Server::MAX);
-        self.world.lock().survey(self.servers, own)
+        Ok(self.world.lock().survey(self.servers, own_server(own)))
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.seen_from(self.servers)
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
         self.world.take_lock(self.process, survey, limits).await
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        self.world.move_leader(survey, survey.own).await;
+    }
+}
+
+#[async_trait]
+impl Fleet for Action<'_> {
+    async fn close_stale_connections(&self, _: Option<&Survey>) {
+        self.world.close_stale_connections(self.servers).await;
     }
 }
 
 #[async_trait]
 impl restart::Backend for Action<'_> {
     type Missing = ();
-
-    fn list(&self, survey: &Survey) -> MemberList {
-        survey.seen_from(self.servers)
-    }
-
-    async fn hand_over(&self, survey: &Survey) {
-        self.world.moment().await;
-        if let Some(own) = survey.own {
-            self.world.lock().move_leader(survey.history, own);
-        }
-    }
 
     async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Why> {
         self.pause(server(name).ok_or(Why::Unreached)?, survey).await
@@ -92,14 +96,10 @@ impl restart::Backend for Action<'_> {
         back.then_some(()).ok_or(())
     }
 
-    fn came_back(&self, _: &str, _: Duration) {}
+    fn report_back(&self, _: &str, _: Duration) {}
 
-    fn stays_away(&self, _: &str, (): ()) -> Why {
+    fn not_back_error(&self, _: &str, (): ()) -> Why {
         Why::Late
-    }
-
-    async fn mend(&self) {
-        self.world.mend(self.servers).await;
     }
 }
 
@@ -119,11 +119,8 @@ impl defragment::Backend for Action<'_> {
         (members.collect(), survey.leader.map_or(0, u64::from))
     }
 
-    async fn hand_to(&self, survey: &Survey, _: u64) {
-        self.world.moment().await;
-        if let Some(leader) = survey.leader {
-            self.world.lock().move_leader(survey.history, leader);
-        }
+    async fn move_leader_to(&self, survey: &Survey, _: u64) {
+        self.world.move_leader(survey, survey.leader).await;
     }
 
     async fn defragment(&self, survey: &Survey, id: u64) -> Result<u64, Why> {

@@ -22,8 +22,9 @@ use crate::membership::incarnation::Incarnation;
 use crate::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::membership::member_list::MemberList;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle, WithoutMember};
+use crate::reconcile::leave::{self, Backend, DesiredState, Obstacle};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::{Admin, Fleet, RemoveMember, UnusedServers};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::ownership::claim::InCluster;
 use crate::shared::servers::connections::{ConnectionError, Connections};
@@ -64,12 +65,12 @@ pub(crate) trait Steps: Sync {
     async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>>;
     async fn occupant(&self, host: &Host) -> Result<Occupant, RunError>;
     /// Runs before any change.
-    async fn may_be_taken_off(&self, host: &Host) -> Result<(), StepError>;
-    async fn close_stale_connections(&self, survey: &Survey);
+    async fn check_removable(&self, host: &Host) -> Result<(), StepError>;
+    async fn disconnect_member(&self, survey: &Survey);
     async fn before_removal(&self, _host: &Host) {}
     /// Runs while the member list does not show the removal.
-    async fn mend(&self, survey: &Survey, etcd_client: Option<&EtcdClient<'_>>);
-    async fn take_off(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError>;
+    async fn close_stale_connections(&self, survey: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>);
+    async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError>;
     /// Runs also if the server was not reached, or if its script failed.
     async fn after_leaving(&self, _how: &Leaving) {}
 }
@@ -116,7 +117,7 @@ impl Delete {
         };
         let outcome = match backend.leaver.has_etcd {
             true => leave::leave(&backend, &session, &desired, &backend.limits).await,
-            false => leave::off_the_server(&backend, &session, &desired, &backend.limits).await,
+            false => leave::leave_without_etcd(&backend, &session, &desired, &backend.limits).await,
         };
         match outcome {
             Ok(Departed::Runs) => still_runs(&session, kind.program(), server, name).into_iter().collect(),
@@ -140,13 +141,84 @@ struct Performer<'a> {
 }
 
 #[async_trait]
-impl Backend for Performer<'_> {
+impl Admin for Performer<'_> {
     type Survey = Survey;
     type Lock = Lock;
-    type Outcome = Departed;
     type Error = StepError;
 
-    async fn reach(&self) -> Result<(), StepError> {
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, StepError> {
+        let (leaver, Some(etcd_client)) = (&self.leaver, self.etcd_client().await) else {
+            return Ok(None);
+        };
+        Ok(survey_as(&etcd_client, own.unwrap_or_default(), leaver.id, leaver.topology).await)
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.list.clone()
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, StepError> {
+        take_lock(survey, limits.deadline).await.map_err(StepError::Turn)
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        try_to_hand_over(self.etcd_client().await.as_deref(), survey).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for Performer<'_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), StepError> {
+        if let Some(host) = self.host() {
+            self.steps.before_removal(host).await;
+        }
+        let gone = |members: &[Member]| members.iter().all(|member| member.id != id);
+        let remove = || survey.api.member_remove(id, QUESTION);
+        let close_stale = || self.close_stale_connections(Some(survey));
+        let (connections, in_cluster) = (self.leaver.connections, self.in_cluster());
+        let deadline = self.limits.deadline;
+        let removed = until_listed(connections, deadline, survey.others(), gone, remove, close_stale);
+        let (outcome, ()) = tokio::join!(removed, in_cluster.forget(&survey.api, id));
+        outcome.map_err(StepError::Unlisted)
+    }
+}
+
+#[async_trait]
+impl Fleet for Performer<'_> {
+    async fn close_stale_connections(&self, survey: Option<&Survey>) {
+        let etcd_client = self.etcd_client().await;
+        self.steps.close_stale_connections(survey, etcd_client.as_deref()).await;
+    }
+
+    async fn disconnect_member(&self, survey: &Survey) {
+        self.steps.disconnect_member(survey).await;
+    }
+
+    async fn unused_servers(&self, servers: &BTreeSet<String>) -> UnusedServers {
+        let leaver = &self.leaver;
+        let asked = leaver
+            .cluster
+            .servers
+            .iter()
+            .filter(|(name, _)| servers.contains(*name));
+        let asked = asked.map(|(name, server)| async move {
+            let host = leaver.connections.connect(server, QUESTION, false).await.ok()?;
+            let occupant = self.steps.occupant(&host).await.ok()?;
+            (!occupant.needed).then(|| (name.clone(), occupant.resting))
+        });
+        let (servers, rest): (_, Vec<bool>) = join_all(asked).await.into_iter().flatten().unzip();
+        UnusedServers {
+            servers,
+            rests: rest.contains(&true),
+        }
+    }
+}
+
+#[async_trait]
+impl Backend for Performer<'_> {
+    type Outcome = Departed;
+
+    async fn connect(&self) -> Result<(), StepError> {
         let Some(server) = self.leaver.cluster.servers.get(self.leaver.server) else {
             return Ok(());
         };
@@ -162,40 +234,8 @@ impl Backend for Performer<'_> {
         }
     }
 
-    async fn survey(&self) -> Option<Survey> {
-        let (leaver, etcd_client) = (&self.leaver, self.etcd_client().await?);
-        survey_as(&etcd_client, leaver.server, leaver.id, leaver.topology).await
-    }
-
-    fn list(&self, survey: &Survey) -> MemberList {
-        survey.list.clone()
-    }
-
-    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, StepError> {
-        take_lock(survey, limits.deadline).await.map_err(StepError::Turn)
-    }
-
-    fn waits(&self, refusal: &LeavingRefusal) {
+    fn report_wait(&self, refusal: &LeavingRefusal) {
         tracing::info!(server = self.leaver.server, %refusal, "waiting to leave");
-    }
-
-    async fn without_member(&self, servers: &BTreeSet<String>) -> WithoutMember {
-        let leaver = &self.leaver;
-        let asked = leaver
-            .cluster
-            .servers
-            .iter()
-            .filter(|(name, _)| servers.contains(*name));
-        let asked = asked.map(|(name, server)| async move {
-            let host = leaver.connections.connect(server, QUESTION, false).await.ok()?;
-            let occupant = self.steps.occupant(&host).await.ok()?;
-            (!occupant.needed).then(|| (name.clone(), occupant.resting))
-        });
-        let (servers, rest): (_, Vec<bool>) = join_all(asked).await.into_iter().flatten().unzip();
-        WithoutMember {
-            servers,
-            rests: rest.contains(&true),
-        }
     }
 
     async fn has_successor(&self, survey: Option<&Survey>) -> Result<bool, StepError> {
@@ -205,35 +245,14 @@ impl Backend for Performer<'_> {
         known.await.map_err(StepError::Owner)
     }
 
-    async fn may_be_taken_off(&self) -> Result<(), StepError> {
+    async fn check_removable(&self) -> Result<(), StepError> {
         let Some(host) = self.host() else { return Ok(()) };
-        self.steps.may_be_taken_off(host).await
+        self.steps.check_removable(host).await
     }
 
-    async fn hand_over(&self, survey: &Survey) {
-        try_to_hand_over(self.etcd_client().await.as_deref(), survey).await;
-    }
-
-    async fn close_stale_connections(&self, survey: &Survey) {
-        self.steps.close_stale_connections(survey).await;
-    }
-
-    async fn remove(&self, survey: &Survey, id: u64, limits: &Limits) -> Result<(), StepError> {
-        if let Some(host) = self.host() {
-            self.steps.before_removal(host).await;
-        }
-        let gone = |members: &[Member]| members.iter().all(|member| member.id != id);
-        let remove = || survey.api.member_remove(id, QUESTION);
-        let mend = || self.mend(survey);
-        let (connections, in_cluster) = (self.leaver.connections, self.in_cluster());
-        let removed = until_listed(connections, limits.deadline, survey.others(), gone, remove, mend);
-        let (outcome, ()) = tokio::join!(removed, in_cluster.forget(&survey.api, id));
-        outcome.map_err(StepError::Unlisted)
-    }
-
-    async fn off_the_server(&self, how: &Leaving) -> Result<Departed, StepError> {
+    async fn remove_from_server(&self, how: &Leaving) -> Result<Departed, StepError> {
         let outcome = match self.reached.get() {
-            Some(Ok(host)) => self.steps.take_off(host, how).await.map_err(StepError::Run),
+            Some(Ok(host)) => self.steps.remove_from_server(host, how).await.map_err(StepError::Run),
             Some(Err(error)) => Ok(Departed::unreached(how, error)),
             None => Ok(Departed::Gone),
         };
@@ -256,11 +275,6 @@ impl<'a> Performer<'a> {
         let etcd_client = self.steps.etcd_client(self.host()).await.map(Arc::new);
         known().clone_from(&etcd_client);
         etcd_client
-    }
-
-    async fn mend(&self, survey: &Survey) {
-        let etcd_client = self.etcd_client().await;
-        self.steps.mend(survey, etcd_client.as_deref()).await;
     }
 
     fn in_cluster(&self) -> InCluster<'_> {

@@ -56,7 +56,7 @@ pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Fu
     voters: &[Api],
     done: impl Fn(&[Member]) -> bool,
     ask: impl Fn() -> F,
-    mend: impl Fn() -> M,
+    close_stale: impl Fn() -> M,
 ) -> Result<(), Unlisted> {
     let limits = connections.limits(deadline).map_err(|_| Unlisted::Stopped)?;
     let done = &done;
@@ -67,5 +67,5 @@ pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Fu
             _ => is_listed(voters, done).await,
         }
     };
-    until_confirmed(&limits, ask, confirmed, mend).await
+    until_confirmed(&limits, ask, confirmed, close_stale).await
 }

@@ -54,17 +54,6 @@ impl bring_up::etcd::Backend for Member<'_> {
         self.update(survey, |own| own.urls = url(self.plan.wanted.port)).await
     }
 
-    async fn founders_started(&self) -> usize {
-        self.world.moment().await;
-        let (world, plan) = (self.world.lock(), self.plan);
-        let others = plan.founders.intersection(&plan.servers);
-        let started = others
-            .filter(|other| **other != plan.server)
-            .map(|other| &world.machines[*other])
-            .filter(|machine| machine.up && machine.permit.is_none() && machine.running_log().is_some());
-        1 + started.count()
-    }
-
     /// `adopt.sh`. The server may go down before its foreign service is stopped, or after.
     async fn adopt(&self, seen: &Machine, survey: Option<&Survey>) -> Result<Machine, Why> {
         let server = self.plan.server;

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use super::*;
 use crate::membership::k3s::step::Unlisted;
 use crate::membership::k3s::{Other, shared};
-use crate::reconcile::bring_up::k3s::Fleet;
+use crate::reconcile::bring_up::k3s::ObservedFleet;
 use crate::reconcile::world::turn::server;
 
 impl Member<'_> {
@@ -39,30 +39,14 @@ impl Member<'_> {
 }
 
 #[async_trait]
-impl bring_up::k3s::Backend for Member<'_> {
-    fn members(&self) -> usize {
-        self.plan.servers.len()
-    }
-
-    fn options(&self) -> shared::Shared {
-        shared::Shared::of(&BTreeMap::new())
-    }
-
-    async fn prepare(&self, _: &Machine) -> Result<Machine, Why> {
-        self.observe().await
-    }
-
-    async fn fit_in(&self, _: &Machine) -> Result<(), Why> {
-        Ok(())
-    }
-
+impl bring_up::k3s::Fleet for Member<'_> {
     /// Each server answers at its own moment.
-    async fn fleet(&self) -> Fleet {
+    async fn observe_all(&self) -> ObservedFleet {
         let seen = self.plan.servers.iter().map(|server| async {
             self.world.moment().await;
             (name(*server), self.world.lock().k3s_on(*server))
         });
-        Fleet {
+        ObservedFleet {
             servers: join_all(seen).await.into_iter().collect(),
             options: BTreeMap::new(),
         }
@@ -80,14 +64,6 @@ impl bring_up::k3s::Backend for Member<'_> {
             .collect()
     }
 
-    fn unlisted(&self, _: &Survey) -> Unlisted {
-        Unlisted::Removed
-    }
-
-    fn is_in_doubt(&self) -> bool {
-        false
-    }
-
     async fn take_permit(&self, holder: &str) -> Result<bool, Why> {
         self.world.moment().await;
         let machine = &mut self.world.lock().machines[server(holder).expect("a server")];
@@ -95,6 +71,33 @@ impl bring_up::k3s::Backend for Member<'_> {
             true => Ok(machine.permit.take().is_some()),
             false => Err(Why::Unreached),
         }
+    }
+}
+
+#[async_trait]
+impl bring_up::k3s::Backend for Member<'_> {
+    fn members(&self) -> usize {
+        self.plan.servers.len()
+    }
+
+    fn options(&self) -> shared::Shared {
+        shared::Shared::of(&BTreeMap::new())
+    }
+
+    async fn prepare(&self, _: &Machine) -> Result<Machine, Why> {
+        self.observe().await
+    }
+
+    async fn fit_in(&self, _: &Machine) -> Result<(), Why> {
+        Ok(())
+    }
+
+    fn unlisted(&self, _: &Survey) -> Unlisted {
+        Unlisted::Removed
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        false
     }
 
     async fn until_ready(&self) -> Result<(), Why> {

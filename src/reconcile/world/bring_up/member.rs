@@ -15,7 +15,9 @@ impl Member<'_> {
 
     /// Asks etcd for a change until the member list shows it.
     pub(super) async fn until_listed(&self, ask: impl Fn(&mut World) -> Result<bool, Violation>) -> Result<(), Why> {
-        self.world.until_listed(&self.limits, ask, || self.mend()).await
+        self.world
+            .until_listed(&self.limits, ask, || self.close_stale_connections(None))
+            .await
     }
 
     /// Changes the member's peer URLs in the member list.

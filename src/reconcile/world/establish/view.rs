@@ -10,7 +10,7 @@ use crate::membership::k3s::Seen;
 use crate::membership::preflight::{self, Findings};
 use crate::membership::whereabouts::{self, Misplaced};
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
-use crate::reconcile::establish::{Backend, Change, Each, Fleet, Observed, Permit};
+use crate::reconcile::establish::{Backend, Change, Each, Observed, ObservedFleet, Permit};
 use crate::reconcile::limits::Limits;
 use crate::reconcile::world::etcd::{Survey, World};
 use crate::reconcile::world::leave::HeldLock;
@@ -39,7 +39,7 @@ impl Clear for View<'_> {
 
 #[async_trait]
 impl Backend for View<'_> {
-    type Look = Fleet;
+    type Look = ObservedFleet;
     type Snapshot = ();
     type Survey = Survey;
     type Lock = HeldLock;
@@ -48,7 +48,7 @@ impl Backend for View<'_> {
         Ok(self.cluster.world.lock().restores.then_some(()))
     }
 
-    async fn observe(&self, leave: &BTreeSet<String>) -> Fleet {
+    async fn observe(&self, leave: &BTreeSet<String>) -> ObservedFleet {
         let observe = |server: Server, world: &mut World| {
             let machine = &world.machines[server];
             let mut holding = holding(machine, self.ports);
@@ -78,10 +78,10 @@ impl Backend for View<'_> {
         for (name, _) in staying.iter().filter(|(_, seen)| seen.is_err()) {
             k3s.insert(name.clone(), Seen::Unreached("down".to_owned()));
         }
-        Fleet { staying, leaving, k3s }
+        ObservedFleet { staying, leaving, k3s }
     }
 
-    fn fleet(&self, look: &Fleet) -> Fleet {
+    fn fleet(&self, look: &ObservedFleet) -> ObservedFleet {
         look.clone()
     }
 
@@ -90,7 +90,7 @@ impl Backend for View<'_> {
     }
 
     /// Asked with a certificate that is borrowed from any server that has one.
-    async fn survey(&self, look: &Fleet) -> Option<Survey> {
+    async fn survey(&self, look: &ObservedFleet) -> Option<Survey> {
         self.cluster.world.moment().await;
         let mut seen = look.staying.values().chain(look.leaving.values()).flatten();
         if !seen.any(|seen| seen.machine.member.is_some()) {
@@ -118,7 +118,7 @@ impl Backend for View<'_> {
         lock.map_err(|why| format!("{why:?}"))
     }
 
-    async fn preflight(&self, look: &Fleet, fresh: &BTreeSet<String>) -> Findings {
+    async fn preflight(&self, look: &ObservedFleet, fresh: &BTreeSet<String>) -> Findings {
         self.cluster.world.moment().await;
         let tried = |name: &&String| fresh.contains(*name) || self.change.moved.contains(*name);
         let servers = look.staying.iter().filter(|(name, _)| tried(name));
@@ -135,7 +135,7 @@ impl Backend for View<'_> {
         }
     }
 
-    async fn end_preflight(&self, _: &Fleet) {}
+    async fn end_preflight(&self, _: &ObservedFleet) {}
 
     async fn bring(&self, (): &()) -> BTreeMap<String, String> {
         let bring = |server: Server, world: &mut World| {
@@ -155,7 +155,7 @@ impl Backend for View<'_> {
     /// `prepare` on each server.
     async fn write(
         &self,
-        look: Option<&Fleet>,
+        look: Option<&ObservedFleet>,
         permit: Option<Permit<'_, ()>>,
     ) -> BTreeMap<String, Result<(), Failure>> {
         let token = self.cluster.token;

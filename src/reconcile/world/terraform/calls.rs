@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::super::call::Outcome;
-use super::super::leave::Leave;
+use super::super::leave::{self, Leave};
 use super::super::shared::Shared;
 use super::super::turn::Process;
 use super::{ActiveCall, Delete, Made, Planned, Run};
@@ -111,6 +111,7 @@ async fn make(planned: Planned, process: &Process, world: &Shared, plan: Cluster
                 server: delete.server,
                 servers: &delete.servers,
                 object: &delete.object,
+                limits: process.limits(leave::DEADLINE),
             };
             (made, leave.run(delete.fate, plan).await)
         }

@@ -1,0 +1,7 @@
+//! The ports that several loops share. Each loop adds a `Backend` for its own steps.
+
+mod admin;
+mod fleet;
+
+pub use admin::{Admin, RemoveMember, survey_under_lock};
+pub use fleet::{Fleet, UnusedServers};
