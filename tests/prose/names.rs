@@ -6,8 +6,8 @@ use super::{AVOIDED, BEGINNINGS, files, root};
 const AVOIDED_IN_NAMES: &[&str] = &["alike", "course", "former", "going on", "silence", "talk", "wish"];
 /// These are too vague as the complete name of a type.
 const VAGUE: &[&str] = &["Kept", "Refusal", "Whole", "Word"];
-/// The run counts of acceptance tests are recorded by name. `src/reconcile` has four old names.
-const EXEMPT: &[&str] = &["src/reconcile", "tests/acceptance", "tests/fuzz/target"];
+/// The run counts of acceptance tests are recorded by name.
+const EXEMPT: &[&str] = &["tests/acceptance", "tests/fuzz/target"];
 
 /// `NoRoom` and `NO_ROOM` both give " no room ".
 fn spaced(name: &str) -> String {

@@ -272,7 +272,7 @@ async fn a_cluster_is_founded_after_everything_was_looked_at() {
 
 /// Each of these is enough for nothing to be written. The preflight's listeners are stopped.
 #[tokio::test]
-async fn what_is_refused_changes_nothing() {
+async fn a_refusal_changes_nothing() {
     let refused = async |backend: &Scripted, change: &Change| {
         let done = backend.establish(change).await;
         assert!(!done.wrote && !backend.wrote(), "{:?}", backend.calls());
@@ -393,7 +393,7 @@ async fn a_founding_that_was_begun_is_found_again() {
 
 /// A server that does not answer may have a member with a vote.
 #[tokio::test]
-async fn what_may_have_been_founded_is_not_risked() {
+async fn a_cluster_that_may_be_founded_gets_no_new_permits() {
     let unreached = || Err("no route".to_owned());
     let mut staying = running(&["a1"]);
     staying.extend(clean(&["b1"]));
