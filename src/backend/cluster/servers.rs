@@ -258,3 +258,44 @@ pub(crate) async fn clusters_on(host: &Host, within: Duration) -> Result<BTreeSe
     let names = output.values("cluster").filter(|name| ClusterName::parse(name).is_ok());
     Ok(names.map(str::to_owned).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use crate::host::{ANSWERS, shells};
+
+    /// The member's user has made two links to data of others. A folder's name has the second link's name as its first line.
+    const SERVER: &str = r#"
+        cluster=of-a-test ports=
+        mkdir -p data/member.before-1 others/main.removed-1 others/member.before-1
+        ln -s ../others/main.removed-1 data/member.before-2
+        ln -s ../others/member.before-1 data/member.before-3
+        mkdir "$(printf 'data/member.before-3\nx')"
+        locate_data() { data=$(pwd -P)/data; }
+        await_start() { :; }
+        tell_permit() { :; }
+        has_log() { false; }
+        service_value() { :; }
+        report_ports() { :; }
+        config_value() { :; }
+    "#;
+
+    /// A warning advises the user to delete these folders.
+    #[test]
+    fn no_link_in_the_data_directory_is_named_as_previous_data() {
+        let script = [ANSWERS, SERVER, include_str!("observe.sh")].concat();
+        for shell in shells() {
+            let folder = tempfile::tempdir().expect("a folder");
+            let root = folder.path().canonicalize().expect("it is there");
+            let mut command = Command::new(shell[0]);
+            command.args(&shell[1..]).args(["-euc", &script]);
+            let output = command.current_dir(&root).env("LC_ALL", "C").output().expect("it runs");
+            assert!(output.status.success(), "{shell:?}: {output:?}");
+            let said = String::from_utf8_lossy(&output.stdout);
+            let named: Vec<&str> = said.lines().filter(|line| line.starts_with("aside")).collect();
+            let own = format!("aside[]={}/data/member.before-1", root.display());
+            assert_eq!(named, [own.as_str()], "{shell:?}");
+        }
+    }
+}
