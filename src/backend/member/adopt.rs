@@ -269,3 +269,67 @@ fn previous_hosts(survey: &Survey) -> Vec<String> {
     let urls = own_entry(survey).into_iter().flat_map(|own| &own.peer_urls);
     urls.filter_map(|url| Some(Endpoint::parse(url)?.host)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use crate::host::{ANSWERS, MOUNTS, PRIVILEGE, shells};
+
+    /// The previous user is `nobody`. Just before the recursive `chown`, it tries to swap an entry of each folder for a link.
+    const SERVER: &str = r#"
+        mount -t tmpfs -o mode=755 tmpfs /var/lib
+        cd /var/lib
+        mkdir -p tools old/member/wal old/member/open
+        for tool in rm chown chmod find; do ln -s "$(command -v busybox)" "tools/$tool"; done
+        PATH=/var/lib/tools:$PATH
+        touch old/member/wal/log old/member/open/file
+        chmod 777 old/member/open
+        chown -R nobody old
+        echo data=/var/lib/old >note
+        former=etcd.service unit=etcd-main.service user=daemon note=/var/lib/note adopting=/var/lib/note
+        service_value() { echo nobody; }
+        service_disable() { :; }
+        service_enable() { :; }
+        service_do() { :; }
+        attack() {
+          for entry in ./member member/wal member/wal/log member/open/file; do
+            # Root enters for it: a process that was there before needs no way through the folders above.
+            if (cd "${entry%/*}"; as_user nobody 60 sh -c 'mv "$0" gone && ln -s /etc "$0" && rm "$0" && mv gone "$0"' "${entry##*/}")
+            then printf 'swapped '; else printf 'refused '; fi
+          done
+          echo
+        }
+        (cd old; attack)
+        chown() { case $1 in -*R*) attack ;; esac; command chown "$@"; }
+    "#;
+
+    #[test]
+    fn the_previous_user_can_swap_nothing_while_busybox_changes_the_owner() {
+        let has_busybox = Command::new("busybox").output().is_ok();
+        if !rustix::process::geteuid().is_root() || !has_busybox {
+            eprintln!("NOT CHECKED: this needs root and busybox");
+            return;
+        }
+        let (adopt, not_adopted) = (include_str!("adopt.sh"), "find \"$data\" ! -user daemon");
+        let script = [ANSWERS, PRIVILEGE, MOUNTS, SERVER, adopt, not_adopted].concat();
+        for shell in shells() {
+            // The data stays, moves into a folder below, or moves elsewhere.
+            for data in ["/var/lib/old", "/var/lib/old/main", "/var/lib/etcd/main"] {
+                let mut command = Command::new("unshare");
+                command.args(["--mount", "--propagation", "private"]).args(shell);
+                let output = command
+                    .args(["-euc", &script])
+                    .env("data", data)
+                    .output()
+                    .expect("it runs");
+                assert!(output.status.success(), "{shell:?}, {data}: {output:?}");
+                assert_eq!(
+                    String::from_utf8_lossy(&output.stdout),
+                    "swapped swapped swapped swapped \nrefused refused refused refused \n",
+                    "{shell:?}, {data}: {output:?}"
+                );
+            }
+        }
+    }
+}
