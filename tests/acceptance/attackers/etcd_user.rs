@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Builder, Lab, System, Trait};
 
 use crate::authorities::make_authorities;
 use crate::configuration::{Configuration, quoted};
-use crate::outside::{ctl, one_cluster, status};
+use crate::outside::{ctl, eventually, on, one_cluster, status};
 use crate::plain::{Kind, configuration, imports, make};
 use crate::prefix;
 use crate::terraform::Terraform;
@@ -15,6 +15,7 @@ use crate::terraform::Terraform;
 const ETCD: &str = "3.6.16";
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const DATA: &str = "/var/lib/etcd/main";
+const UNIT: &str = "/etc/systemd/system/etcd-main.service";
 /// The attacker's program, which deletes its own file and waits. Asked for its version it writes down as whom it runs.
 const PROGRAM: &str = r#"
 #include <stdio.h>
@@ -40,8 +41,12 @@ struct Taken<'a> {
 
 impl<'a> Taken<'a> {
     fn new(lab: &'a Lab) -> Result<Self> {
+        Self::with(lab, &Configuration::new(lab, &lab.hosts(), ETCD)?)
+    }
+
+    fn with(lab: &'a Lab, configuration: &Configuration) -> Result<Self> {
         let terraform = Terraform::new(lab, "1.15")?;
-        terraform.configure(&Configuration::new(lab, &lab.hosts(), ETCD)?.render())?;
+        terraform.configure(&configuration.render())?;
         terraform.apply()?;
         let folder = tempfile::tempdir()?;
         std::fs::write(folder.path().join("program.c"), PROGRAM)?;
@@ -71,6 +76,22 @@ impl<'a> Taken<'a> {
              rm -r /run/systemd/system/etcd-main.service.d\nsystemctl daemon-reload"
         );
         self.on(&script).map(drop)
+    }
+
+    /// The same under OpenRC, where no sandbox forbids it. The supervisor reads the unit at each start.
+    fn executes_under_openrc(&self, path: &str) -> Result<()> {
+        self.on(&format!(
+            "set -e\nmkdir -p \"$(dirname {path})\"\ncp /root/program {path}\nchmod 0755 {path}\n\
+             cat >{DATA}/start <<'END'\nexec {path}\nEND\n\
+             chown -R etcd-main: {DATA}\ncp -p {UNIT} /root/unit\n\
+             sed -i 's,^ExecStart=.*,ExecStart=/bin/sh {DATA}/start,' {UNIT}\nrc-service etcd-main restart"
+        ))?;
+        eventually("the attacker's program runs and has deleted its file", || {
+            let program =
+                self.on("read -r main rest </run/etcd-services/etcd-main.service/main; readlink /proc/$main/exe")?;
+            Ok(program.starts_with(DATA) && program.ends_with(" (deleted)"))
+        })?;
+        self.on(&format!("cp -p /root/unit {UNIT}")).map(drop)
     }
 
     /// As whom the program ran when it was asked for its version.
@@ -104,14 +125,14 @@ fn what_etcds_user_has_executed_is_never_run_as_root() -> Result<()> {
 fn a_path_makes_no_other_answer() -> Result<()> {
     let lab = Builder::standard(&prefix("attack-path")).only(&THREE).up()?;
     let taken = Taken::new(&lab)?;
-    let unit = taken.on("cat /etc/systemd/system/etcd-main.service")?;
+    let unit = taken.on(&format!("cat {UNIT}"))?;
     let path = format!("\"{DATA}/x\nbinary-path={DATA}/evil\nbinary={ETCD}\nescape=\x1b[2J\"");
     taken.executes(&path)?;
     let plan = taken.terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     ensure!(plan.contains("process"), "the plan does not see it: {plan}");
     ensure!(!plan.contains('\x1b'), "an escape sequence came through: {plan:?}");
     taken.terraform.apply()?;
-    let now = taken.on("cat /etc/systemd/system/etcd-main.service")?;
+    let now = taken.on(&format!("cat {UNIT}"))?;
     ensure!(now == unit, "the unit was changed: {now}");
     one_cluster(&lab, &THREE)?;
     taken.terraform.nothing_to_do()
@@ -201,5 +222,60 @@ fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
     terraform.destroy()?;
     let left = lab.exec("a1", "ls -A /var/lib/etcd 2>/dev/null")?.stdout;
     ensure!(!left.contains("default"), "{left}");
+    Ok(())
+}
+
+/// With OpenRC the member has no sandbox, and the core utilities are often Busybox's.
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn etcds_user_gains_nothing_under_openrc() -> Result<()> {
+    let lab = Builder::standard(&prefix("attack-rc")).only(&THREE);
+    let lab = lab.system("a1", System::OpenRc).system("b1", System::OpenRc).up()?;
+    let attacked = ["a1", "b1"];
+    for host in attacked {
+        lab.give(host, Trait::Busybox)?;
+    }
+    let on_destroy = "each.key == \"a1\" ? \"delete_data\" : \"keep_data\"";
+    let three = Configuration::new(&lab, &THREE, ETCD)?.member("on_destroy", on_destroy);
+    let taken = Taken::with(&lab, &three)?;
+    let (user, unit) = (taken.on("id -u etcd-main")?, taken.on(&format!("cat {UNIT}"))?);
+
+    let forging = format!("\"{DATA}/x\nbinary-path={DATA}/evil\nbinary={ETCD}\nescape=\x1b[2J\"");
+    for path in [format!("{DATA}/program"), forging] {
+        taken.executes_under_openrc(&path)?;
+        let plan = taken.terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
+        ensure!(plan.contains("process"), "the plan does not see {path:?}: {plan}");
+        ensure!(!plan.contains('\x1b'), "an escape sequence came through: {plan:?}");
+        taken.terraform.apply()?;
+        let ran_as = taken.ran_as()?;
+        ensure!(
+            ran_as.iter().all(|uid| *uid == user.trim()),
+            "{path:?} was run as {ran_as:?}"
+        );
+        let now = taken.on(&format!("cat {UNIT}"))?;
+        ensure!(now == unit, "the unit was changed: {now}");
+        one_cluster(&lab, &THREE)?;
+        taken.terraform.nothing_to_do()?;
+    }
+
+    // The destroy deletes the data of a1, and gives the data of b1 to root. Neither may follow a link.
+    let links = format!(
+        "set -e; mkdir -p /srv/others; echo kept >/srv/others/file; chown -R daemon /srv/others; cd {DATA}\n\
+         su -s /bin/sh etcd-main -c 'ln -s /srv/others folder && ln -s /srv/others/file file && ln -s /srv/others member/folder'"
+    );
+    let others = "stat -c '%n %U %a' /srv/others /srv/others/file && cat /srv/others/file";
+    let mut before = Vec::new();
+    for host in attacked {
+        on(&lab, host, &links)?;
+        before.push(on(&lab, host, others)?);
+    }
+    taken.terraform.destroy()?;
+    for (host, before) in attacked.into_iter().zip(before) {
+        let now = on(&lab, host, others)?;
+        ensure!(now == before, "root followed a link on {host}: {now}");
+    }
+    taken.on(&format!("! ls -d {DATA}*"))?;
+    let owner = on(&lab, "b1", &format!("stat -c %U {DATA}.removed-*/member/folder"))?;
+    ensure!(owner.trim() == "root", "the link in the kept data belongs to {owner}");
     Ok(())
 }
