@@ -314,7 +314,7 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
         })
     });
     ServerLook {
-        service: output.value("service").unwrap_or_default().to_owned(),
+        service: ServiceState::of(output).name().unwrap_or_default().to_owned(),
         certificates: ["peer", "peer-client", "server"]
             .into_iter()
             .filter_map(|name| Some((name.to_owned(), decoded(&format!("certificate.{name}"))?)))
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn a_servers_answers_are_read() {
-        let stdout = "date_first=1700000000.000000000\nservice=active\nmachine=x86_64\n\
+        let stdout = "date_first=1700000000.000000000\nunit.ActiveState=active\nmachine=x86_64\n\
             hosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=203.0.113.21 b1.main.etcd.internal\n\
             out[]=0B00000A:D431 157100CB:094C\nin[]=0B00000A:094C 157100CB:A000\n\
             heard[]=203.0.113.21:2380\nrtt[]=203.0.113.21:2380 25.5/0.7 25.1\npackets[]=203.0.113.21 1200 31\nelection-timeout=1000\nport[]=2380 nc (process 7)\n\

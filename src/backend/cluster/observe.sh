@@ -22,6 +22,6 @@ find "/var/lib/etcd/" -maxdepth 1 -name "$cluster.removed-*" 2>/dev/null | sort 
 # The member's user makes these names, so none is resolved. With a line break in a folder's name, the first line could name a link.
 find "$data/" -maxdepth 1 -type d -name 'member.before-*' ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | head -n 20 | tell_lines aside
 main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
-tell pid "${main:-0}"
+tell unit.MainPID "${main:-0}"
 report_ports "$ports" "${main:-0}"
 member_name=$(config_value name "$etc/etcd.yaml")

@@ -11,7 +11,7 @@ use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::restoring::Order;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::hosts_file::{self, look_up};
-use crate::host::{ClockOffset, Host, MOUNTS, Output, RunError, Script, said};
+use crate::host::{ClockOffset, Host, MOUNTS, Output, RunError, Script, ServiceState, said};
 use crate::membership::founding::{Holding, Seen};
 use crate::membership::preflight::{checked, network};
 use crate::reconcile::clear::{Cleared, Members};
@@ -122,7 +122,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         ports_taken: ports::read(output),
     };
     let machine = whereabouts::machine(output, |name| Some(said::name(name)));
-    let runs = output.value("pid").is_some_and(|pid| pid != "0");
+    let runs = ServiceState::of(output).process().is_some();
     Observation {
         holding,
         aside: output.values("aside").map(str::to_owned).collect(),

@@ -99,14 +99,14 @@ pub(crate) async fn in_use(connections: &Connections, cluster: &K3sClusterModel,
     }
     let script = &Script::new("looking for the service on the translation")
         .set("unit", service)
-        .line("tell ActiveState \"$(service_value ActiveState \"$unit\")\"");
+        .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\")\"");
     let asked = on_each(connections, &cluster.servers, within, false, |_, host| async move {
         host.run_checked(script).await
     })
     .await;
     let running = asked
         .into_iter()
-        .filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| !ServiceState::of(seen, "").is_stopped()));
+        .filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| !ServiceState::of(seen).is_stopped()));
     let running: Vec<String> = running.map(|(name, _)| name).collect();
     (!running.is_empty()).then(|| InUse {
         service: service.to_owned(),

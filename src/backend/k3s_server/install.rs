@@ -132,7 +132,7 @@ fn installed(output: &Output) -> Installed {
         ("clients", output.text("certificate-server")),
         ("k3s itself", output.text("certificate-client")),
     ];
-    let service = ServiceState::of(output, "");
+    let service = ServiceState::of(output);
     Installed {
         ended: ended(certificates, clock::now()),
         has_data: output.value("log-head").is_some(),
@@ -159,7 +159,7 @@ fn installed(output: &Output) -> Installed {
 
 /// Whether k3s failed, or systemd starts it again and again. `output` has `ActiveState` and `NRestarts`.
 pub(crate) fn has_failed(output: &Output) -> bool {
-    let service = ServiceState::of(output, "");
+    let service = ServiceState::of(output);
     service.has_failed() || (!service.is_active() && service.restarts().is_some_and(|count| count >= 4))
 }
 

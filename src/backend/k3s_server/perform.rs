@@ -332,8 +332,8 @@ impl Backend for Reached<'_, '_> {
 
     async fn runs(&self) -> Result<bool, BringUpError> {
         let script = Script::new("waiting for k3s")
-            .line("tell ActiveState \"$(service_value ActiveState k3s.service)\"")
-            .line("tell NRestarts \"$(service_value NRestarts k3s.service)\"");
+            .line("tell unit.ActiveState \"$(service_value ActiveState k3s.service)\"")
+            .line("tell unit.NRestarts \"$(service_value NRestarts k3s.service)\"");
         Ok(!install::has_failed(&self.host.run_checked(&script).await?))
     }
 

@@ -7,8 +7,8 @@ while [ $tries -lt 40 ]; do
   tries=$((tries + 1))
   sleep 0.25
 done
-tell ActiveState "$state"
-tell NRestarts "$restarts"
+tell unit.ActiveState "$state"
+tell unit.NRestarts "$restarts"
 if [ "$state" != active ]; then
   # Its own words, without those of systemd's, and what is wrong before what is usual.
   own=$(service_output k3s.service 2000 | cut -c 1-400)

@@ -75,7 +75,7 @@ impl<'a> BringUp<'a> {
             let output = host
                 .run_checked(&Script::new("waiting for k3s").line(include_str!("ready.sh")))
                 .await?;
-            if ServiceState::of(&output, "").is_active() {
+            if ServiceState::of(&output).is_active() {
                 host.run_checked(&done).await?;
                 return Ok(());
             }

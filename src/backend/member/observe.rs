@@ -109,9 +109,10 @@ pub(crate) struct Process {
 impl Process {
     /// Reads systemd's properties of the process; `None` if there is no process.
     pub(crate) fn of(output: &Output) -> Option<Self> {
+        let unit = ServiceState::of(output);
         Some(Self {
-            pid: unit(output).process()?.to_owned(),
-            restarts: unit(output).restarts()?,
+            pid: unit.process()?.to_owned(),
+            restarts: unit.restarts()?,
         })
     }
 }
@@ -268,7 +269,7 @@ impl SeenScheduled {
         let wrong = obstacle("snapshots.schedule", Setting::Schedule)
             .or_else(|| obstacle("snapshots.directory", Setting::Directory))
             .or_else(|| obstacle("snapshots.tools", Setting::All));
-        let timer = ServiceState::of(output, "timer.");
+        let timer = ServiceState::of_timer(output);
         Self {
             active: timer.is_active(),
             enabled: timer.is_enabled(),
@@ -291,27 +292,24 @@ fn for_snapshots(script: Script, member: &MemberModel, layout: &Layout, look: Lo
         .set("reader", version.as_ref().map_or("etcdctl", restoring::tool))
 }
 
-fn unit(output: &Output) -> ServiceState<'_> {
-    ServiceState::of(output, "unit.")
-}
-
 /// Whether the member's process was started a moment ago.
 fn young(output: &Output) -> bool {
-    let started = unit(output).started_at();
+    let started = ServiceState::of(output).started_at();
     let now = output.value("uptime").and_then(|text| text.parse::<f64>().ok());
     started.zip(now).is_some_and(|(started, now)| now - started < YOUNG)
 }
 
 /// Whether systemd starts the member's process again and again: it waits to do so, or it has done so several times and the process is young.
 fn ends_again(output: &Output) -> bool {
-    unit(output).was_restarted_often() && (unit(output).waits_to_restart() || young(output))
+    let unit = ServiceState::of(output);
+    unit.was_restarted_often() && (unit.waits_to_restart() || young(output))
 }
 
 /// Parses the output of the observing script.
 pub(crate) fn seen(output: &Output) -> Seen {
     let text = |key: &str| output.value(key).map(str::to_owned);
     let decoded = |key: &str| output.text(key).map(str::to_owned);
-    let (own, former) = (unit(output), ServiceState::of(output, "former."));
+    let (own, former) = (ServiceState::of(output), ServiceState::of_foreign(output));
     let service = if own.runs() {
         Service::Running
     } else if own.has_failed() {

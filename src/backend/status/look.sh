@@ -8,7 +8,7 @@ for name in peer peer-client server; do
 done
 lend "$pki"
 service=$(service_value ActiveState "$unit" 2>/dev/null)
-tell service "$service"
+tell unit.ActiveState "$service"
 if [ "$service" != active ]; then
   report_ports "$own_ports" "$(service_value MainPID "$unit" 2>/dev/null)"
 fi
@@ -56,7 +56,7 @@ if [ -f "$script" ]; then
   tell snapshots.directory "$directory"
   # The provider reads the names, and skips other files.
   stat -c '%s %n' "$directory/$cluster"-*.db 2>/dev/null | tell_lines snapshot
-  tell snapshots.timer "$(service_value ActiveState "$timer" 2>/dev/null)"
+  tell timer.ActiveState "$(service_value ActiveState "$timer" 2>/dev/null)"
   if [ -f "/etc/etcd/$cluster/s3-copy" ]; then
     for mark in copied uncopied undeleted; do
       if [ -f "$directory/.$cluster.$mark" ]; then tell "snapshots.$mark" "$(head -c 400 "$directory/.$cluster.$mark")"; fi

@@ -60,7 +60,7 @@ impl ScheduledLook {
         let uncopied = uncopied.map(|why| format!("its last snapshot is not in the bucket: {why}"));
         let copied = output.value("snapshots.copied");
         let copied = copied.and_then(|name| Name::parse(cluster.as_str(), name));
-        let timer = ServiceState::named(output.value("snapshots.timer"));
+        let timer = ServiceState::of_timer(output);
         let idle = (!timer.is_active()).then(|| "its timer does not run".to_owned());
         Some(Self {
             directory,
@@ -84,7 +84,7 @@ mod tests {
     fn the_newest_is_found_among_others() {
         let stdout = "snapshots.directory=/snapshots\nsnapshot[]=100 /snapshots/main-20260102T030405Z-r9.db\n\
             snapshot[]=90 /snapshots/main-20260101T030405Z-r80.db\nsnapshot[]=1 /snapshots/main-20270101T030405Z-rx.db\n\
-            snapshots.timer=active\nsnapshots.failed=the member is a learner\n";
+            timer.ActiveState=active\nsnapshots.failed=the member is a learner\n";
         let seen = look(stdout).unwrap();
         let newest = seen.newest.unwrap();
         assert_eq!((seen.count, newest.revision, newest.size), (2, 9, 100));
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn one_that_is_not_in_the_bucket_is_said() {
-        let stdout = "snapshots.directory=/snapshots\nsnapshots.timer=active\nsnapshots.copied=main-20260102T030405Z-r9.db\n\
+        let stdout = "snapshots.directory=/snapshots\ntimer.ActiveState=active\nsnapshots.copied=main-20260102T030405Z-r9.db\n\
             snapshots.uncopied=the store answers 403 AccessDenied\n";
         let seen = look(stdout).unwrap();
         assert_eq!(seen.copied.unwrap(), "2026-01-02T03:04:05Z");
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_timer_that_does_not_run_is_said() {
-        let seen = look("snapshots.directory=/snapshots\nsnapshots.timer=inactive\n").unwrap();
+        let seen = look("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
         assert_eq!((seen.count, seen.newest), (0, None));
         assert_eq!(seen.error.unwrap(), "its timer does not run");
         assert_eq!(look(""), None);

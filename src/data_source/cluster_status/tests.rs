@@ -46,7 +46,7 @@ fn seen(number: &str, clock: &str) -> Look {
     );
     let metrics = Metrics::parse(&metrics);
     let mut output = Output::of_answers(&format!(
-        "date_first={clock}\nservice=active\nhosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=10.0.0.21 b1.main.etcd.internal\n\
+        "date_first={clock}\nunit.ActiveState=active\nhosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=10.0.0.21 b1.main.etcd.internal\n\
          rtt[]=10.0.0.11:2380 {number}/0.1\nrtt[]=10.0.0.21:2380 {number}/0.1\npackets[]=10.0.0.11 {number} {number}\n\
          rejected[]={number} 10.0.0.11 EOF\ndate_last={clock}\n"
     ));

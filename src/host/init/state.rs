@@ -14,8 +14,22 @@ pub struct ServiceState<'a> {
 }
 
 impl<'a> ServiceState<'a> {
-    /// `prefix` is the argument of `tell_pairs`.
-    pub fn of(output: &'a Output, prefix: &'static str) -> Self {
+    /// The unit that the script is about. Its keys are `unit.` and the name of a property.
+    pub fn of(output: &'a Output) -> Self {
+        Self::with_prefix(output, "unit.")
+    }
+
+    /// The timer for snapshots, from the keys that begin with `timer.`.
+    pub fn of_timer(output: &'a Output) -> Self {
+        Self::with_prefix(output, "timer.")
+    }
+
+    /// The service that ran a member before its adoption, from the keys that begin with `former.`.
+    pub fn of_foreign(output: &'a Output) -> Self {
+        Self::with_prefix(output, "former.")
+    }
+
+    fn with_prefix(output: &'a Output, prefix: &'static str) -> Self {
         Self {
             output: Some(output),
             prefix,

@@ -71,7 +71,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
             permit: output.value("permit").is_some(),
             founded: output.value("founded").is_some_and(|id| id == cluster.id()),
             data,
-            runs: !ServiceState::of(output, "unit-").is_stopped(),
+            runs: !ServiceState::of(output).is_stopped(),
             foreign: output.value("foreign").map(str::to_owned),
             lacks: output
                 .values("lacks")

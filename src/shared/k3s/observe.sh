@@ -26,7 +26,7 @@ done
 if has_unit k3s.service && ! unit_is_managed k3s.service; then tell foreign "$(unit_path k3s.service)"; fi
 if ! has_unit k3s.service && has_unit k3s-agent.service; then tell foreign "$(unit_path k3s-agent.service)"; fi
 if has_unit k3s.service || service_runs k3s.service; then
-  service_values ActiveState,SubState,MainPID k3s.service | tell_pairs unit-
+  service_values ActiveState,SubState,MainPID k3s.service | tell_pairs unit.
 fi
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 runs_systemd || tell_each lacks systemd

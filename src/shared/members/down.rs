@@ -185,9 +185,9 @@ pub(crate) async fn who_is_down(
         let script = Script::new("looking whether the member runs")
             .timeout(QUESTION)
             .set("unit", unit)
-            .line("tell state \"$(service_value ActiveState \"$unit\" 2>/dev/null)\"");
+            .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\" 2>/dev/null)\"");
         let output = host.run_checked(&script).await.ok();
-        let service = ServiceState::named(output.as_ref().and_then(|output| output.value("state")));
+        let service = output.as_ref().map_or(ServiceState::named(None), ServiceState::of);
         match (service.name(), status_error) {
             (_, None) if service.is_up() => Part::Runs,
             (_, Some(error)) if service.is_up() => down(Why::Unresponsive(error)),

@@ -80,7 +80,7 @@ fn sight(output: &Output) -> Sight {
     let lines = |key: &str| decoded(key).map(|text| text.lines().map(str::to_owned).collect());
     Sight {
         token: text("token"),
-        loaded: ServiceState::of(output, "").is_loaded(),
+        loaded: ServiceState::of_foreign(output).is_loaded(),
         process: text("process"),
         executable: text("executable"),
         version: text("version").unwrap_or_default(),

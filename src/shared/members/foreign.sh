@@ -2,7 +2,7 @@
 # etcd/program.sh and process_file.sh.
 etc=/etc/etcd/$cluster
 tell_first_line token "$etc/token"
-tell LoadState "$(service_value LoadState "$former")"
+tell former.LoadState "$(service_value LoadState "$former")"
 # These units are stopped with it, or would start it again.
 for unit in $(service_value RequiredBy,BoundBy,ConsistsOf,TriggeredBy "$former"); do
   if service_runs "$unit"; then tell_each tied "$unit"; fi
