@@ -1,7 +1,17 @@
 //! Making a member's data of a snapshot, on its server.
 
 use super::version::{Minor, Version};
+use crate::host::Output;
 use crate::topology::ClusterName;
+
+/// The shell functions `made_for MEMBER_FOLDER` and `tell_made_for DATA`.
+pub const MADE_FOR: &str = include_str!("restoring/made_for.sh");
+
+/// The token of the cluster that a member's data was restored for, from the answer of `tell_made_for`.
+#[must_use]
+pub fn made_for(output: &Output) -> Option<&str> {
+    output.value("restored")
+}
 
 /// Describes the snapshot that a member starts from: the lines of the layout's `restore_file`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

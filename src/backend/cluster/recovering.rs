@@ -8,6 +8,7 @@ use super::servers::observe;
 use super::survivor::{self, QUESTION, Recovering};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::layout::unit_name;
+use crate::etcd::restoring;
 use crate::host::{Host, PRIVILEGE, RunError, Script};
 use crate::membership::recovery::{Holding, Seen, Wanted};
 use crate::reconcile::clear::Failure;
@@ -108,7 +109,8 @@ async fn made_for(host: &Host, unit: &str, data: &str, token: &str) -> Result<bo
         .set("data", data)
         .set("unit", unit)
         .line(PRIVILEGE)
+        .line(restoring::MADE_FOR)
         .line("user=$(unit_user \"$unit\")")
-        .line("if [ -f \"$data/member/restored\" ]; then tell restored \"$(as_user \"$user\" 20 head -c 200 \"$data/member/restored\")\"; fi");
-    Ok(host.run_checked(&script).await?.value("restored") == Some(token))
+        .line("tell_made_for \"$data\"");
+    Ok(restoring::made_for(&host.run_checked(&script).await?) == Some(token))
 }

@@ -99,6 +99,7 @@ fn survivors(title: &str, cluster: &ClusterModel, wanted: &Wanted) -> Script {
         .line(PRIVILEGE)
         .line(program::SCRIPT)
         .line(restoring::script())
+        .line(restoring::MADE_FOR)
         .line(CONFIG_VALUE)
         .line(include_str!("survivor.sh"))
 }

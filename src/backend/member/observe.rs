@@ -231,6 +231,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .line(ports::SCRIPT)
         .line(HAS_LOG)
         .line(wal::TELL_HEAD)
+        .line(restoring::MADE_FOR)
         .line(include_str!("../../shared/scripts/await_start.sh"))
         .line(include_str!("../../shared/scripts/permit.sh"))
         .line(PRIVILEGE)
@@ -323,7 +324,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         permit: text("permit"),
         permit_peers: text("permit-peers"),
         restore: Order::read(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),
-        restored: text("restored"),
+        restored: restoring::made_for(output).map(str::to_owned),
         token: text("token"),
         object: output.value("object").and_then(Incarnation::parse),
         data: match output.value("data") {

@@ -8,7 +8,7 @@ tell_first_line token "$etc/token"
 tell_first_line object "$etc/object"
 tell_permit "$etc"
 if [ -f "$etc/restore" ]; then tell_pairs restore. <"$etc/restore"; fi
-if [ -f "$data/member/restored" ]; then tell restored "$(as_user "$user" 20 head -c 200 "$data/member/restored")"; fi
+tell_made_for "$data"
 if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi
 if [ -e "$etc/adopting" ]; then tell adopting yes; fi
 if [ -n "$former" ]; then
