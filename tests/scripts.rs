@@ -188,6 +188,9 @@ fn settings_are_read_by_one_function() {
             .any(|key| line.contains(key))
     });
     only_in("use etcd/config/value.sh", &[], |line| line.contains(": *//p"));
+    only_in("use read_data_dir", &["etcd/config/value.sh"], |line| {
+        line.contains("config_read data-dir") || line.contains("config_value data-dir")
+    });
     // The supervisor of OpenRC is a file on the servers.
     let allowed = ["host/files.sh", "host/init/openrc/state.sh"];
     only_in("use file_setting", &allowed, |line| {

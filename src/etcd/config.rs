@@ -20,7 +20,7 @@ pub use read_back::{extra_options, written_option};
 
 use super::version::{Minor, Version};
 
-/// The shell functions `config_read KEY FILE`, `config_value KEY FILE` and `locate_data CLUSTER`.
+/// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`.
 pub const CONFIG_VALUE: &str = include_str!("config/value.sh");
 
 /// The certificates and the trusted authority for peer connections. Paths on the server.

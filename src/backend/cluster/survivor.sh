@@ -1,7 +1,8 @@
 # Variables and functions for the scripts that work on the survivor. Given: cluster, token. Needs restore_data.sh, made_for.sh, host/privilege.sh and etcd/program.sh.
 etc=/etc/etcd/$cluster
 unit=etcd-$cluster.service
-data=$(config_value data-dir "$etc/etcd.yaml")
+read_data_dir "$etc"
+data=$configured
 user=$(unit_user "$unit")
 # Whether the data of the cluster that is to be was not made yet. Cut off between the two renames it is all there is, in another place.
 to_make() {

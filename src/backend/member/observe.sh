@@ -26,7 +26,7 @@ if [ -n "$other" ]; then content=other; fi
 if has_log "$data"; then content=member; fi
 tell data "$content"
 # Its files may be for another data directory, which has its data: with this one it would go on without that.
-config_read data-dir "$etc/etcd.yaml"
+read_data_dir "$etc"
 if [ -n "$configured" ] && [ "$configured" != "$data" ] && has_log "$configured"; then tell elsewhere "$configured"; fi
 main=0
 shown=unit

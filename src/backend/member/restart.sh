@@ -7,5 +7,6 @@ if [ "$there" != "$token" ]; then
 fi
 verb=restart
 unit=etcd-$cluster.service
-data=$(config_value data-dir "$etc/etcd.yaml")
+read_data_dir "$etc"
+data=$configured
 pending=$etc/restart-pending

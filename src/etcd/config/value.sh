@@ -13,5 +13,7 @@ config_read() {
 }
 # config_value KEY FILE: prints that value.
 config_value() { config_read "$1" "$2"; printf '%s\n' "$configured"; }
+# read_data_dir ETC: sets `configured` to the data directory in a member's configuration. Without one it is empty, so that no script deletes by a guess.
+read_data_dir() { config_read data-dir "$1/etcd.yaml"; }
 # locate_data CLUSTER: sets `data` to the data directory of its member. Without a configuration, that is the usual one.
-locate_data() { config_read data-dir "/etc/etcd/$1/etcd.yaml"; data=${configured:-/var/lib/etcd/$1}; }
+locate_data() { read_data_dir "/etc/etcd/$1"; data=${configured:-/var/lib/etcd/$1}; }

@@ -51,7 +51,8 @@ rest_left() {
 }
 # data_of CLUSTER: the data directory of its member on this server, if there is one that is not empty.
 data_of() {
-  data=$(config_value data-dir "/etc/etcd/$1/etcd.yaml")
+  read_data_dir "/etc/etcd/$1"
+  data=$configured
   if [ -n "$data" ] && [ -n "$(find "$data/" -mindepth 1 -maxdepth 1 -print -quit 2>/dev/null)" ]; then printf '%s\n' "$data"; fi
 }
 # forget_names CLUSTER: takes away what puts the cluster's block back into /etc/hosts, and the copy of that.
@@ -102,7 +103,8 @@ remove_member() {
   binaries=
   remove_snapshots "$1" "$3"
   stop_names "$1"
-  data=$(config_value data-dir "$etc/etcd.yaml")
+  read_data_dir "$etc"
+  data=$configured
   if has_unit "$unit"; then
     account=$(unit_user "$unit")
     binaries=$(binaries_of "$unit")
