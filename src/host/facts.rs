@@ -70,7 +70,7 @@ impl Host {
     }
 }
 
-const ADDRESSES: &str = include_str!("addresses.sh");
+const ADDRESSES: &str = concat!(include_str!("interfaces.sh"), include_str!("addresses.sh"));
 
 /// Answers with what even busybox has. Cloud-init's own files are looked at, since `cloud-init status` starts Python and takes a second.
 /// In a container without namespaces, the trial of the sandbox starts 16 services. On a busy machine that took more than 30 s.
@@ -103,12 +103,17 @@ exit 0"#,
     )
 }
 
-/// `received` is when the answer was there, by our clock.
+/// The addresses of a machine's interfaces, from the answers of `interfaces.sh` or `addresses.sh`.
+pub fn interface_addresses(output: &Output) -> Vec<IpAddr> {
+    addresses(output, "address")
+}
+
 fn addresses(output: &Output, key: &str) -> Vec<IpAddr> {
     let parsed = |address: &str| address.split('%').next()?.parse().ok();
     output.values(key).filter_map(parsed).collect()
 }
 
+/// `received` is when the answer was there, by our clock.
 fn parse(output: &Output, received: SystemTime) -> Facts {
     let text = |key| output.value(key).unwrap_or_default().trim().to_owned();
     let clock = ClockOffset::of(output, received).unwrap_or(ClockOffset {
@@ -127,7 +132,7 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
             .map(|all| all.split_whitespace().take(50).map(said::name).collect()),
         has_tunnels: true,
         hostname: text("hostname"),
-        addresses: addresses(output, "address"),
+        addresses: interface_addresses(output),
         passing: addresses(output, "passing"),
         clock_offset_ms: clock.ms,
         clock_uncertainty_ms: clock.uncertainty_ms,
@@ -179,7 +184,7 @@ mod tests {
             .output()
             .unwrap();
         let output = Output::of_answers(&String::from_utf8(ran.stdout).unwrap());
-        let all = addresses(&output, "address");
+        let all = interface_addresses(&output);
         let passing = addresses(&output, "passing");
         let stays: Vec<String> = { all.iter() }
             .filter(|one| !passing.contains(one))

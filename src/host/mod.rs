@@ -51,7 +51,7 @@ mod upload;
 pub use answers::{AnswerFault, FUNCTIONS as ANSWERS};
 pub use clock::ClockOffset;
 pub use errors::{ConnectError, RootError, RunError, TunnelError, UploadError};
-pub use facts::{CloudInit, Facts};
+pub use facts::{CloudInit, Facts, interface_addresses};
 pub use files::{Contents, FileSpec};
 pub use hosts::{ConnectOptions, Host, Hosts, Tunnel};
 pub use identity::Identity;

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-use crate::host::Output;
-use crate::host::said;
+use crate::host::{Output, interface_addresses, said};
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::reconcile::establish::Obstacle;
@@ -14,7 +13,7 @@ use crate::shared::schema::cluster::CLUSTER;
 use crate::topology::Topology;
 
 /// Asks a machine who it is. Its answers are for [`machine`]. Given: `member_name`.
-pub const SCRIPT: &str = include_str!("who.sh");
+pub const SCRIPT: &str = concat!(include_str!("../../host/interfaces.sh"), include_str!("who.sh"));
 
 /// Parses a machine's answer. `name_of` gives the name of the server that its member is of.
 pub fn machine(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> Machine {
@@ -22,11 +21,7 @@ pub fn machine(output: &Output, name_of: impl Fn(&str) -> Option<String>) -> Mac
         system: output.value("system").map(str::to_owned),
         member: output.value("member-name").and_then(name_of),
         other_token: None,
-        addresses: output
-            .values("interface-address")
-            .filter_map(|address| address.split('%').next()?.parse::<IpAddr>().ok())
-            .map(|address| address.to_canonical())
-            .collect(),
+        addresses: interface_addresses(output).iter().map(IpAddr::to_canonical).collect(),
     }
 }
 
