@@ -20,6 +20,7 @@ use crate::membership::damage::copied;
 use crate::membership::health::Fsyncs;
 use crate::membership::sockets::{Socket, is_big_endian};
 use crate::shared::members::agreement::{Answer, agreed, has_voice};
+use crate::shared::members::certificates;
 use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError, Lent, names_of};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::servers::connections::Connections;
@@ -277,13 +278,13 @@ fn script(topology: &Topology) -> Script {
         .set("copier", scheduled::bucket::service_name(cluster))
         .set("seconds", REJECTED_WITHIN.as_secs().to_string())
         .line(CONFIG_VALUE)
+        .line(certificates::SCRIPT)
         .line(include_str!("../shared/scripts/lend.sh"))
         .line(ports::SCRIPT);
     round_trips::append(hosts_file::with_marks(script, cluster).line(hosts_file::TELL))
 }
 
 pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerLook {
-    let decoded = |key: &str| output.text(key).map(str::to_owned);
     let big_endian = output.value("machine").is_some_and(is_big_endian);
     let sockets = |key| {
         output
@@ -315,10 +316,7 @@ pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received
     });
     ServerLook {
         service: ServiceState::of(output).name().unwrap_or_default().to_owned(),
-        certificates: ["peer", "peer-client", "server"]
-            .into_iter()
-            .filter_map(|name| Some((name.to_owned(), decoded(&format!("certificate.{name}"))?)))
-            .collect(),
+        certificates: certificates::read(output),
         lent: Lent::of(output),
         clock: ClockOffset::of(output, received),
         addresses: addresses.collect(),

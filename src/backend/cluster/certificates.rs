@@ -4,6 +4,7 @@ use super::READ;
 use crate::etcd::certificates::{Serial, parse};
 use crate::host::{Output, Script};
 use crate::shared::k3s::TRUST;
+use crate::shared::members::certificates;
 use crate::shared::model::cluster::{Authorities, ClusterModel};
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, on_each};
@@ -16,6 +17,7 @@ pub(crate) async fn observe(connections: &Connections, cluster: &ClusterModel) -
     let script = &Script::new("observing the certificates")
         .set("cluster", &cluster.name)
         .line(TRUST)
+        .line(certificates::SCRIPT)
         .line(include_str!("certificates.sh"));
     let seen = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
         host.run_checked(script).await.map(Certificates)
@@ -29,8 +31,8 @@ impl Certificates {
         self.0.value("running").is_some()
             && self.0.value("restart-pending").is_none()
             && self.0.values("stale-client").next().is_none()
-            && self.0.text("peer-ca") == Some(authorities.peer.trusted())
-            && self.0.text("client-ca") == Some(authorities.client.trusted())
+            && certificates::pem(&self.0, "peer-ca") == Some(authorities.peer.trusted())
+            && certificates::pem(&self.0, "client-ca") == Some(authorities.client.trusted())
     }
 
     pub(crate) fn is_issued(&self, authorities: &Authorities) -> bool {
@@ -42,7 +44,7 @@ impl Certificates {
         ]
         .into_iter()
         .all(|(name, authority)| {
-            let leaf = self.0.text(name).and_then(|pem| parse(pem).ok());
+            let leaf = certificates::pem(&self.0, name).and_then(|pem| parse(pem).ok());
             let issuer = parse(&authority.certificate);
             matches!((leaf, issuer), (Some(leaf), Ok(issuer)) if leaf.was_signed_by(&issuer))
         })
@@ -51,6 +53,6 @@ impl Certificates {
     /// The serial numbers of the member's own certificates, by file.
     pub(crate) fn serials(&self) -> impl Iterator<Item = (&'static str, Serial)> {
         let files = ["peer", "peer-client", "server", "operator"].into_iter();
-        files.filter_map(|file| Some((file, parse(self.0.text(file)?).ok()?.serial)))
+        files.filter_map(|file| Some((file, parse(certificates::pem(&self.0, file)?).ok()?.serial)))
     }
 }

@@ -5,4 +5,4 @@ if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi
 for k3s in /etc/etcd-k3s/*; do
   if trusts_former "$k3s" && [ "${authority%/*}" = "$etc/pki" ] && service_runs k3s.service; then tell_each stale-client k3s; fi
 done
-for name in peer peer-client server operator peer-ca client-ca; do tell_file "$name" "$etc/pki/$name.crt"; done
+tell_certificates "$etc/pki" peer peer-client server operator peer-ca client-ca

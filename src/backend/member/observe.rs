@@ -15,6 +15,7 @@ use crate::etcd::{restoring, scheduled};
 use crate::host::{Host, Output, PLACES, PRIVILEGE, RunError, Script, ServiceState};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::member::{Data, Service};
+use crate::shared::members::certificates;
 use crate::shared::members::etcd_client::Lent;
 use crate::shared::members::leaving::was_left_running;
 use crate::shared::servers::ports;
@@ -238,6 +239,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .line(PLACES)
         .line(program::SCRIPT)
         .line(include_str!("../../shared/scripts/lend.sh"))
+        .line(certificates::SCRIPT)
         .line(CONFIG_VALUE)
         .line(include_str!("observe.sh"))
 }
@@ -309,7 +311,6 @@ fn ends_again(output: &Output) -> bool {
 /// Parses the output of the observing script.
 pub(crate) fn seen(output: &Output) -> Seen {
     let text = |key: &str| output.value(key).map(str::to_owned);
-    let decoded = |key: &str| output.text(key).map(str::to_owned);
     let (own, former) = (ServiceState::of(output), ServiceState::of_foreign(output));
     let service = if own.runs() {
         Service::Running
@@ -318,7 +319,6 @@ pub(crate) fn seen(output: &Output) -> Seen {
     } else {
         Service::Stopped
     };
-    let names = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
     let sum = |key: &str| Some(Sha256Sum::parse(output.value(key)?).ok()?.as_str().to_owned());
     let mut seen = Seen {
         permit: text("permit"),
@@ -367,11 +367,8 @@ pub(crate) fn seen(output: &Output) -> Seen {
         closed: text("closed"),
         script: output.value("binary-script").is_some(),
         loose: text("binary-loose").filter(|loose| !loose.is_empty()),
-        configuration: decoded("config"),
-        certificates: names
-            .iter()
-            .filter_map(|name| Some(((*name).to_owned(), decoded(&format!("certificate.{name}"))?)))
-            .collect(),
+        configuration: output.text("config").map(str::to_owned),
+        certificates: certificates::read(output),
         lent: Lent::of(output),
     };
     // A process of another place is told by that, and may be about to become etcd.

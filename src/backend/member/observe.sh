@@ -116,7 +116,5 @@ if [ -n "$schedule" ]; then
   fi
 fi
 tell_file config "$etc/etcd.yaml"
-for name in peer peer-client server operator peer-ca client-ca; do
-  tell_file "certificate.$name" "$etc/pki/$name.crt"
-done
+tell_certificates "$etc/pki" peer peer-client server operator peer-ca client-ca
 if [ "$with_key" = yes ]; then lend "$etc/pki"; fi

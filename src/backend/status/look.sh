@@ -3,9 +3,7 @@
 set +e
 tell date_first "$(date +%s.%N)"
 pki=/etc/etcd/$cluster/pki
-for name in peer peer-client server; do
-  tell_file "certificate.$name" "$pki/$name.crt"
-done
+tell_certificates "$pki" peer peer-client server
 lend "$pki"
 service=$(service_value ActiveState "$unit" 2>/dev/null)
 tell unit.ActiveState "$service"

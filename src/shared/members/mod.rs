@@ -2,6 +2,7 @@
 
 pub mod agreement;
 pub mod borrowing;
+pub mod certificates;
 pub mod complaints;
 pub mod down;
 pub mod etcd_client;
