@@ -20,7 +20,7 @@ use crate::shared::REMOVE_MEMBER;
 use crate::shared::linking;
 use crate::shared::members::etcd_client::Lent;
 use crate::shared::servers::each::{Each, root_file, stamp};
-use crate::shared::servers::{mounted, ports, whereabouts};
+use crate::shared::servers::{cleared, ports, whereabouts};
 use crate::topology::links::Traffic;
 use crate::topology::{ClusterName, Topology};
 
@@ -238,15 +238,7 @@ pub(crate) async fn clear(
         .line(REMOVE_MEMBER)
         .line(hosts_file::REMOVE)
         .line(include_str!("clear.sh"));
-    let output = host.run_checked(&script).await?;
-    Ok(Cleared {
-        runs: output.value("runs").is_some(),
-        holds: output.value("holds").map(str::to_owned),
-        other: output.value("other").map(str::to_owned),
-        anothers: output.value("anothers").map(said::name),
-        data_left_at: output.value("kept").map(str::to_owned),
-        mounted: mounted::read(&output),
-    })
+    Ok(cleared::read(&host.run_checked(&script).await?))
 }
 
 /// The names of the clusters that have something on a server.

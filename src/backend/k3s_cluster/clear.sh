@@ -15,7 +15,7 @@ fi
 # One that rests may be the last of a cluster that stays. One that was stopped by other means than its delete may be needed still.
 if [ "$data" = aside ] && [ -f "$etc/founded" ] && [ ! -f "$etc/resting" ]; then data=refuse; fi
 if [ "$data" = refuse ] && { [ -f "$etc/external" ] || has_log /var/lib/rancher/k3s/server/db/etcd; }; then
-  tell holds yes
+  tell holds /var/lib/rancher/k3s
   exit 0
 fi
 if ! nothing_mounted_below "$etc"; then exit 0; fi

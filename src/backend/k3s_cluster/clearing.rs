@@ -11,15 +11,15 @@ use crate::host::{MOUNTS, Script, ServiceState};
 use crate::membership::k3s::{Data, known};
 use crate::membership::whereabouts::{Machine, Server};
 use crate::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::shared::k3s::etcd_client;
 use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::k3s::observe::{self, Observation};
-use crate::shared::k3s::{DATA, etcd_client};
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::cleared;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, on_each, stamp, with_causes};
-use crate::shared::servers::mounted;
 use crate::shared::servers::whereabouts;
 use crate::topology::{ClusterName, translation};
 
@@ -151,17 +151,9 @@ impl Clear for Clearing<'_> {
             .line(include_str!("clear.sh"));
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
-        let cleared = on_each(self.connections, &servers, self.within, false, |_, host| async move {
-            let output = host.run_checked(script).await?;
-            Ok(Cleared {
-                runs: output.value("runs").is_some(),
-                holds: output.value("holds").map(|_| DATA.to_owned()),
-                other: output.value("other").map(str::to_owned),
-                anothers: None,
-                data_left_at: output.value("kept").map(str::to_owned),
-                mounted: mounted::read(&output),
-            })
+        let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
+            Ok(cleared::read(&host.run_checked(script).await?))
         });
-        with_causes(cleared.await)
+        with_causes(done.await)
     }
 }

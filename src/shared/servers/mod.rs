@@ -2,6 +2,7 @@
 
 pub mod answering;
 pub mod blind;
+pub mod cleared;
 pub mod connections;
 pub mod dialling;
 pub mod each;
