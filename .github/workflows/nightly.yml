@@ -35,6 +35,7 @@ jobs:
           - poor-line
           - worlds
           - mutants
+          - doc-links
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
