@@ -2,7 +2,7 @@
 //!
 //! Pure: nothing here reads a file, a clock or a socket, and nothing here knows Terraform.
 //!
-//! * [`address`]: where a server is reached from other networks.
+//! * [`address`](mod@address): where a server is reached from other networks.
 //! * [`names`]: the newtypes that everything else is spelled in.
 //! * [`server`]: one server as the user describes it.
 //! * [`cluster`]: a set of servers that was checked as a whole ([`Topology`]), and every server's [`View`] of it.

@@ -303,7 +303,7 @@ impl Connections {
     /// Waits, unless Terraform asks to stop.
     ///
     /// # Errors
-    /// [`ConnectionsError::Stopped`].
+    /// [`ConnectionError::Stopped`].
     pub async fn pause(&self, time: Duration) -> Result<(), ConnectionError> {
         let configured = self.configured()?;
         tokio::select! {
