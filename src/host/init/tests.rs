@@ -86,3 +86,27 @@ fn a_member_is_stopped_by_hand_with_the_init_system_that_is_there() {
         assert_eq!(String::from_utf8(ran.stdout).unwrap(), expected);
     }
 }
+
+/// etcd's user can rename its process after a break-in.
+#[cfg(target_os = "linux")]
+#[test]
+fn no_name_hides_a_process_from_the_supervisor_of_openrc() {
+    let renames = r#"
+        rc_start_time $$; before=$rc_ticks
+        for name in 'a\nb' ') Z \n' '\n) Z 1' ' /*\n'; do
+          printf '%b' "$name" >/proc/$$/comm
+          rc_start_time $$
+          [ "$rc_ticks" = "$before" ]
+        done
+        if rc_start_time 0; then exit 1; fi
+    "#;
+    let script = [include_str!("openrc/state.sh"), renames].concat();
+    for shell in crate::host::shells() {
+        let ran = Command::new(shell[0])
+            .args(&shell[1..])
+            .args(["-euc", &script])
+            .output();
+        let ran = ran.unwrap();
+        assert!(ran.status.success(), "{shell:?}: {ran:?}");
+    }
+}

@@ -7,7 +7,9 @@ rc_setting() { sed -n "s/^$1=//p" "$rc_units/$2" 2>/dev/null | head -n 1; }
 rc_is_oneshot() { grep -qsx Type=oneshot "$rc_units/$1"; }
 # rc_start_time PID: sets rc_ticks, in hundredths of a second since boot. It tells a process from a later one with its number.
 rc_start_time() {
-  { read -r rc_line <"/proc/$1/stat"; } 2>/dev/null || return 1
+  # A process can put line breaks into its name. The fields follow the last one.
+  rc_line=
+  { while read -r rc_part; do rc_line=$rc_part; done <"/proc/$1/stat"; } 2>/dev/null || return 1
   # shellcheck disable=SC2086 # fields
   set -- ${rc_line##*) }
   rc_ticks=${20-}
