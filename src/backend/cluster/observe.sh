@@ -11,16 +11,19 @@ if [ -f "$etc/founding.yaml" ]; then
 fi
 held=
 if has_log "$data"; then tell data "$data"; held=yes; fi
-# A link that another user made may lead to any folder. Data that was set aside has such a name.
-tell_aside() {
-  head -n 20 | while IFS= read -r aside; do
-    aside=$(readlink -f "$aside")
+# A warning advises to delete these folders, and other users can make such names. So only root's links are followed.
+# With a line break in a name, the first line could name another user's link.
+find_aside() { find "$@" ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | sort | head -n 20; }
+for aside in "/var/lib/etcd/$cluster".removed-*; do
+  if [ ! -d "$aside" ]; then continue; fi
+  find_aside /var/lib/etcd/ -maxdepth 1 -name "$cluster.removed-*" -type d | tell_lines aside
+  find_aside /var/lib/etcd/ -maxdepth 1 -name "$cluster.removed-*" -type l -user 0 | while IFS= read -r aside; do
+    aside=$(readlink -f "$aside") || continue
     case ${aside##*/} in *.removed-*|member.before-*) if [ -d "$aside" ]; then tell_each aside "$aside"; fi ;; esac
   done
-}
-find "/var/lib/etcd/" -maxdepth 1 -name "$cluster.removed-*" 2>/dev/null | sort | tell_aside
-# The member's user makes these names, so none is resolved. With a line break in a folder's name, the first line could name a link.
-find "$data/" -maxdepth 1 -type d -name 'member.before-*' ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | head -n 20 | tell_lines aside
+  break
+done
+if [ -d "$data" ]; then find_aside "$data/" -maxdepth 1 -name 'member.before-*' -type d | tell_lines aside; fi
 main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
 tell unit.MainPID "${main:-0}"
 report_ports "$ports" "${main:-0}"

@@ -257,13 +257,17 @@ mod tests {
 
     use crate::host::{ANSWERS, shells};
 
-    /// The member's user has made two links to data of others. A folder's name has the second link's name as its first line.
+    /// The member's user has made three links to data of others. A folder's name has a link's name as its first line.
     const SERVER: &str = r#"
         cluster=of-a-test ports=
         mkdir -p data/member.before-1 others/main.removed-1 others/member.before-1
         ln -s ../others/main.removed-1 data/member.before-2
         ln -s ../others/member.before-1 data/member.before-3
         mkdir "$(printf 'data/member.before-3\nx')"
+        mkdir -p usual/of-a-test.removed-1 others/own.removed-3
+        ln -s ../others/main.removed-1 usual/of-a-test.removed-2
+        ln -s ../others/own.removed-3 usual/of-a-test.removed-3
+        if [ "$(id -u)" = 0 ]; then chown -h 65534 usual/of-a-test.removed-2; fi
         locate_data() { data=$(pwd -P)/data; }
         await_start() { :; }
         tell_permit() { :; }
@@ -275,19 +279,24 @@ mod tests {
 
     /// A warning advises the user to delete these folders.
     #[test]
-    fn no_link_in_the_data_directory_is_named_as_previous_data() {
-        let script = [ANSWERS, SERVER, include_str!("observe.sh")].concat();
+    fn no_link_of_another_user_is_named_as_previous_data() {
         for shell in shells() {
             let folder = tempfile::tempdir().expect("a folder");
             let root = folder.path().canonicalize().expect("it is there");
+            let observe = include_str!("observe.sh").replace("/var/lib/etcd", &format!("{}/usual", root.display()));
+            let script = [ANSWERS, SERVER, &observe].concat();
             let mut command = Command::new(shell[0]);
             command.args(&shell[1..]).args(["-euc", &script]);
             let output = command.current_dir(&root).env("LC_ALL", "C").output().expect("it runs");
             assert!(output.status.success(), "{shell:?}: {output:?}");
             let said = String::from_utf8_lossy(&output.stdout);
             let named: Vec<&str> = said.lines().filter(|line| line.starts_with("aside")).collect();
-            let own = format!("aside[]={}/data/member.before-1", root.display());
-            assert_eq!(named, [own.as_str()], "{shell:?}");
+            let mut own = vec!["usual/of-a-test.removed-1", "data/member.before-1"];
+            if rustix::process::geteuid().is_root() {
+                own.insert(1, "others/own.removed-3");
+            }
+            let own = own.iter().map(|path| format!("aside[]={}/{path}", root.display()));
+            assert_eq!(named, own.collect::<Vec<_>>(), "{shell:?}");
         }
     }
 }
