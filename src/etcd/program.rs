@@ -152,6 +152,28 @@ mod tests {
     }
 
     #[test]
+    fn a_skipped_sum_is_computed_later_and_is_never_that_of_another_file() {
+        let Some((folder, program)) = program("skipped") else {
+            return;
+        };
+        let cache = folder.0.join("cache");
+        let ask = |skip: &str| {
+            let text = format!(
+                "known_program \"$1\" {} {skip}; echo \"$version $sum\"",
+                cache.display()
+            );
+            said(&text, &program)
+        };
+        let with_sum = |version: &str| format!("{version} {}", &said("sha256sum \"$1\"", &program)[..64]);
+        assert_eq!(ask("yes"), "3.6.65534");
+        assert_eq!(ask(""), with_sum("3.6.65534"));
+        assert_eq!(ask("yes"), with_sum("3.6.65534"));
+        fs::write(&program, "#!/bin/sh\necho etcd Version: 3.7.1\n").expect("written");
+        assert_eq!(ask("yes"), "3.7.1");
+        assert_eq!(ask(""), with_sum("3.7.1"));
+    }
+
+    #[test]
     fn only_a_version_is_taken_for_one() {
         for (text, version) in [
             ("etcd Version: 3.5.30\\nGit SHA: x", "3.5.30"),

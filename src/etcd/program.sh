@@ -52,15 +52,19 @@ sum_of() {
   fi
   printf '%s' "${sum%% *}"
 }
-# known_program PROGRAM KEPT: sets $version and $sum to what a program says that it is, and its SHA-256. Both take a tenth of a second and more, so they
-# are kept in KEPT, a file of root's, for as long as the program is the same file. Its change time is among what is compared: nobody can set that back.
+# known_program PROGRAM CACHE [SKIP_SUM]: sets $version and $sum to a program's version and SHA-256. Both take a tenth of a second and more. So CACHE, a
+# file of root's, has them while the program is the same file. The comparison includes the change time, which no user can set back.
+# If SKIP_SUM is not empty and the cache has no sum, $sum stays empty.
 known_program() {
   version='' sum=''
   same=$(stat -L -c '%n %d:%i:%s %y %z' "$1" 2>/dev/null) || return 0
-  if [ -f "$2" ] && { IFS= read -r was && read -r version && read -r sum; } <"$2" && [ "$was" = "$same" ]; then return 0; fi
-  version=$(version_of "$1")
-  sum=$(sum_of "$1")
-  if [ -n "$version" ] && [ -n "$sum" ]; then
+  if [ -f "$2" ] && { IFS= read -r was && read -r version && read -r sum; } <"$2" && [ "$was" = "$same" ]; then
+    if [ -n "$sum${3-}" ]; then return 0; fi
+  else
+    version=$(version_of "$1") sum=''
+  fi
+  if [ -z "${3-}" ]; then sum=$(sum_of "$1"); fi
+  if [ -n "$version" ]; then
     { printf '%s\n' "$same" "$version" "$sum" >"$2.new" && mv -T "$2.new" "$2"; } 2>/dev/null || true
   fi
 }

@@ -156,6 +156,11 @@ impl Known {
         }
     }
 
+    /// Whether the program's checksum has to be compared before the program starts.
+    pub(super) fn has_sum(&self) -> bool {
+        self.sum.is_some()
+    }
+
     pub(crate) fn note_brought(&self) {
         self.brought.store(true, Ordering::Relaxed);
     }

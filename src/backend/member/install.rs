@@ -55,6 +55,7 @@ impl BringUp<'_> {
     pub(crate) async fn observe(&self, host: &Host) -> Result<Seen, RunError> {
         let look = Look {
             binary: &binary::path(self.member, self.version),
+            sum_can_wait: !self.program.has_sum(),
             files: &wanted::compared_files(self.layout),
             ports: true,
             key: false,
@@ -364,7 +365,13 @@ impl BringUp<'_> {
 
     /// Runs a script that installs the member, and observes its files in the same round trip.
     pub(super) async fn run_and_observe(&self, host: &Host, script: Script, seen: &Seen) -> Result<Seen, BringUpError> {
+        // The checksum of a new member's program is computed now, while etcd elects a leader.
+        let binary = match seen.binary_sum {
+            None => binary::path(self.member, self.version),
+            Some(_) => String::new(),
+        };
         let look = Look {
+            binary: &binary,
             files: &wanted::compared_files(self.layout),
             ..Look::default()
         };

@@ -173,6 +173,8 @@ impl Seen {
 pub(crate) struct Look<'a> {
     /// Where the binaries are to be; none of them is looked at where this is empty.
     pub binary: &'a str,
+    /// Whether to skip the binary's checksum if the member has neither a process nor data.
+    pub sum_can_wait: bool,
     /// The files to take checksums of.
     pub files: &'a [String],
     /// Whether other processes have the member's ports.
@@ -227,6 +229,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .set("former", member.cluster.adopted_from.as_deref().unwrap_or_default())
         .set("ports", ports)
         .set("binary", look.binary)
+        .set("sum_can_wait", if look.sum_can_wait { "yes" } else { "" })
         .set("files", look.files.join(" "))
         .set("with_key", if look.key { "yes" } else { "no" })
         .line(ports::SCRIPT)

@@ -1,4 +1,4 @@
-# Observes the member on this server. Changes nothing. Given: cluster, data, unit, ports, binary, other_place, obstacles, files, with_key,
+# Observes the member on this server. Changes nothing. Given: cluster, data, unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
 # head (how many bytes of its log say whose it is), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), schedule (where it is to be
 # seen whether something is in the way of it), reader.
 # Forks are dear on a small server, so loops do without them where they can.
@@ -74,7 +74,8 @@ if [ -n "$binary" ]; then
     if [ -n "$loose" ]; then
       tell binary "$(version_of "$binary")"
     else
-      known_program "$binary" "/run/terraform-provider-etcd.program-$cluster"
+      if [ "$main" != 0 ] || [ $content != empty ]; then sum_can_wait=; fi
+      known_program "$binary" "/run/terraform-provider-etcd.program-$cluster" "$sum_can_wait"
       tell binary "$version"
       tell binary-sum "$sum"
       if [ "$main" != 0 ]; then tell running-sum "$(running_sum "$main" "$binary" "$sum")"; fi
