@@ -14,7 +14,8 @@ fi
 service_do "$verb" "$unit" 2>/dev/null || true
 tries=0
 while :; do
-  if has_log "$data" || [ $((tries % 25)) = 24 ]; then
+  # has_log starts a process even if there is nothing to find.
+  if { [ -d "$data/member" ] && has_log "$data"; } || [ $((tries % 25)) = 24 ]; then
     active=$(service_value ActiveState "$unit")
     if [ "$active" = active ] && has_log "$data"; then break; fi
     again=0
