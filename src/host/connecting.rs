@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::authentication::{LoginFailure, Shown, establish};
 use super::errors::ConnectError;
 use super::known_hosts::HostKey;
-use super::link::{Fate, Link, Wire};
+use super::link::{Fate, Link, QuickAck, Wire};
 use super::methods::{Offer, Reading};
 use super::target::Target;
 use crate::platform::{Socket, Stream};
@@ -148,7 +148,8 @@ pub(super) async fn dial(target: &Target, fate: Arc<Fate>, until: Instant) -> Re
         detail: error.to_string(),
     };
     tcp.set_nodelay(true).map_err(unusable)?;
-    Wire::to(tcp, fate).map_err(unusable)
+    let (reader, writer) = tcp.into_split();
+    Wire::to(tokio::io::join(QuickAck(reader), writer), fate).map_err(unusable)
 }
 
 /// All addresses of a name, the next one starting before the last has failed. (Tunnels and sessions live on whichever came first.)

@@ -37,6 +37,17 @@ pub fn socket_pair() -> io::Result<(Socket, Socket)> {
 #[cfg(not(target_os = "linux"))]
 const BUFFER: usize = 256 * 1024;
 
+/// Sends an acknowledgement that TCP would delay. The setting does not last (tcp(7), `TCP_QUICKACK`).
+#[cfg(target_os = "linux")]
+pub fn acknowledge_now(connection: &tokio::net::TcpStream) {
+    // A failure costs only time.
+    let _ = connection.set_quickack(true);
+}
+
+/// Does nothing: only Linux can send an acknowledgement that TCP would delay.
+#[cfg(not(target_os = "linux"))]
+pub fn acknowledge_now(_connection: &tokio::net::TcpStream) {}
+
 /// Whether a socket that polls as writable takes `bytes` at once. `other` is the other end of its pair, where the bytes wait.
 ///
 /// A local socket on Linux polls as writable only if a quarter of its buffer is taken at most. Elsewhere 2 KiB of room are enough for that, so

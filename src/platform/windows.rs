@@ -43,6 +43,9 @@ pub fn socket_pair() -> io::Result<(Socket, Socket)> {
     Ok((one, other))
 }
 
+/// Does nothing: only Linux can send an acknowledgement that TCP would delay.
+pub fn acknowledge_now(_connection: &tokio::net::TcpStream) {}
+
 /// Whether a socket that polls as writable takes `bytes` at once. Windows takes all of a write if any room is left.
 #[must_use]
 pub fn has_room_for(_other: &Stream, _bytes: usize) -> bool {

@@ -6,6 +6,7 @@
 mod fate;
 mod libssh2;
 mod near;
+mod quick_ack;
 mod transport;
 mod wire;
 
@@ -21,6 +22,7 @@ use crate::platform::{Socket, socket_pair};
 pub(super) use fate::Fate;
 pub(super) use near::Near;
 use near::{Far, ends};
+pub(super) use quick_ack::QuickAck;
 use transport::Channels;
 pub(super) use transport::{Attempt, Fault, Methods, Transport};
 pub(super) use wire::Wire;
