@@ -50,7 +50,7 @@ fn a_folder_belongs_to_one_server() {
 /// Each secret begins with this word.
 const SECRET: &str = "hunter2";
 
-/// Records the arguments of any program, and runs it. Also stands in for the store and for the metadata service of EC2.
+/// Records the arguments of any program, and runs it. It also plays the store and the metadata service of EC2.
 const RECORDER: &str = r#"#!/bin/sh
 program=${0##*/}
 printf '%s\n' "$program $*" >>arguments
