@@ -280,6 +280,8 @@ impl Backend for Leave<'_> {
             world.note("left running");
             world.machines[self.server].give_to(None);
             world.machines[self.server].left_running = true;
+            // Its object is gone, so the delete of a deposed one takes the member from no other object.
+            world.owners.retain(|_, owner| owner != self.object);
         } else if matches!(how, Leaving::Rest | Leaving::LeaveRunning) {
             let everyone: BTreeSet<String> = self.servers.iter().copied().map(name).collect();
             let together = self.process.session.all_leave(&everyone);
