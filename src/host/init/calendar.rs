@@ -109,7 +109,16 @@ fn date(text: &str) -> Result<(), String> {
         YEAR.check(year)?;
     }
     MONTH.check(month)?;
-    Component { from_end, ..DAY }.check(day)
+    if !from_end {
+        return DAY.check(day);
+    }
+    // systemd lowers the limit by three days for each item of the list (`chain_valid`).
+    match DAY.most.checked_sub(3 * day.split(',').count() as u64) {
+        Some(most) => Component { most, ..DAY_FROM_END }.check(day),
+        None => Err(format!(
+            "{day:?} has more days from the end of the month than systemd accepts"
+        )),
+    }
 }
 
 fn time(text: &str) -> Result<(), String> {
@@ -143,6 +152,10 @@ struct Component {
 const YEAR: Component = component("year", 1970, 2199);
 const MONTH: Component = component("month", 1, 12);
 const DAY: Component = component("day", 1, 31);
+const DAY_FROM_END: Component = Component {
+    from_end: true,
+    ..component("day from the end of the month", 1, 31)
+};
 const HOUR: Component = component("hour", 0, 23);
 const MINUTE: Component = component("minute", 0, 59);
 const SECOND: Component = Component {
@@ -237,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    const GOOD: [&str; 28] = [
+    const GOOD: [&str; 30] = [
         "hourly",
         "Weekly",
         "semi-annually",
@@ -250,6 +263,8 @@ mod tests {
         "*:0/15",
         "*:*:0/10",
         "*-*~1",
+        "*-*~28",
+        "*-*~25,1",
         "2026-1-1",
         "26-1-1",
         "0/2:00",
@@ -267,7 +282,7 @@ mod tests {
         "*-*~*",
         "*-*-*   03:30",
     ];
-    const BAD: [&str; 29] = [
+    const BAD: [&str; 33] = [
         " hourly",
         "*-*-* 03:30 UTC ",
         "",
@@ -291,6 +306,10 @@ mod tests {
         "*~*~* *:*:*",
         "*-*-0",
         "*-*-32",
+        "*-*~29",
+        "*-*~26,1",
+        "*-*~1,2,3,4,5,6,7,8,9,10,11",
+        "*-*~1..29",
         "1969-*-*",
         "*-*-* *:00:60",
         "10:00 *-*-*",
