@@ -34,6 +34,7 @@ jobs:
           - clean-line
           - poor-line
           - worlds
+          - properties
           - mutants
           - doc-links
     steps:
