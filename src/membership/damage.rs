@@ -87,7 +87,7 @@ impl Damage {
         if healthy < needed {
             return format!(
                 "{self} Do not replace it yet: without it, {healthy} of {others} members would be healthy, and {needed} are needed. Bring the others \
-                 back first. Then: {remedy}"
+                 back first. Then: {remedy} If the others can't form a quorum, see the guide on disaster recovery."
             );
         }
         format!(

@@ -164,6 +164,8 @@ pub struct Desired {
     pub peers_moved: bool,
     /// Whether the member list may have another peer URL of it than the wanted one.
     pub peer_url_differs: bool,
+    /// Whether the last refresh found another member's data on its server.
+    pub suspect: bool,
 }
 
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
@@ -212,6 +214,14 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
             _ if permitted && observed.permit_fits => Step::Install(Start::Found),
             _ => join(memory, desired, Step::Perform(Operation::AddLearner)),
         };
+    }
+    // Without a quorum, a running copy may never answer.
+    if desired.suspect && memory.answers.is_none() {
+        match memory.cluster {
+            None => return Step::LookAtCluster,
+            Some(_) if memory.copied.is_some() => return Step::Refuse(MemberRefusal::Copied),
+            Some(_) => {}
+        }
     }
     if !observed.installed {
         return Step::Install(Start::No);

@@ -119,6 +119,34 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     one_cluster(&lab, &HOSTS).map(drop)
 }
 
+/// Without a quorum, a copy that was just started answers nothing, or has no leader.
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_running_copy_is_named_without_a_quorum() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = Builder::standard(&prefix("copy-alone")).only(&hosts).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.configure(&Configuration::new(&lab, &hosts, ETCD)?.render())?;
+    terraform.apply()?;
+
+    service(&lab, "b1", "stop")?;
+    service(&lab, "a1", "stop")?;
+    copy(&lab, "a1", "b1")?;
+    for host in hosts {
+        service(&lab, host, "start --no-block")?;
+        eventually("etcd listens", || {
+            Ok(!lab.exec(host, "ss -Hltn 'sport = 2379'")?.ok()?.is_empty())
+        })?;
+    }
+    let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
+    ensure!(code == 2, "the plan shows nothing to do: {text}");
+    let warning = "The member on server b1 is not itself";
+    has(&text, &[warning, "is a copy of that of a1", "disaster recovery"])?;
+    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    ensure!(code == 1, "{text}");
+    has(&text, &["Member b1 was not changed", "is a copy of that of a1"])
+}
+
 #[test]
 #[ignore = "each night: tests/slow rare-cases"]
 fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {

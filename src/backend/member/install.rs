@@ -60,6 +60,7 @@ impl BringUp<'_> {
             ports: true,
             key: false,
             obstacles: true,
+            data_id: self.suspect,
         };
         let mut seen = observe::observe(host, self.member, self.layout, look).await?;
         if seen.replaced {

@@ -183,6 +183,8 @@ pub(crate) struct Look<'a> {
     pub key: bool,
     /// Whether something on the server is in the way of what is wanted of it.
     pub obstacles: bool,
+    /// The member ID in the log of a running member too. Without a quorum, etcd may not answer with it.
+    pub data_id: bool,
 }
 
 /// Observes. Changes nothing.
@@ -226,6 +228,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .set("unit", layout.unit_name())
         .set("user", layout.user())
         .set("head", wal::HEAD.to_string())
+        .set("read_log", if look.data_id { "yes" } else { "" })
         .set("former", member.cluster.adopted_from.as_deref().unwrap_or_default())
         .set("ports", ports)
         .set("binary", look.binary)

@@ -1,5 +1,5 @@
 # Observes the member on this server. Changes nothing. Given: cluster, data, unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
-# head (how many bytes of its log say whose it is), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), schedule (where it is to be
+# head (how many bytes of its log say whose it is), read_log (also if it runs), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), schedule (where it is to be
 # seen whether something is in the way of it), reader.
 # Forks are dear on a small server, so loops do without them where they can.
 etc=/etc/etcd/$cluster
@@ -52,7 +52,7 @@ if [ "$main" = 0 ] && [ $content = member ] && [ ! -f "$etc/restart-pending" ]; 
   if [ -x "$last" ]; then tell last "$(version_of "$last")"; fi
 fi
 # The start of the log names the member that this data belongs to.
-if [ "$main" = 0 ] && [ $content = member ]; then
+if { [ "$main" = 0 ] || [ -n "$read_log" ]; } && [ $content = member ]; then
   tell_log_head "$data" as_user "$user" 20
 fi
 report_ports "$ports" "$main"

@@ -91,6 +91,7 @@ impl BringUp<'_> {
             minor: self.version.number().1,
             peers_moved: !self.moved.is_nothing(),
             peer_url_differs: self.moved.peer_url,
+            suspect: self.suspect,
         }
     }
 

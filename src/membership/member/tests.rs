@@ -121,6 +121,7 @@ fn desired() -> Desired {
         minor: 6,
         peers_moved: false,
         peer_url_differs: false,
+        suspect: false,
     }
 }
 

@@ -14,7 +14,7 @@ use super::call::{Outcome, Why};
 use super::etcd::{Survey, Violation, World};
 use super::history::{Id, List, Listed, founding_id, url};
 use super::leave::HeldLock;
-use super::machine::{Machine, Ports, Process as Runs, Server, Servers, Wanted};
+use super::machine::{Log, Machine, Ports, Process as Runs, Server, Servers, Wanted};
 use super::shared::Shared;
 use super::turn::{Process, name, own_server, servers};
 use crate::membership::damage::{Damage, by_list, copied};
@@ -44,6 +44,8 @@ pub(super) struct BringUp {
     pub peer_url_differs: bool,
     /// Others have another address than before.
     pub peers_moved: bool,
+    /// The last refresh found another member's data.
+    pub suspect: bool,
 }
 
 /// The same while it is brought up.
@@ -109,6 +111,7 @@ impl BringUp {
             minor: self.wanted.minor,
             peers_moved: self.peers_moved,
             peer_url_differs: self.peer_url_differs,
+            suspect: self.suspect,
         }
     }
 }
@@ -302,12 +305,12 @@ impl Backend for Member<'_> {
     }
 
     fn data_id(&self, seen: &Machine) -> Option<u64> {
-        seen.log.filter(|_| !seen.runs()).map(|log| log.id.into())
+        self.log_head(seen).map(|log| log.id.into())
     }
 
     /// `backend/member/copied.rs`.
     fn copied(&self, seen: &Machine, survey: Option<&Survey>) -> Option<Damage> {
-        let (server, own) = (name(self.plan.server), seen.log.filter(|_| !seen.runs()));
+        let (server, own) = (name(self.plan.server), self.log_head(seen));
         let Some(survey) = survey else {
             let world = self.world.lock();
             let log = own.filter(|log| !self.k3s && world.histories[log.history].token == self.token)?;

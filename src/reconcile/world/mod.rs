@@ -33,6 +33,8 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestError, TestRng, TestRunner};
 
+use crate::membership::member::MemberRefusal;
+use call::Why;
 use etcd::Violation;
 use story::{Act, End, Event, Fault, Stage, Story, any_action, any_story};
 
@@ -309,6 +311,26 @@ fn data_that_runs_on_another_server_is_moved_back() {
         moved_back += stage.world.lock().seen.get("copy moved back").copied().unwrap_or(0);
     }
     assert!(moved_back > 0 || only_rules(), "no story came to that");
+}
+
+/// The data of one founder of two is replaced before the first election, so no member ever knows a leader.
+#[test]
+fn a_copy_that_runs_without_a_quorum_is_refused() {
+    let founds = Act {
+        parallelism: 4,
+        faults: vec![(30, Fault::Copy(0, 1))],
+        ..Act::default()
+    };
+    let story = Story {
+        restored: true,
+        ..story(17_738_038_809_026_870_752, 2, vec![founds])
+    };
+    let end = Stage::new(&story).play(&story);
+    let Ok(End::Refused(failed)) = &end else {
+        panic!("{end:?}");
+    };
+    let copied = failed.iter().any(|(_, why)| *why == Why::Member(MemberRefusal::Copied));
+    assert!(copied, "{failed:?}");
 }
 
 /// The copy has entries of 3.5, and its original runs 3.7 by now.

@@ -216,6 +216,7 @@ impl Run {
                 verified: true,
                 unreached: false,
                 drift: false,
+                copied: false,
                 joins_again: false,
                 orphan: false,
                 other_url: false,
@@ -244,6 +245,7 @@ impl Run {
                 verify,
                 peer_url_differs: prior.is_some_and(|prior| prior.wanted.port != wanted.port || prior.other_url),
                 peers_moved: prior.is_some_and(|prior| prior.has_other_addresses(&after.addresses)),
+                suspect: prior.is_some_and(|prior| prior.copied),
             };
             self.todo.push(Planned::Up(*server, Box::new(up), planned));
         }

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::Decoded;
 use super::warnings::Warning;
-use crate::backend::member::observe::{self, Seen};
+use crate::backend::member::copied;
+use crate::backend::member::observe::{self, Look, Seen};
 use crate::etcd::api::{Api, Status};
 use crate::host::Host;
 use crate::membership::damage::Damage;
@@ -71,6 +72,23 @@ impl Complaints<'_> {
         });
         // A member may be silent for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::Silent), warning.into())
+    }
+
+    /// Whether a running member that does not answer has another member's data. Only its log can tell.
+    pub(super) async fn damage_of_unresponsive(&self, host: &Host) -> Option<Damage> {
+        let Decoded {
+            member,
+            topology,
+            layout,
+            ..
+        } = self.decoded;
+        let look = Look {
+            data_id: true,
+            ..Look::default()
+        };
+        let seen = observe::observe(host, member, layout, look).await.ok()?;
+        // A survey would wait for this member again. If the others have a quorum, the plan shows it as silent anyway.
+        copied::of_data(member, topology, &seen, None)
     }
 
     /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.

@@ -198,6 +198,10 @@ impl MemberResource {
                     service.set(&mut state);
                 }
                 diagnostics.append(said);
+                if let Some(damage) = looked.damage_of_unresponsive(host).await.filter(|_| !awaits_adoption) {
+                    drift::note_damage(&mut state, &damage);
+                    diagnostics.push(looked.of_damage(&damage).await);
+                }
             }
             Settled::Answers(answers) => {
                 let (api, status) = *answers;

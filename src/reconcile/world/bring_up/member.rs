@@ -3,6 +3,11 @@
 use super::*;
 
 impl Member<'_> {
+    /// The log, if the observation reads its start.
+    pub(super) fn log_head(&self, seen: &Machine) -> Option<Log> {
+        seen.log.filter(|_| !seen.runs() || self.plan.suspect)
+    }
+
     /// Runs a script on the member's server.
     pub(super) async fn script<T>(&self, run: impl FnOnce(&mut World) -> Result<T, Why>) -> Result<T, Why> {
         self.world.moment().await;

@@ -4,7 +4,7 @@ use super::state::{Phase, State};
 use crate::membership::incarnation::is_superseded;
 use crate::reconcile::world::establish::{is_known, is_stranded};
 use crate::reconcile::world::etcd::World;
-use crate::reconcile::world::history::url;
+use crate::reconcile::world::history::{founding_id, url};
 use crate::reconcile::world::machine::Process as Runs;
 
 impl State {
@@ -53,8 +53,12 @@ impl State {
                 state.other_url = list.get(&log.id).is_some_and(|own| own.urls != url(state.wanted.port));
                 state.drift |= state.other_url;
             }
-            // Its own answer tells, or its log if it does not run.
-            if world.is_copy(*server) && (machine.knows_leader || !machine.runs()) {
+            // Its own answer tells, or its log. If it runs without an answer, its log is compared with the founders' IDs.
+            let of_a_founder = log.is_some_and(|log| state.servers.iter().any(|one| founding_id(*one) == log.id));
+            let tells = machine.knows_leader || !machine.runs() || (of_a_founder && !world.k3s);
+            let copied = tells && world.is_copy(*server);
+            state.copied = copied && !world.k3s;
+            if copied {
                 (state.runs, state.drift, state.other_url) = (false, true, false);
             }
             if let Some(last) = machine.last_minor() {

@@ -44,6 +44,8 @@ pub(super) struct MemberState {
     pub verified: bool,
     pub unreached: bool,
     pub drift: bool,
+    /// The refresh found another member's data.
+    pub copied: bool,
     pub joins_again: bool,
     /// The configuration no longer has its block.
     pub orphan: bool,
