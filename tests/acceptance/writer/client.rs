@@ -20,6 +20,12 @@ use tonic::transport::{Channel, Endpoint, Uri};
 const AGAIN: Duration = Duration::from_millis(100);
 /// How many keys are read at once.
 const PAGE: i64 = 5000;
+/// Prints the paths that exist, and the member's port for clients. It is one script, since it runs several times a second while a member is down.
+const LOOK: &str = r#"for path in /etc/plain-client /var/lib/rancher/k3s/server/tls/etcd; do
+  if test -e "$path"; then echo "$path"; fi
+done
+path=/etc/etcd/main/etcd.yaml
+if test -e "$path"; then echo "$path"; sed -n 's/^listen-client-urls: .*:\([0-9]*\)[^0-9]*$/\1/p' "$path"; fi"#;
 
 /// A client of the member on one host of the cluster `main`.
 pub(super) struct Client {
@@ -134,7 +140,10 @@ fn look_up(prefix: &str, host: &str) -> JoinHandle<Result<Way>> {
     tokio::task::spawn_blocking(move || {
         let lab = Lab::attach(&prefix)?;
         let public = lab.public_address(&host)?.context("no public address")?;
-        let port = client_port(&lab, &host)?;
+        let found = lab.exec(&host, LOOK)?.stdout;
+        let has = |path: &str| found.lines().any(|line| line == path);
+        // etcd's default, if there is no configuration yet.
+        let port: u16 = found.lines().find_map(|line| line.parse().ok()).unwrap_or(2379);
         let address = format!("{public}:{}", lab.public_port(&host, port)?);
         for (folder, authority, name) in [
             // The credentials for a cluster that was made by other means. This client uses addresses, before and after the adoption.
@@ -146,15 +155,14 @@ fn look_up(prefix: &str, host: &str) -> JoinHandle<Result<Way>> {
                 "127.0.0.1".to_owned(),
             ),
         ] {
-            if lab.exec(&host, &format!("test -e {folder}"))?.success() {
+            if has(folder) {
                 let tls = client_in(&lab, &host, (folder, authority), name)?;
                 return Ok(Way { address, tls });
             }
         }
         let script = "cd /etc/etcd/main && test -e etcd.yaml && cd pki 2>/dev/null || exit 0; sed -n 's/^name: *//p' ../etcd.yaml; echo =; cat client-ca.crt; echo; echo =; \
                       cat server.crt; echo; echo =; cat server.key; test -s server.key";
-        let installed = lab.exec(&host, "test -e /etc/etcd/main/etcd.yaml")?.success();
-        ensure!(installed, "no member on {host} yet");
+        ensure!(has("/etc/etcd/main/etcd.yaml"), "no member on {host} yet");
         let files = lab.exec(&host, script)?.ok()?;
         let tls = match files.split("\n=\n").collect::<Vec<_>>()[..] {
             [name, authority, certificate, key] => {
@@ -165,12 +173,6 @@ fn look_up(prefix: &str, host: &str) -> JoinHandle<Result<Way>> {
         };
         Ok(Way { address, tls })
     })
-}
-
-/// The port for clients in the member's configuration; etcd's own before there is one.
-fn client_port(lab: &Lab, host: &str) -> Result<u16> {
-    let script = "sed -n 's/^listen-client-urls: .*:\\([0-9]*\\)[^0-9]*$/\\1/p' /etc/etcd/main/etcd.yaml";
-    Ok(lab.exec(host, script)?.stdout.trim().parse().unwrap_or(2379))
 }
 
 /// The client whose certificate is in this folder, with the name of its authority's file.
