@@ -2,7 +2,7 @@
 //!
 //! The internet's router sends what it forwards into a TUN device; this reads it there, waits, and writes it back, upon which
 //! the kernel routes it on. It is told what to do by a file (see [`crate::wan`]) and writes the generation that it follows to
-//! `<file>.seen`.
+//! `<file>.seen`. No packet arrives here before a lab first sets or cuts a link.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};

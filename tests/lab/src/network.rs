@@ -64,13 +64,15 @@ impl Builder {
                 "net.ipv4.ip_forward=1",
                 "net.ipv4.conf.all.rp_filter=0",
                 "net.ipv4.conf.default.rp_filter=0",
+                // A packet may leave on the cable that it came from.
+                "net.ipv4.conf.all.send_redirects=0",
+                "net.ipv4.conf.default.send_redirects=0",
             ],
         )?;
         ip(
             &internet,
             &format!(
-                "tuntap add {DEVICE} mode tun\nlink set {DEVICE} txqueuelen 5000 up\naddress add {INTERNET_ADDRESS}/32 dev lo\n\
-                 route add default dev {DEVICE} table 100\n"
+                "tuntap add {DEVICE} mode tun\nlink set {DEVICE} txqueuelen 5000 up\naddress add {INTERNET_ADDRESS}/32 dev lo\n"
             ),
         )?;
         self.cable(CONTROLLER, "eth0", CONTROLLER_ADDRESS)?;
@@ -84,11 +86,21 @@ impl Builder {
         Ok(())
     }
 
+    /// Sends all packets between sites through the packet holder from now on. Until then table 100 is empty, and the kernel forwards them.
+    pub(crate) fn route_through_holder(&self) -> Result<()> {
+        let internet = internet(&self.prefix);
+        let route = format!("route replace default dev {DEVICE} table 100\n");
+        ip(&internet, &route)?;
+        if self.dual_stack {
+            ip6(&internet, &route)?;
+        }
+        Ok(())
+    }
+
     /// IPv6 on the same cables. Neighbours know each other by link-local addresses: fe80::1 is the end that is nearer to the internet.
     fn build_ipv6(&self) -> Result<()> {
         let internet = internet(&self.prefix);
         sysctl(&internet, &["net.ipv6.conf.all.forwarding=1"])?;
-        ip6(&internet, &format!("route add default dev {DEVICE} table 100\n"))?;
         let cable = |to: &str, device: &str, range: &str| -> Result<()> {
             ip6(
                 &internet,

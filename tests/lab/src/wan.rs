@@ -94,6 +94,10 @@ impl LinkStates {
                 .and_then(|()| fs::rename(&new, folder.join(name)))
                 .with_context(|| format!("writing {name}"))
         };
+        // The holder costs processor time for each packet, and most labs never delay or cut a link.
+        if !self.links.is_empty() {
+            spec.route_through_holder()?;
+        }
         write("links.json", &serde_json::to_string(self)?)?;
         write("rules", &self.rules(spec))?;
         let until = Instant::now() + Duration::from_secs(5);
