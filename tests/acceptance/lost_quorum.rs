@@ -12,6 +12,7 @@ use crate::configuration::{Configuration, quoted};
 use crate::extent::Extent;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
 use crate::prefix;
+use crate::scripts::flows::{RECOVER, RECOVER_OTHERS, Recording};
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
@@ -74,7 +75,8 @@ fn crash(lab: &Lab, host: &str) -> Result<()> {
 fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(test)).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
-    let terraform = Terraform::new(&lab, terraform)?;
+    let mut terraform = Terraform::new(&lab, terraform)?;
+    let recording = Recording::start(&mut terraform)?;
     let of = |hosts: &[&str]| -> Result<Configuration> {
         let configuration = Configuration::new(&lab, hosts, etcd)?;
         Ok(if harder {
@@ -195,7 +197,11 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
     terraform.write("main.tf", &(of(&AFTER)?.render() + also))?;
     terraform.apply()?;
     ensure!(one_cluster(&lab, &AFTER)? == new, "another cluster");
-    terraform.nothing_to_do().context("after recovery was taken out")
+    terraform.nothing_to_do().context("after recovery was taken out")?;
+    if extent == Extent::Core {
+        recording.compare(&lab, &[RECOVER])?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -282,7 +288,8 @@ fn every_survivors_log_is_read_to_its_end() -> Result<()> {
 fn other_survivors_are_stopped_and_join_anew() -> Result<()> {
     const FIVE: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
     let lab = Builder::standard(&prefix("quorum-five")).up()?;
-    let terraform = Terraform::new(&lab, "1.15")?;
+    let mut terraform = Terraform::new(&lab, "1.15")?;
+    let recording = Recording::start(&mut terraform)?;
     terraform.configure(&Configuration::new(&lab, &FIVE, "3.7.3")?.render())?;
     terraform.apply()?;
     let old = one_cluster(&lab, &FIVE)?;
@@ -304,5 +311,6 @@ fn other_survivors_are_stopped_and_join_anew() -> Result<()> {
     ensure!(ctl(&lab, "b2", "get --print-value-only kept")?.trim() == "yes", "lost");
     let aside = lab.exec("b2", "ls -d /var/lib/etcd/main/member.before-*")?.ok()?;
     ensure!(aside.lines().count() == 1, "{aside}");
-    terraform.nothing_to_do()
+    terraform.nothing_to_do()?;
+    recording.compare(&lab, &[RECOVER_OTHERS])
 }

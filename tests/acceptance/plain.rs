@@ -17,6 +17,7 @@ use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
 use crate::prefix;
+use crate::scripts::flows::{ADOPT, Recording};
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
@@ -297,7 +298,8 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
     let lab = Builder::standard(&prefix(name))
         .only(extent.pick(&HOSTS[..], &four[..]))
         .up()?;
-    let terraform = Terraform::new(&lab, "1.15")?;
+    let mut terraform = Terraform::new(&lab, "1.15")?;
+    let recording = Recording::start(&mut terraform)?;
     make_authorities(&terraform.work())?;
     make(&lab, &HOSTS, version, kind, &terraform.work())?;
     let cluster = one_cluster(&lab, &HOSTS)?;
@@ -360,7 +362,7 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
         ensure!(status(&lab, host)?.version == version);
     }
     if extent == Extent::Core {
-        return Ok(());
+        return recording.compare(&lab, &[ADOPT]);
     }
 
     // A cluster like any other from then on: it grows.

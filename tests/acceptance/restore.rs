@@ -14,6 +14,7 @@ use crate::fingerprint::Fingerprint;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
 use crate::prefix;
 use crate::rolling::started;
+use crate::scripts::flows::{RESTORE, Recording};
 use crate::snapshots::{HOSTS, resource};
 use crate::terraform::Terraform;
 use crate::writer::Writer;
@@ -89,7 +90,8 @@ fn comes_back_elsewhere(
     lab.exec("c1", "systemctl disable --now etcd-main; rm -rf /var/lib/etcd /etc/etcd /etc/systemd/system/etcd-main.service; systemctl daemon-reload")?
         .ok()?;
 
-    let second = Terraform::new(&lab, terraform)?;
+    let mut second = Terraform::new(&lab, terraform)?;
+    let recording = Recording::start(&mut second)?;
     let more = bump.map_or(String::new(), |bump| format!(", bump_revision = {bump}"));
     let configuration = Configuration::new(&lab, &OTHERS, etcd)?.cluster("restore", restore(&file, &more));
     second.configure(&(configuration.render() + also))?;
@@ -171,7 +173,11 @@ fn comes_back_elsewhere(
     if access {
         is_on(&lab, &second, "b2", etcd)?;
     }
-    second.nothing_to_do()
+    second.nothing_to_do()?;
+    if extent == Extent::Core {
+        recording.compare(&lab, &[RESTORE])?;
+    }
+    Ok(())
 }
 
 #[test]

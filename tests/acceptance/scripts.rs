@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
@@ -12,6 +12,8 @@ use crate::configuration::Configuration;
 use crate::prefix;
 use crate::scaling::VERSION;
 use crate::terraform::Terraform;
+
+pub(crate) mod flows;
 
 /// Puts placeholders for the values that differ between runs: random numbers, checksums, keys, certificates and times.
 fn without_chance(text: &str) -> String {
@@ -79,6 +81,60 @@ fn parts() -> Result<Vec<(String, String)>> {
     Ok(found)
 }
 
+/// A script that the provider recorded.
+struct Sent {
+    target: String,
+    /// With `_` for each `/`.
+    title: String,
+    file: PathBuf,
+}
+
+impl Sent {
+    /// The one of these hosts that it was sent to.
+    fn host<'a>(&self, lab: &Lab, hosts: &[&'a str]) -> Result<Option<&'a str>> {
+        for &host in hosts {
+            let address = lab.public_address(host)?.unwrap_or(lab.private_address(host)?);
+            if self.target.contains(&format!("@{address}:")) || self.target.ends_with(&format!("@{address}")) {
+                return Ok(Some(host));
+            }
+        }
+        Ok(None)
+    }
+
+    /// With the name of each part in its place.
+    fn text(&self, parts: &[(String, String)]) -> Result<String> {
+        let mut text = std::fs::read_to_string(&self.file)?;
+        for (name, part) in parts {
+            text = text.replace(part.as_str(), &format!("# … {name}\n"));
+            // In a file that a script writes.
+            text = text.replace(&part.replace('\'', "'\\''"), &format!("# … {name}\n"));
+        }
+        Ok(text)
+    }
+}
+
+/// The scripts in this folder, the earliest first.
+fn sent(folder: &Path) -> Result<Vec<Sent>> {
+    let mut all = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let mut words = name.splitn(3, ' ').skip(1).map(str::to_owned);
+        all.push(Sent {
+            target: words.next().context("a target")?,
+            title: words.next().context("a title")?,
+            file: entry.path(),
+        });
+    }
+    all.sort_by(|one, other| one.file.cmp(&other.file));
+    Ok(all)
+}
+
+/// insta takes the folder of a golden file from the place of this call, so all of them are in one.
+fn compare(name: &str, text: &str) {
+    insta::assert_snapshot!(name, text);
+}
+
 /// The first script of each title for each host, but those that an earlier step has with the same text.
 fn recorded(
     lab: &Lab,
@@ -86,28 +142,11 @@ fn recorded(
     parts: &[(String, String)],
     before: &mut BTreeSet<(String, String)>,
 ) -> Result<String> {
-    let hosts = ["a1", "b1"];
-    let mut names: Vec<String> = std::fs::read_dir(folder)?
-        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-        .collect::<Result<_>>()?;
-    names.sort();
     let mut first: BTreeMap<(String, String), String> = BTreeMap::new();
-    for name in names {
-        let mut words = name.splitn(3, ' ').skip(1);
-        let (target, title) = (words.next().context("a target")?, words.next().context("a title")?);
-        for host in hosts {
-            let address = lab.public_address(host)?.unwrap_or(lab.private_address(host)?);
-            if target.contains(&format!("@{address}:")) || target.ends_with(&format!("@{address}")) {
-                let mut text = std::fs::read_to_string(folder.join(&name))?;
-                for (name, part) in parts {
-                    text = text.replace(part.as_str(), &format!("# … {name}\n"));
-                    // In a file that a script writes.
-                    text = text.replace(&part.replace('\'', "'\\''"), &format!("# … {name}\n"));
-                }
-                first
-                    .entry((title.to_owned(), host.to_owned()))
-                    .or_insert(without_chance(&text));
-            }
+    for script in sent(folder)? {
+        if let Some(host) = script.host(lab, &["a1", "b1"])? {
+            let text = without_chance(&script.text(parts)?);
+            first.entry((script.title, host.to_owned())).or_insert(text);
         }
     }
     let new = first
@@ -121,11 +160,8 @@ fn recorded(
 /// A script is put together from parts, and what one of them needs another one or the provider sets.
 fn every_variable_is_set(folder: &Path) -> Result<()> {
     let mut by_title = BTreeMap::new();
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let title = name.splitn(3, ' ').nth(2).unwrap_or_default().to_owned();
-        by_title.entry(title).or_insert(path);
+    for script in sent(folder)? {
+        by_title.entry(script.title).or_insert(script.file);
     }
     let checked = std::process::Command::new("shellcheck")
         .args(["--shell=sh", "--include=SC2154", "--format=gcc"])
@@ -178,7 +214,7 @@ fn what_runs_as_root_is_what_was_reviewed() -> Result<()> {
             !text.is_empty(),
             "{name}: the provider recorded no script; it was built without the feature `acceptance`"
         );
-        insta::assert_snapshot!(name, text);
+        compare(name, &text);
     }
     Ok(())
 }

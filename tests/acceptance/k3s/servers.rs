@@ -5,6 +5,7 @@ use crate::complaint::Complaint;
 use crate::complaints::{has, said};
 use crate::dead_server::command;
 use crate::extent::Extent;
+use crate::scripts::flows::{K3S, Recording};
 
 const HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
 
@@ -52,7 +53,8 @@ fn servers_are_upgraded_lost_damaged_and_replaced() -> Result<()> {
 
 fn come_and_go(name: &str, extent: Extent) -> Result<()> {
     let lab = lab(name, extent.pick(&HOSTS[..3], &HOSTS[..]))?;
-    let terraform = Terraform::new(&lab, "1.11")?;
+    let mut terraform = Terraform::new(&lab, "1.11")?;
+    let recording = Recording::start(&mut terraform)?;
     let mut steps = Steps::start();
     let two = K3s::new(&lab, &["a1", "a2"])?;
     terraform.configure(&two.render())?;
@@ -127,7 +129,8 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
     if extent == Extent::Core {
         writer.stop()?.nothing_lost()?;
         leaves(&lab, &terraform, three, "b1", &["a1", "a2"])?;
-        return destroys(&lab, &terraform, &HOSTS[..3]);
+        destroys(&lab, &terraform, &HOSTS[..3])?;
+        return recording.compare(&lab, &K3S);
     }
 
     // Another program and other options: one server at a time, while the others serve.
