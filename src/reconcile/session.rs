@@ -7,34 +7,12 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedMutexGuard, watch};
 
+use crate::membership::k3s::shared::Shared;
 use crate::membership::leaving::ClusterPlan;
 use crate::membership::member_list::MemberList;
 
 /// How long the plan of the cluster may come after that of a member.
 const PLANS: Duration = Duration::from_secs(2);
-
-/// The sessions of all clusters, by the token of each.
-#[derive(Default)]
-pub struct Sessions(Mutex<BTreeMap<String, Arc<Session>>>);
-
-impl Sessions {
-    /// The session of the cluster with this token.
-    pub fn of(&self, token: &str) -> Arc<Session> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(all.entry(token.to_owned()).or_default())
-    }
-
-    /// Begins another run of Terraform in this process. Forgets the last run's announcements, and keeps its measurements.
-    pub fn new_run(&self) {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.values().for_each(|session| session.new_run());
-    }
-
-    /// The provider is configured again.
-    pub fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
-    }
-}
 
 #[derive(Default)]
 pub struct Session {
@@ -58,6 +36,8 @@ struct Facts {
     refreshes: bool,
     /// The roles, users and access control that a plan of this process creates, and those that it deletes.
     planned: [BTreeSet<String>; 2],
+    /// The shared options that this process has planned for each k3s server.
+    options: BTreeMap<String, Shared>,
     /// The servers that a plan of this process says are gone for good.
     lost: BTreeSet<String>,
     /// The members that wait to be restarted, and the one that did not come back.
@@ -80,12 +60,14 @@ impl Session {
         self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn new_run(&self) {
+    /// Begins another run of Terraform in this process. Forgets the last run's announcements, and keeps its measurements.
+    pub fn new_run(&self) {
         self.leaving.send_modify(BTreeSet::clear);
         self.stays.send_replace(None);
         let mut facts = self.facts();
         facts.coming.clear();
         facts.lost.clear();
+        facts.options.clear();
         facts.planned = Default::default();
         facts.ending = None;
         facts.refreshes = false;
@@ -224,6 +206,15 @@ impl Session {
         facts.planned.iter().all(|planned| planned.contains(thing))
     }
 
+    /// Notes a server's planned shared options, and returns those of the others. Terraform plans server by server, so a later one learns of them.
+    pub fn plans_options(&self, server: &str, own: &Shared) -> BTreeMap<String, Shared> {
+        let mut facts = self.facts();
+        let mut others = facts.options.clone();
+        others.remove(server);
+        facts.options.insert(server.to_owned(), own.clone());
+        others
+    }
+
     /// A plan of this process recovers the cluster without these servers.
     pub fn lose(&self, servers: &BTreeSet<String>) {
         self.facts().lost.clone_from(servers);
@@ -358,13 +349,12 @@ mod tests {
 
     #[test]
     fn all_leave_once_the_last_one_was_announced() {
-        let sessions = Sessions::default();
-        let (session, other) = (sessions.of("t"), sessions.of("other"));
+        let (session, other) = (Session::default(), Session::default());
         let members = BTreeSet::from(["a1".to_owned(), "b1".to_owned()]);
         session.announce_leaving("a1");
         other.announce_leaving("b1");
         assert!(session.until_all_leave(&members).now_or_never().is_none());
-        sessions.of("t").announce_leaving("b1");
+        session.announce_leaving("b1");
         assert!(session.until_all_leave(&members).now_or_never().is_some() && session.all_leave(&members));
         session.announce_coming("a1");
         assert!(session.until_all_leave(&members).now_or_never().is_none() && !session.all_leave(&members));
@@ -376,16 +366,15 @@ mod tests {
 
     #[test]
     fn another_run_knows_nothing_of_the_last_one_but_what_was_measured() {
-        let sessions = Sessions::default();
-        let session = sessions.of("t");
+        let session = Arc::new(Session::default());
         session.announce_leaving("a1");
         session.announce_coming("c1");
         session.keep_cluster();
         session.lose(&BTreeSet::from(["a1".to_owned()]));
         session.measured(Duration::from_millis(40));
         session.restarting("b1").fail();
-        assert!(session.cluster_stays() && session.is_lost("a1") && !sessions.of("other").cluster_stays());
-        sessions.new_run();
+        assert!(session.cluster_stays() && session.is_lost("a1"));
+        session.new_run();
         assert!(session.leaving().is_empty() && session.coming().is_empty());
         assert!(!session.cluster_stays() && !session.is_lost("a1"));
         assert_eq!(session.restarting("a1").failed(), None);
@@ -394,12 +383,11 @@ mod tests {
 
     #[test]
     fn a_member_waits_until_it_is_done_and_its_failure_is_known() {
-        let sessions = Sessions::default();
-        let session = sessions.of("t");
+        let session = Arc::new(Session::default());
         let a1 = session.restarting("a1");
         assert!(!a1.others_wait() && session.restarts_wait());
         let b1 = session.restarting("b1");
-        let other = sessions.of("other").restarting("c1");
+        let other = Arc::new(Session::default()).restarting("c1");
         assert!(a1.others_wait() && b1.others_wait() && !other.others_wait());
         b1.fail();
         drop(b1);
@@ -441,11 +429,10 @@ mod tests {
 
     #[test]
     fn a_plan_that_has_one_thing_come_and_go_is_noticed() {
-        let sessions = Sessions::default();
-        let session = sessions.of("t");
+        let session = Arc::new(Session::default());
         assert!(!session.plans_both("role app", false) && !session.plans_both("role other", true));
         assert!(session.plans_both("role app", true) && session.plans_both("role other", false));
-        sessions.new_run();
+        session.new_run();
         assert!(!session.plans_both("role app", true));
     }
 

@@ -24,7 +24,6 @@ use crate::shared::refusals::{Code, SharedRefusal};
 use crate::shared::schema::access::{AUTH, USER};
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
-use crate::shared::servers::shared_connection::ClusterKey;
 use crate::shared::warnings::Warning;
 use crate::topology::Topology;
 use objects::Thing;
@@ -122,15 +121,10 @@ impl<'a> Cluster<'a> {
 
     /// Over the connection that another block has made, if its member still answers.
     async fn try_to_enter(&self) -> Result<Api, String> {
-        let shared = self
-            .connections
-            .shared_connections()
-            .map_err(|error| error.to_string())?;
         let authorities = self.model.certificate_authorities.as_ref();
-        let shared = shared.of(ClusterKey {
-            token: self.model.token().to_owned(),
-            trusted: authorities.map(|authorities| authorities.client.trusted().to_owned()),
-        });
+        let trusted = authorities.map(|authorities| authorities.client.trusted().to_owned());
+        let shared = self.connections.shared_connection(self.model.token(), trusted);
+        let shared = shared.map_err(|error| error.to_string())?;
         let asked = Instant::now();
         let mut shared = shared.lock().await;
         if let Some(api) = &shared.api

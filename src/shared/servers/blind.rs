@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::connections::{ConnectionError, Connections, Denied};
+use super::connections::{ConnectionError, Connections};
+use super::contact::Denied;
 use super::each::StepError;
 use crate::host::RunError;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};

@@ -1,24 +1,24 @@
 //! Shared provider state: SSH connections, and the coordination of each cluster.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::mem::replace;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::shared_connection::SharedConnections;
-use super::shared_options::SharedOptions;
+use super::contact::{Contact, Denied};
+use super::coordination::{Coordination, SharedConnection};
 use super::ssh_settings::{ConfigError, Pins, SshConfig};
-use super::unreached::Unreached;
 use crate::host::{ConnectError, ConnectOptions, Host, HostKey, Hosts, Target};
 use crate::membership::k3s::shared::Shared;
 use crate::membership::refounding::Clusters;
 use crate::plugin::block::Deferral;
 use crate::reconcile::limits::{Limits, Stopped};
-use crate::reconcile::session::{Session, Sessions};
+use crate::reconcile::session::Session;
 use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::newest::Newest;
 pub use crate::shared::schema::provider::AuthorityKeys;
@@ -30,25 +30,9 @@ pub struct Connections {
     configured: RwLock<Option<Arc<Configured>>>,
     /// Whether it was said that the configuration is not known yet.
     said_unknown: AtomicBool,
-    sessions: Sessions,
+    /// By the token of each cluster.
+    coordinations: Mutex<HashMap<String, Coordination>>,
     stores: RwLock<Stores>,
-}
-
-/// A problem that is reported once in a run, by the first block that sees it.
-#[derive(PartialEq, Eq, Hash)]
-enum Saying {
-    Configuration,
-    Unreached(Target),
-    Refusing(Target),
-}
-
-/// The reason why a server that answers can't be used.
-#[derive(Clone, Debug)]
-pub enum Denied {
-    /// The login, the host key or becoming root failed with this error.
-    Access(String),
-    /// Its SSH server allows no connection to etcd.
-    Tunnels,
 }
 
 struct Configured {
@@ -56,20 +40,21 @@ struct Configured {
     authorities: BTreeMap<String, AuthorityKeys>,
     hosts: Hosts,
     stop: CancellationToken,
-    /// Hosts that were reached in this process, by their target without a pinned key: a server that `etcd_server`
-    /// has just reached without a pin and one that `etcd_cluster` asks for with it share a connection.
-    reached: Mutex<HashMap<Target, Host>>,
-    unreached: Unreached,
-    /// Why servers answered and refused us, or why we must refuse them, by their targets without pinned keys.
-    refusing: Mutex<HashMap<Target, Denied>>,
-    shared_options: SharedOptions,
-    /// The clusters of the plan that is being made, by their kind.
+    /// By their target without a pinned key: a server that `etcd_server` has just reached without a pin and one that
+    /// `etcd_cluster` asks for with it share a connection.
+    contacts: Mutex<HashMap<Target, Contact>>,
+    /// The clusters of the plan that is being made, by their kind. They are compared with each other, and a new one has no token yet.
     clusters: Mutex<HashMap<&'static str, Clusters>>,
     newest: Arc<Newest>,
-    shared_connections: Arc<SharedConnections>,
-    /// The problems that this run has reported.
-    said: Mutex<HashSet<Saying>>,
+    /// Whether this run has reported that the SSH configuration is of no use.
+    said_unusable: AtomicBool,
     allow_unreachable: bool,
+}
+
+impl Configured {
+    fn contact<T>(&self, target: &Target, use_it: impl FnOnce(&mut Contact) -> T) -> T {
+        use_it(locked(&self.contacts).entry(target.clone().without_pins()).or_default())
+    }
 }
 
 impl fmt::Debug for AuthorityKeys {
@@ -105,17 +90,13 @@ impl Connections {
             authorities,
             hosts: Hosts::new(stop.clone()),
             stop,
-            reached: Mutex::default(),
-            unreached: Unreached::default(),
-            refusing: Mutex::default(),
-            shared_options: SharedOptions::default(),
+            contacts: Mutex::default(),
             clusters: Mutex::default(),
             newest: Arc::default(),
-            shared_connections: Arc::default(),
-            said: Mutex::default(),
+            said_unusable: AtomicBool::new(false),
             allow_unreachable,
         };
-        self.sessions.clear();
+        locked(&self.coordinations).clear();
         *self.configured.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(configured));
     }
 
@@ -130,22 +111,21 @@ impl Connections {
 
     /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the objects that it created.
     pub fn new_run(&self) {
-        self.sessions.new_run();
+        for coordination in locked(&self.coordinations).values() {
+            coordination.session.new_run();
+        }
         if let Ok(configured) = self.configured() {
             configured.newest.new_run();
-            configured.shared_options.forget();
-            let mut clusters = configured.clusters.lock().unwrap_or_else(PoisonError::into_inner);
-            clusters.values_mut().for_each(Clusters::forget);
-            let mut refusing = configured.refusing.lock().unwrap_or_else(PoisonError::into_inner);
-            refusing.clear();
-            configured.said.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            locked(&configured.clusters).values_mut().for_each(Clusters::forget);
+            locked(&configured.contacts).values_mut().for_each(Contact::new_run);
+            configured.said_unusable.store(false, Ordering::Relaxed);
         }
     }
 
     /// The clusters of this kind in the plan that is being made.
     pub fn clusters<T>(&self, kind: &'static str, use_them: impl FnOnce(&mut Clusters) -> T) -> Option<T> {
         let configured = self.configured().ok()?;
-        let mut clusters = configured.clusters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clusters = locked(&configured.clusters);
         Some(use_them(clusters.entry(kind).or_default()))
     }
 
@@ -154,12 +134,20 @@ impl Connections {
         Some(Arc::clone(&self.configured().ok()?.newest))
     }
 
-    /// The connections over which users and roles are looked at and changed.
+    /// The connection over which users and roles are looked at and changed. The caller holds its lock while it connects, so that others wait for
+    /// the outcome.
     ///
     /// # Errors
     /// If the provider is not configured.
-    pub fn shared_connections(&self) -> Result<Arc<SharedConnections>, ConnectionError> {
-        Ok(Arc::clone(&self.configured()?.shared_connections))
+    pub fn shared_connection(
+        &self,
+        token: &str,
+        trusted: Option<String>,
+    ) -> Result<Arc<tokio::sync::Mutex<SharedConnection>>, ConnectionError> {
+        self.configured()?;
+        Ok(self.coordination(token, |cluster| {
+            Arc::clone(cluster.connections.entry(trusted).or_default())
+        }))
     }
 
     /// That what needs a server has to wait, as long as the provider's configuration is not known.
@@ -192,9 +180,7 @@ impl Connections {
             bastion: server.bastion_host_key.as_deref(),
         };
         let target = configured.ssh.target(&own, server.ssh_address(), pins)?;
-        let shared = target.clone().without_pins();
-        let reached = || configured.reached.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = reached().get(&shared).cloned();
+        let known = configured.contact(&target, |contact| contact.host.clone());
         if let Some(host) = known.filter(|host| shows_what_is_pinned(host, &target)) {
             return Ok(host);
         }
@@ -203,7 +189,8 @@ impl Connections {
         } else {
             within.min(configured.ssh.connect_timeout())
         };
-        if let Some(error) = configured.unreached.recently(&shared).filter(|_| !patient) {
+        let unreached = configured.contact(&target, |contact| contact.unreached());
+        if let Some(error) = unreached.filter(|_| !patient) {
             return Err(error.into());
         }
         let options = ConnectOptions {
@@ -211,47 +198,32 @@ impl Connections {
             retry: patient,
         };
         let connected = configured.hosts.connect(&target, options).await;
-        let refusing = || configured.refusing.lock().unwrap_or_else(PoisonError::into_inner);
-        let host = connected.inspect_err(|error| {
-            configured.unreached.note(&shared, error);
-            if error.is_refusal() {
-                refusing().insert(shared.clone(), Denied::Access(error.to_string()));
-            }
-        })?;
-        refusing().remove(&shared);
-        reached().insert(shared, host.clone());
-        Ok(host)
+        configured.contact(&target, |contact| contact.note(&connected));
+        Ok(connected?)
     }
 
     /// Why this server, asked in this run, answered and refused us, or is one that we must refuse.
     pub fn refused_by(&self, server: &ServerModel) -> Option<Denied> {
-        self.refusing(server, |refusing, target| refusing.get(&target).cloned())?
+        self.contact(server, |contact| contact.denied.clone())?
     }
 
     /// The server let us log in, and refused something that each change needs.
     pub fn note_refusal(&self, server: &ServerModel, why: Denied) {
-        self.refusing(server, |refusing, target| refusing.insert(target, why));
+        self.contact(server, |contact| contact.denied = Some(why));
     }
 
-    fn refusing<T>(
-        &self,
-        server: &ServerModel,
-        use_them: impl FnOnce(&mut HashMap<Target, Denied>, Target) -> T,
-    ) -> Option<T> {
+    /// `None` if the provider is not configured, or the server's SSH configuration is of no use.
+    fn contact<T>(&self, server: &ServerModel, use_it: impl FnOnce(&mut Contact) -> T) -> Option<T> {
         let configured = self.configured().ok()?;
         let own = server.ssh.clone().unwrap_or_default();
         let target = configured.ssh.target(&own, server.ssh_address(), Pins::default());
-        let mut refusing = configured.refusing.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(use_them(&mut refusing, target.ok()?.without_pins()))
+        Some(configured.contact(&target.ok()?, use_it))
     }
 
     /// Whether it was not said yet in this run that this server refuses the login. The caller says it.
     pub fn says_refusal_first(&self, server: &ServerModel) -> bool {
-        let Ok(configured) = self.configured() else { return true };
-        let own = server.ssh.clone().unwrap_or_default();
-        let target = configured.ssh.target(&own, server.ssh_address(), Pins::default());
-        let mut said = configured.said.lock().unwrap_or_else(PoisonError::into_inner);
-        target.map_or(true, |target| said.insert(Saying::Refusing(target.without_pins())))
+        let said = self.contact(server, |contact| replace(&mut contact.said_denied, true));
+        !said.unwrap_or(false)
     }
 
     /// Whether it was not said yet in this run that this server can't be reached, or why no server can. The caller says it.
@@ -259,13 +231,8 @@ impl Connections {
         let Ok(configured) = self.configured() else {
             return !self.said_unknown.swap(true, Ordering::Relaxed);
         };
-        let own = server.ssh.clone().unwrap_or_default();
-        let saying = match configured.ssh.target(&own, server.ssh_address(), Pins::default()) {
-            Ok(target) => Saying::Unreached(target.without_pins()),
-            Err(_) => Saying::Configuration,
-        };
-        let mut said = configured.said.lock().unwrap_or_else(PoisonError::into_inner);
-        said.insert(saying)
+        let said = self.contact(server, |contact| replace(&mut contact.said_unreached, true));
+        !said.unwrap_or_else(|| configured.said_unusable.swap(true, Ordering::Relaxed))
     }
 
     /// Whether a refresh may go on where no server of a cluster is reached.
@@ -275,20 +242,16 @@ impl Connections {
 
     /// Whether the server was unreachable a moment ago.
     pub fn is_unreached(&self, server: &ServerModel) -> bool {
-        let own = server.ssh.clone().unwrap_or_default();
-        let target = self.configured().ok().and_then(|configured| {
-            let target = configured
-                .ssh
-                .target(&own, server.ssh_address(), Pins::default())
-                .ok()?;
-            configured.unreached.recently(&target.without_pins())
-        });
-        target.is_some()
+        self.contact(server, |contact| contact.unreached().is_some()) == Some(true)
     }
 
-    /// The coordination of the cluster with this token.
+    /// The session of the cluster with this token.
     pub fn session(&self, token: &str) -> Arc<Session> {
-        self.sessions.of(token)
+        self.coordination(token, |cluster| Arc::clone(&cluster.session))
+    }
+
+    fn coordination<T>(&self, token: &str, use_it: impl FnOnce(&mut Coordination) -> T) -> T {
+        use_it(locked(&self.coordinations).entry(token.to_owned()).or_default())
     }
 
     /// The limits of a call that must be done by then.
@@ -327,9 +290,13 @@ impl Connections {
     /// Records a server's planned shared options, and returns those that this process has planned for the others.
     pub fn shared_options(&self, cluster: &str, server: &str, own: &Shared) -> BTreeMap<String, Shared> {
         self.configured()
-            .map(|configured| configured.shared_options.note(cluster, server, own))
+            .map(|_| self.session(cluster).plans_options(server, own))
             .unwrap_or_default()
     }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether a connection that another call made is one to the machine, and through the bastion, whose keys are pinned now.
@@ -343,4 +310,19 @@ fn shows_what_is_pinned(host: &Host, target: &Target) -> bool {
             .bastion
             .as_deref()
             .is_none_or(|bastion| fits(bastion, host.bastion_key()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cluster_has_one_session_and_a_new_run_reaches_all() {
+        let connections = Connections::default();
+        connections.session("t").keep_cluster();
+        assert!(connections.session("t").cluster_stays() && !connections.session("other").cluster_stays());
+        connections.session("other").keep_cluster();
+        connections.new_run();
+        assert!(!connections.session("t").cluster_stays() && !connections.session("other").cluster_stays());
+    }
 }

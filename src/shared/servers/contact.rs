@@ -1,0 +1,55 @@
+//! This process's memory of one server. It is not part of a session: an `etcd_server` has no cluster, and clusters may share a server.
+
+use std::time::{Duration, Instant};
+
+use crate::host::{ConnectError, Host};
+
+/// How long a server that did not answer counts as one that does not. Each block asks for the same servers, and must not wait for a dead one again.
+const FOR: Duration = Duration::from_secs(30);
+
+/// The reason why a server that answers can't be used.
+#[derive(Clone, Debug)]
+pub enum Denied {
+    /// The login, the host key or becoming root failed with this error.
+    Access(String),
+    /// Its SSH server allows no connection to etcd.
+    Tunnels,
+}
+
+#[derive(Default)]
+pub(super) struct Contact {
+    pub host: Option<Host>,
+    /// The last connection attempt that got no answer.
+    unreached: Option<(Instant, ConnectError)>,
+    pub denied: Option<Denied>,
+    /// A problem is reported once in a run, by the first block that sees it.
+    pub said_unreached: bool,
+    pub said_denied: bool,
+}
+
+impl Contact {
+    pub(super) fn new_run(&mut self) {
+        (self.denied, self.said_unreached, self.said_denied) = (None, false, false);
+    }
+
+    /// Why the server did not answer a moment ago.
+    pub(super) fn unreached(&self) -> Option<ConnectError> {
+        let (at, error) = self.unreached.as_ref()?;
+        (at.elapsed() < FOR).then(|| error.clone())
+    }
+
+    /// Records a connection attempt. A server that answered, even with a refused login, is tried again.
+    pub(super) fn note(&mut self, attempt: &Result<Host, ConnectError>) {
+        match attempt {
+            Ok(host) => (self.host, self.denied) = (Some(host.clone()), None),
+            Err(error) => {
+                if matches!(error, ConnectError::Unreachable { .. } | ConnectError::TimedOut { .. }) {
+                    self.unreached = Some((Instant::now(), error.clone()));
+                }
+                if error.is_refusal() {
+                    self.denied = Some(Denied::Access(error.to_string()));
+                }
+            }
+        }
+    }
+}
