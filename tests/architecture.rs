@@ -424,14 +424,13 @@ fn the_wall_clock_and_randomness_have_one_place_each() {
     assert_eq!(with_any(&["getrandom", "rand::", "RandomState"]), ["ambient/random.rs"]);
 }
 
-/// `establish` has its own, since its certificate comes from its observation of the servers.
 #[test]
 fn the_loops_share_one_survey_and_one_lock() {
     let declares = |line: &str| line.ends_with(';') && (line.contains("fn survey(") || line.contains("fn lock("));
     let declared = files_with(|code| code.lines().any(declares));
-    assert_eq!(declared, ["reconcile/establish.rs", "reconcile/ports/admin.rs"]);
+    assert_eq!(declared, ["reconcile/ports/admin.rs"]);
     let taken = files_with(|code| code.contains("turn.lock("));
-    assert_eq!(taken, ["reconcile/establish/remove.rs", "reconcile/ports/admin.rs"]);
+    assert_eq!(taken, ["reconcile/ports/admin.rs"]);
 }
 
 /// A story of the simulation has to repeat exactly. The rooms already keep this code from `ambient`.

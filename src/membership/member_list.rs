@@ -41,6 +41,11 @@ impl MemberList {
         self.entries.iter().any(|one| one.id == id)
     }
 
+    pub fn id_on(&self, server: &str) -> Option<u64> {
+        let found = self.entries.iter().rfind(|one| one.server.as_deref() == Some(server));
+        found.map(|one| one.id)
+    }
+
     pub fn own(&self) -> Option<&Entry> {
         self.entries.iter().find(|one| Some(one.id) == self.own)
     }

@@ -8,26 +8,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::Instant;
 
 use super::clear::{Clear, Failure, Left};
+use super::ports::Admin;
 use super::session::Session;
-use super::turn::Lock;
 use crate::membership::founding::{self, Holding};
 use crate::membership::k3s;
 use crate::membership::preflight::{Findings, Verdict};
 use crate::membership::vacating::{self, Vacating};
 use crate::membership::whereabouts::{Machine, Misplaced, Server};
 
-/// Performs the steps, on all servers at once.
+/// Performs the steps, on all servers at once. Its [`Admin`] asks the cluster as it was, and may need a certificate from [`Backend::observe`].
 #[async_trait]
-pub trait Backend: Clear {
-    /// The answers of all servers, with the means to ask the members.
+pub trait Backend: Clear + Admin<Error = String> {
+    /// The answers of all servers.
     type Look: Send + Sync;
     /// A snapshot that a cluster is founded from.
     type Snapshot: Send + Sync;
-    type Survey: Send + Sync;
-    type Lock: Lock;
 
     /// Reads the snapshot that the cluster is to be founded from. `None` if it is to be founded empty. An error says why it can't be used.
     async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, String>;
@@ -37,12 +34,6 @@ pub trait Backend: Clear {
     fn fleet(&self, look: &Self::Look) -> ObservedFleet;
     /// Asks whether the member of another server answers at the new public address of one that moved.
     async fn answered_by_others(&self, look: &Self::Look, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
-    /// Asks all members of the cluster as it was. `None` if no quorum answers.
-    async fn survey(&self, look: &Self::Look) -> Option<Self::Survey>;
-    /// The IDs of the members by the names of their servers, as a quorum confirms them.
-    fn members(&self, survey: &Self::Survey) -> BTreeMap<String, u64>;
-    /// Takes the cluster's lock. An error says why it can't be had.
-    async fn lock(&self, survey: &Self::Survey, deadline: Instant) -> Result<Self::Lock, String>;
     /// Tries the network between the servers, and the disks of those that are `fresh`.
     async fn preflight(&self, look: &Self::Look, fresh: &BTreeSet<String>) -> Findings;
     /// Runs checks of the backend's own, last before the first write. Returns whether they pass. The backend keeps the reasons.

@@ -1,7 +1,7 @@
 //! Performs the steps of making or changing a cluster. [`crate::reconcile::establish`] says which and when.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -12,10 +12,13 @@ use super::preflight::Preflight;
 use super::restoring::Restoring;
 use super::servers::{observe_and_borrow, prepare};
 use crate::etcd::lock::Lock;
+use crate::membership::member_list::MemberList;
 use crate::membership::preflight::{Findings, Verdict, judge};
 use crate::membership::whereabouts::Misplaced;
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
 use crate::reconcile::establish::{self, Backend, Change, Kind, ObservedFleet, Permit};
+use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::Admin;
 use crate::shared::linking::{Down, Linking, linked};
 use crate::shared::members::etcd_client::{EtcdClient, Lent};
 use crate::shared::members::survey::{Survey, survey_as};
@@ -44,6 +47,8 @@ pub(crate) struct Establishing<'a> {
     linking: Linking<'a>,
     /// The links that did not come up, once all were made.
     down: OnceLock<Vec<Down>>,
+    /// The certificates that servers lent when they were last observed.
+    lent: Mutex<Vec<Lent>>,
     within: Duration,
 }
 
@@ -78,6 +83,7 @@ impl<'a> Establishing<'a> {
                 within,
             },
             down: OnceLock::new(),
+            lent: Mutex::default(),
             preflight: Preflight::new(connections, cluster, topology, fresh.clone(), moved.clone(), nonce),
             connections,
             cluster,
@@ -179,11 +185,36 @@ impl Clear for Establishing<'_> {
 }
 
 #[async_trait]
+impl Admin for Establishing<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+        let Some(before) = self.before() else { return Ok(None) };
+        let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let borrow = |lent: Option<Lent>| EtcdClient::borrow(self.connections, &before.cluster, &before.topology, lent);
+        let etcd_client = lent.into_iter().find_map(|lent| borrow(Some(lent)));
+        let Some(etcd_client) = etcd_client.or_else(|| borrow(None)) else {
+            return Ok(None);
+        };
+        Ok(survey_as(&etcd_client, "", None, &before.topology).await)
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.list.clone()
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, String> {
+        let lock = take_lock(survey, limits.deadline).await;
+        lock.map_err(|error| error.to_string())
+    }
+}
+
+#[async_trait]
 impl Backend for Establishing<'_> {
     type Look = Look;
     type Snapshot = Restoring;
-    type Survey = Survey;
-    type Lock = Lock;
 
     async fn read_snapshot(&self) -> Result<Option<Restoring>, String> {
         Restoring::read(&self.connections.stores(), self.cluster).await
@@ -199,6 +230,9 @@ impl Backend for Establishing<'_> {
             self.look(&leaving, None, borrow)
         );
         self.preflight.forget(&mut staying);
+        let observed = staying.values().chain(leaving.values()).flatten();
+        let lent = observed.filter_map(|seen| seen.lent.clone()).collect();
+        *self.lent.lock().unwrap_or_else(PoisonError::into_inner) = lent;
         Look { staying, leaving }
     }
 
@@ -239,24 +273,6 @@ impl Backend for Establishing<'_> {
             reached: reached.collect(),
         };
         answering.by_others(&self.fresh).await
-    }
-
-    async fn survey(&self, look: &Look) -> Option<Survey> {
-        let before = self.before()?;
-        let observed = look.staying.values().chain(look.leaving.values());
-        let mut lent = observed.filter_map(|outcome| outcome.as_ref().ok()?.lent.clone());
-        let borrow = |lent: Option<Lent>| EtcdClient::borrow(self.connections, &before.cluster, &before.topology, lent);
-        let etcd_client = lent.find_map(|lent| borrow(Some(lent))).or_else(|| borrow(None))?;
-        survey_as(&etcd_client, "", None, &before.topology).await
-    }
-
-    fn members(&self, survey: &Survey) -> BTreeMap<String, u64> {
-        let members = survey.list.entries.iter();
-        members.filter_map(|one| Some((one.server.clone()?, one.id))).collect()
-    }
-
-    async fn lock(&self, survey: &Survey, deadline: tokio::time::Instant) -> Result<Lock, String> {
-        take_lock(survey, deadline).await.map_err(|error| error.to_string())
     }
 
     async fn preflight(&self, look: &Look, fresh: &BTreeSet<String>) -> Findings {

@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
-use tokio::time::Instant;
 
 use super::Decoded;
 use super::answering::answered_by_others;
@@ -14,10 +13,13 @@ use super::prepare::prepare;
 use crate::etcd::lock::Lock;
 use crate::membership::founding::Holding;
 use crate::membership::k3s::Data;
+use crate::membership::member_list::MemberList;
 use crate::membership::preflight::Findings;
 use crate::membership::whereabouts::{Misplaced, Server};
 use crate::reconcile::clear::{Clear, Cleared, Failure, Members};
 use crate::reconcile::establish::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
+use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::Admin;
 use crate::shared::k3s::DATA;
 use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::k3s::observe::{self, Observation};
@@ -108,11 +110,35 @@ impl Clear for Establishing<'_> {
 }
 
 #[async_trait]
+impl Admin for Establishing<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+        let Some(before) = self.before else { return Ok(None) };
+        Ok(before.survey(self.connections(), &before.decoded.etcd).await)
+    }
+
+    /// k3s lists its members by address, so a name in a peer URL identifies no server.
+    fn list(&self, survey: &Survey) -> MemberList {
+        let mut list = survey.list.clone();
+        { list.entries.iter_mut() }
+            .filter(|one| !one.known)
+            .for_each(|one| one.server = None);
+        list
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, String> {
+        let lock = take_lock(survey, limits.deadline).await;
+        lock.map_err(|error| error.to_string())
+    }
+}
+
+#[async_trait]
 impl Backend for Establishing<'_> {
     type Look = Look;
     type Snapshot = Infallible;
-    type Survey = Survey;
-    type Lock = Lock;
 
     async fn read_snapshot(&self) -> Result<Option<Infallible>, String> {
         Ok(None)
@@ -159,19 +185,6 @@ impl Backend for Establishing<'_> {
         };
         let places = self.places(&look.staying);
         answered_by_others(self.connections(), self.decoded, moved, &places, &look.staying).await
-    }
-
-    async fn survey(&self, _: &Look) -> Option<Survey> {
-        let before = self.before?;
-        before.survey(self.connections(), &before.decoded.etcd).await
-    }
-
-    fn members(&self, survey: &Survey) -> BTreeMap<String, u64> {
-        survey.names.iter().map(|(id, name)| (name.clone(), *id)).collect()
-    }
-
-    async fn lock(&self, survey: &Survey, deadline: Instant) -> Result<Lock, String> {
-        take_lock(survey, deadline).await.map_err(|error| error.to_string())
     }
 
     async fn preflight(&self, _: &Look, _: &BTreeSet<String>) -> Findings {

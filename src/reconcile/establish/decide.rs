@@ -39,7 +39,7 @@ impl<B: Backend> Establishing<'_, B> {
         }
         // If in doubt, treat the cluster as founded.
         let votes = founded != Some(false) || done.founded;
-        let vacating = self.vacate(votes, &places, &fleet, look).await?;
+        let vacating = self.vacate(votes, &places, &fleet).await?;
         self.try_out(&fleet.staying, look, done).await?;
         if !self.backend.last_checks().await {
             return Err(Obstacle::Preflight);
@@ -144,26 +144,25 @@ impl<B: Backend> Establishing<'_, B> {
         votes: bool,
         places: &Places,
         fleet: &ObservedFleet,
-        look: &B::Look,
     ) -> Result<BTreeMap<String, Vacating>, Obstacle> {
         let Some(before) = self.change.before.as_ref().filter(|_| !fleet.leaving.is_empty()) else {
             return Ok(BTreeMap::new());
         };
         let by_list = votes && !before.recovers && self.change.kind != Kind::K3sWithoutEtcd;
-        let members = match by_list {
-            true => self.backend.survey(look).await,
+        let survey = match by_list {
+            true => self.backend.survey(None).await.ok().flatten(),
             false => None,
         };
-        let members = members.map(|survey| self.backend.members(&survey));
+        let list = survey.map(|survey| self.backend.list(&survey));
         let vacating = fleet.leaving.iter().map(|(name, seen)| {
             let there = seen.as_ref().ok().map(|seen| There {
                 runs: seen.runs,
                 data: seen.holding.data.clone(),
                 stays_as: stays_as(&seen.machine, places).map(str::to_owned),
             });
-            let listed = match &members {
+            let listed = match &list {
                 None => Listed::Unknown,
-                Some(members) => members.get(name).map_or(Listed::No, |id| Listed::Yes(*id)),
+                Some(list) => list.id_on(name).map_or(Listed::No, Listed::Yes),
             };
             let decision = match (by_list, there) {
                 (true, there) => decide(&Leaving { there, listed }),

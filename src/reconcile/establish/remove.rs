@@ -1,12 +1,16 @@
 //! The cluster is taken off the servers that leave it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::{Backend, Establishing};
 use crate::membership::vacating::Vacating;
 use crate::reconcile::clear::{Left, Members, Untouched, clear};
+use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::survey_under_lock;
 use crate::reconcile::turn::Turn;
 
 impl<B: Backend> Establishing<'_, B> {
@@ -26,7 +30,7 @@ impl<B: Backend> Establishing<'_, B> {
         if !votes {
             left.extend(clear(self.backend, &remains, Members::Take).await);
         } else if !remains.is_empty() {
-            match self.unlisted(&remains, look).await {
+            match self.unlisted(&remains).await {
                 Ok((turn, unlisted)) => {
                     left.extend(clear(self.backend, &unlisted, Members::Take).await);
                     turn.end().await;
@@ -46,23 +50,17 @@ impl<B: Backend> Establishing<'_, B> {
     }
 
     /// Waits for the cluster's lock, and looks at the member list again. Returns those of the servers whose members it still does not have.
-    async fn unlisted(
-        &self,
-        servers: &BTreeSet<String>,
-        look: &B::Look,
-    ) -> Result<(Turn<B::Lock>, BTreeSet<String>), Untouched> {
-        let deadline = Instant::now() + self.within;
-        let turn = Turn::take(self.session, deadline).await;
-        let mut turn = turn.map_err(Untouched::Late)?;
-        let survey = self.backend.survey(look).await.ok_or(Untouched::NoQuorum)?;
-        let lock = self.backend.lock(&survey, deadline);
-        turn.lock(lock).await.map_err(Untouched::Lock)?;
-        let Some(survey) = self.backend.survey(look).await else {
+    async fn unlisted(&self, servers: &BTreeSet<String>) -> Result<(Turn<B::Lock>, BTreeSet<String>), Untouched> {
+        // Only the deadline ends the wait for a lock.
+        let (deadline, stop) = (Instant::now() + self.within, CancellationToken::new());
+        let mut turn = Turn::take(self.session, deadline).await.map_err(Untouched::Late)?;
+        let survey = survey_under_lock(self.backend, &mut turn, None, &Limits { deadline, stop }, ready(Ok(()))).await;
+        let Some(survey) = survey.map_err(Untouched::Lock)? else {
             turn.end().await;
             return Err(Untouched::NoQuorum);
         };
-        let members = self.backend.members(&survey);
-        let unlisted = servers.iter().filter(|name| !members.contains_key(*name));
+        let list = self.backend.list(&survey);
+        let unlisted = servers.iter().filter(|name| list.id_on(name).is_none());
         Ok((turn, unlisted.cloned().collect()))
     }
 }

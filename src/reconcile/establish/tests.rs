@@ -2,8 +2,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Mutex, PoisonError};
 
 use super::*;
+use crate::membership::member_list::{Entry, MemberList};
 use crate::membership::preflight;
 use crate::reconcile::clear::{Cause, Cleared, Members};
+use crate::reconcile::limits::Limits;
+use crate::reconcile::turn::Lock;
 
 /// Servers that answer as a test says, and note what is asked of them.
 #[derive(Default)]
@@ -68,11 +71,46 @@ impl Clear for Scripted {
 }
 
 #[async_trait]
+impl Admin for Scripted {
+    type Survey = ();
+    type Lock = Locked;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<()>, String> {
+        self.note("survey");
+        Ok(self.members.as_ref().map(|_| ()))
+    }
+
+    fn list(&self, (): &()) -> MemberList {
+        let mut members = self.members.clone().unwrap_or_default();
+        if self.added_again && self.calls().contains(&"lock".to_owned()) {
+            members.insert("c1".to_owned(), 4);
+        }
+        let entry = |(server, id)| Entry {
+            id,
+            server: Some(server),
+            known: true,
+            voter: true,
+            started: true,
+            healthy: true,
+            minor: None,
+        };
+        MemberList {
+            entries: members.into_iter().map(entry).collect(),
+            ..MemberList::default()
+        }
+    }
+
+    async fn lock(&self, (): &(), _: &Limits) -> Result<Locked, String> {
+        self.note("lock");
+        Ok(Locked)
+    }
+}
+
+#[async_trait]
 impl Backend for Scripted {
     type Look = ();
     type Snapshot = ();
-    type Survey = ();
-    type Lock = Locked;
 
     async fn read_snapshot(&self) -> Result<Option<()>, String> {
         self.note("read snapshot");
@@ -89,24 +127,6 @@ impl Backend for Scripted {
 
     async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
         self.answered.clone()
-    }
-
-    async fn survey(&self, (): &()) -> Option<()> {
-        self.note("survey");
-        self.members.as_ref().map(|_| ())
-    }
-
-    fn members(&self, (): &()) -> BTreeMap<String, u64> {
-        let mut members = self.members.clone().unwrap_or_default();
-        if self.added_again && self.calls().contains(&"lock".to_owned()) {
-            members.insert("c1".to_owned(), 4);
-        }
-        members
-    }
-
-    async fn lock(&self, (): &(), _: Instant) -> Result<Locked, String> {
-        self.note("lock");
-        Ok(Locked)
     }
 
     async fn preflight(&self, (): &(), fresh: &BTreeSet<String>) -> Findings {

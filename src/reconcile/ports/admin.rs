@@ -20,7 +20,8 @@ pub trait Admin: Sync {
     fn list(&self, survey: &Self::Survey) -> MemberList;
     async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
     /// Moves the leadership away from the survey's own member, if it leads. A failure costs an election and nothing more.
-    async fn move_leader(&self, survey: &Self::Survey);
+    /// The default is for callers that survey for no member.
+    async fn move_leader(&self, _survey: &Self::Survey) {}
 }
 
 /// Not part of [`Admin`], so that no action can remove a member.

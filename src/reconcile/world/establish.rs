@@ -239,6 +239,7 @@ impl<'a> Cluster<'a> {
             ports,
             places,
             change: &change,
+            borrowed: false.into(),
         };
         let done = establish(&view, &self.process.session, &change, WITHIN).await;
         self.world.lock().cluster_changed(&done);

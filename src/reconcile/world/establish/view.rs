@@ -1,17 +1,19 @@
 //! A cluster that is made or changed, on simulated servers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use tokio::time::Instant;
 
 use super::{Cluster, Places, address, holding, names, went_down};
 use crate::membership::k3s::Seen;
+use crate::membership::member_list::MemberList;
 use crate::membership::preflight::{self, Findings};
 use crate::membership::whereabouts::{self, Misplaced};
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
 use crate::reconcile::establish::{Backend, Change, Each, Observed, ObservedFleet, Permit};
 use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::Admin;
 use crate::reconcile::world::etcd::{Survey, World};
 use crate::reconcile::world::leave::HeldLock;
 use crate::reconcile::world::machine::{Ports, Server, Servers};
@@ -24,6 +26,8 @@ pub(super) struct View<'a> {
     pub ports: &'a Ports,
     pub places: &'a Places,
     pub change: &'a Change,
+    /// Whether an observed server had a certificate to lend.
+    pub borrowed: AtomicBool,
 }
 
 #[async_trait]
@@ -38,11 +42,31 @@ impl Clear for View<'_> {
 }
 
 #[async_trait]
+impl Admin for View<'_> {
+    type Survey = Survey;
+    type Lock = HeldLock;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+        self.cluster.world.moment().await;
+        let previous = self.cluster.previous.filter(|_| self.borrowed.load(Ordering::Relaxed));
+        Ok(previous.and_then(|previous| self.cluster.world.lock().survey(&previous.servers, Server::MAX)))
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.seen_from(self.cluster.previous.map_or(self.servers, |previous| &previous.servers))
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, String> {
+        let lock = self.cluster.world.take_lock(self.cluster.process, survey, limits).await;
+        lock.map_err(|why| format!("{why:?}"))
+    }
+}
+
+#[async_trait]
 impl Backend for View<'_> {
     type Look = ObservedFleet;
     type Snapshot = ();
-    type Survey = Survey;
-    type Lock = HeldLock;
 
     async fn read_snapshot(&self) -> Result<Option<()>, String> {
         Ok(self.cluster.world.lock().restores.then_some(()))
@@ -78,6 +102,8 @@ impl Backend for View<'_> {
         for (name, _) in staying.iter().filter(|(_, seen)| seen.is_err()) {
             k3s.insert(name.clone(), Seen::Unreached("down".to_owned()));
         }
+        let lends = { staying.values().chain(leaving.values()).flatten() }.any(|seen| seen.machine.member.is_some());
+        self.borrowed.store(lends, Ordering::Relaxed);
         ObservedFleet { staying, leaving, k3s }
     }
 
@@ -87,35 +113,6 @@ impl Backend for View<'_> {
 
     async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
         BTreeMap::new()
-    }
-
-    /// Asked with a certificate that is borrowed from any server that has one.
-    async fn survey(&self, look: &ObservedFleet) -> Option<Survey> {
-        self.cluster.world.moment().await;
-        let mut seen = look.staying.values().chain(look.leaving.values()).flatten();
-        if !seen.any(|seen| seen.machine.member.is_some()) {
-            return None;
-        }
-        let previous = self.cluster.previous?;
-        self.cluster.world.lock().survey(&previous.servers, Server::MAX)
-    }
-
-    fn members(&self, survey: &Survey) -> BTreeMap<String, u64> {
-        let members = survey.list.iter();
-        members.map(|(id, one)| (name(one.server), u64::from(*id))).collect()
-    }
-
-    async fn lock(&self, survey: &Survey, deadline: Instant) -> Result<HeldLock, String> {
-        let limits = Limits {
-            deadline,
-            stop: self.cluster.process.stop.clone(),
-        };
-        let lock = self
-            .cluster
-            .world
-            .take_lock(self.cluster.process, survey, &limits)
-            .await;
-        lock.map_err(|why| format!("{why:?}"))
     }
 
     async fn preflight(&self, look: &ObservedFleet, fresh: &BTreeSet<String>) -> Findings {
