@@ -39,8 +39,10 @@ fn without_chance(text: &str) -> String {
             continue;
         }
         let of_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
-        if line.len() > 60 && line.chars().all(of_base64) {
-            kept.push_str("<base64>\n");
+        // The length of a signature varies, and so do the number of lines and the last one.
+        let continues = kept.ends_with("<base64>\n");
+        if (continues || line.len() > 60) && line.chars().all(of_base64) {
+            kept.push_str(if continues { "" } else { "<base64>\n" });
             continue;
         }
         let mut rest = line;
