@@ -23,7 +23,7 @@ jobs:
         with:
           persist-credentials: false
       # The lab needs root; Rust is the runner's.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/run
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" ADVISORIES=yes tests/run
 
   oldest-rust:
     runs-on: ubuntu-24.04

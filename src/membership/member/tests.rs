@@ -121,7 +121,6 @@ fn desired() -> Desired {
         minor: 6,
         peers_moved: false,
         peer_url_differs: false,
-        suspect: false,
     }
 }
 

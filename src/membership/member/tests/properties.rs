@@ -349,7 +349,7 @@ proptest! {
         peer_url_differs in any::<bool>(),
         interruptions in prop::collection::vec(1usize..4, 0..6)
     ) {
-        let desired = Desired { token: "t".into(), founders, founder, verify, minor: 6, peers_moved: false, peer_url_differs, suspect: false };
+        let desired = Desired { token: "t".into(), founders, founder, verify, minor: 6, peers_moved: false, peer_url_differs };
         let mut interruptions = interruptions.into_iter();
         let mut left = interruptions.next();
         for _ in 0..64 {
@@ -390,8 +390,8 @@ proptest! {
 
     /// A member with another server's data is never started, restarted, used for a change, or reported as healthy.
     #[test]
-    fn a_copy_never_runs_by_our_doing(mut world in any_world(), founder in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>(), suspect in any::<bool>()) {
-        let desired = Desired { token: "t".into(), founders: 3, founder, verify, minor: 6, peers_moved: false, peer_url_differs, suspect };
+    fn a_copy_never_runs_by_our_doing(mut world in any_world(), founder in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>()) {
+        let desired = Desired { token: "t".into(), founders: 3, founder, verify, minor: 6, peers_moved: false, peer_url_differs };
         world.observed.data = Data::Member;
         world.observed.permit = None;
         for _ in 0..16 {
@@ -410,7 +410,7 @@ proptest! {
 
     #[test]
     fn foreign_data_is_never_touched(world in any_world(), founder in any::<bool>()) {
-        let desired = Desired { token: "t".into(), founders: 3, founder, verify: true, minor: 6, peers_moved: false, peer_url_differs: false, suspect: false };
+        let desired = Desired { token: "t".into(), founders: 3, founder, verify: true, minor: 6, peers_moved: false, peer_url_differs: false };
         let observed = Case { adoption: None, ..world.observed };
         if observed.data == Data::Other || (observed.data == Data::Member && observed.token.as_deref() != Some("t")) {
             prop_assert!(matches!(next_step(&observed, &desired), Step::Refuse(_)));
