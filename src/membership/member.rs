@@ -63,7 +63,7 @@ pub struct Observed {
     pub port_taken: Option<(u16, String)>,
     /// The minor version of etcd that a member which does not run ran last, as far as that is known: its data was written by that.
     pub last_minor: Option<u64>,
-    /// How far it has come, if the member ran under another service and is being taken over from it.
+    /// How far it has come, if the member ran under another service and is being adopted from it.
     pub adoption: Option<Adoption>,
     /// Whether its files are for another peer URL than the wanted one. The others may know it by that alone.
     pub other_peer_url: bool,
@@ -164,8 +164,6 @@ pub struct Desired {
     pub peers_moved: bool,
     /// Whether the member list may have another peer URL of it than the wanted one.
     pub peer_url_differs: bool,
-    /// Whether the last refresh found another member's data on its server.
-    pub suspect: bool,
 }
 
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
@@ -216,12 +214,8 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
         };
     }
     // Without a quorum, a running copy may never answer.
-    if desired.suspect && memory.answers.is_none() {
-        match memory.cluster {
-            None => return Step::LookAtCluster,
-            Some(_) if memory.copied.is_some() => return Step::Refuse(MemberRefusal::Copied),
-            Some(_) => {}
-        }
+    if memory.copied.is_some() {
+        return Step::Refuse(MemberRefusal::Copied);
     }
     if !observed.installed {
         return Step::Install(Start::No);
@@ -247,7 +241,6 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
     }
     match memory.answers {
         None => Step::AwaitHealth,
-        Some(_) if memory.copied.is_some() => Step::Refuse(MemberRefusal::Copied),
         Some(Answer::Learner) => Step::Promote,
         Some(Answer::Voter) => match memory.founders_started {
             Some(started) if started < desired.founders => Step::Done,

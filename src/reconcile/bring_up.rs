@@ -118,13 +118,17 @@ async fn bring_up<B: Backend, K: Kind<B>>(
     let there = backend.observed(&seen);
     let ours = !there.bare && there.token.as_ref() == Some(&desired.member.token);
     let claimed = ours && backend.claim(owner.as_ref()).await?;
+    let memory = Memory {
+        copied: backend.copied(&seen, None),
+        ..Memory::default()
+    };
     let mut run = Run {
         backend,
         session,
         desired,
         limits,
         seen,
-        memory: Memory::default(),
+        memory,
         status: None,
         survey: None,
         scope: None,

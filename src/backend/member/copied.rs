@@ -1,4 +1,4 @@
-//! Whether a member's data is another server's member's, or another server's its: by the IDs that etcd answers with, and by the log of one that does not run.
+//! Whether a member's data is another server's member's, or another server's its: by the IDs that etcd answers with, and by the log of one that does not answer.
 
 use std::collections::BTreeMap;
 

@@ -91,7 +91,6 @@ impl BringUp<'_> {
             minor: self.version.number().1,
             peers_moved: !self.moved.is_nothing(),
             peer_url_differs: self.moved.peer_url,
-            suspect: self.suspect,
         }
     }
 

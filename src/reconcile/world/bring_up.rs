@@ -111,7 +111,6 @@ impl BringUp {
             minor: self.wanted.minor,
             peers_moved: self.peers_moved,
             peer_url_differs: self.peer_url_differs,
-            suspect: self.suspect,
         }
     }
 }

@@ -198,7 +198,7 @@ impl MemberResource {
                     service.set(&mut state);
                 }
                 diagnostics.append(said);
-                if let Some(damage) = looked.damage_of_unresponsive(host).await.filter(|_| !awaits_adoption) {
+                if !awaits_adoption && let Some(damage) = looked.damage_of_unresponsive(host).await {
                     drift::note_damage(&mut state, &damage);
                     diagnostics.push(looked.of_damage(&damage).await);
                 }
