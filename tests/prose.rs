@@ -1,6 +1,6 @@
 //! The words that users read: pages, the README, the newest changes, and the texts in the program. A sentence has 20 words at most, begins with no
-//! "Who …" or "What …", and has no word of the list below. Old text breaks these rules in many places, so `tests/prose.txt` has a count for each
-//! page, and for each room of the program. No count may grow.
+//! "Who …" or "What …", and has no word of the list below. `tests/prose.txt` has the allowed faults of each page, and of each room
+//! of the program. No count may grow.
 //!
 //! `PROSE_SHOW=README.md cargo test --test prose` prints the sentences of a place. `PROSE_UPDATE=1` writes the counts as they are.
 

@@ -30,7 +30,7 @@ pub struct Connections {
     configured: RwLock<Option<Arc<Configured>>>,
     /// Whether it was said that the configuration is not known yet.
     said_unknown: AtomicBool,
-    /// By the token of each cluster.
+    /// By the token of each cluster. The plan of a new k3s cluster has none, and uses its name and addresses.
     coordinations: Mutex<HashMap<String, Coordination>>,
     stores: RwLock<Stores>,
 }
