@@ -101,7 +101,7 @@ pub enum Obstacle {
     },
     /// TLS that is not mutual, or not by files.
     #[error(
-        "{option} {problem}: only TLS with certificates from files and with client certificates can be taken over. That needs client-cert-auth, \
+        "{option} {problem}: only TLS with certificates from files and with client certificates can be adopted. That needs client-cert-auth, \
          peer-client-cert-auth, and the trusted-ca-file of each. Change the members to that first, one by one"
     )]
     #[strum(serialize = "unsupported-tls")]
@@ -113,8 +113,8 @@ pub enum Obstacle {
     #[error("{option} is {value:?}, which is no number of milliseconds")]
     #[strum(serialize = "invalid-timing")]
     Milliseconds { option: &'static str, value: String },
-    /// An option of which nothing could be taken over.
-    #[error("it is started with {option}={value}, which can't be taken over: {why}{}", first(.option, .value))]
+    /// An option of which nothing could be adopted.
+    #[error("it is started with {option}={value}, which can't be adopted: {why}{}", first(.option, .value))]
     #[strum(serialize = "unsupported-option")]
     Option { option: String, value: String, why: String },
 }
@@ -251,7 +251,7 @@ impl ForeignMember {
     }
 }
 
-/// The step that removes an option before the member is taken over, as the end of a sentence and one more.
+/// The step that removes an option before the member is adopted, as the end of a sentence and one more.
 fn first(option: &str, value: &str) -> String {
     match option {
         // Without its log it would not start.
@@ -320,9 +320,7 @@ mod tests {
     #[test]
     fn obstacles_are_named() {
         let said = |text: &str| of(text).unwrap_err().join("\n");
-        assert!(
-            said("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be taken over: the write-ahead log")
-        );
+        assert!(said("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be adopted: the write-ahead log"));
         assert!(said("discovery=https://d/1").contains("discovery=https://d/1"));
         assert!(said("proxy=on").contains("proxy=on"));
         assert!(said("peer-auto-tls=true").contains("peer-auto-tls=true"));

@@ -288,7 +288,7 @@ impl Layout {
         self.etc.join("restart-pending")
     }
 
-    /// Its presence says that the member is being taken over from its foreign service. `root`, 0600.
+    /// Its presence says that the member is being adopted from its foreign service. `root`, 0600.
     #[must_use]
     pub fn adopting(&self) -> ServerPath {
         self.etc.join("adopting")

@@ -100,7 +100,7 @@ impl fmt::Display for K3sRefusal {
             ),
             Self::Foreign(what) => write!(
                 f,
-                "has a k3s that was installed by other means ({what}), which is not taken over. Use another server. If that k3s and its data are not \
+                "has a k3s that was installed by other means ({what}), which is not adopted. Use another server. If that k3s and its data are not \
                  needed any more, delete both there with k3s-uninstall.sh, and apply again"
             ),
             Self::Lacks(what) => f.write_str(what),

@@ -359,7 +359,7 @@ fn of_refusals_to_take_a_cluster_over() -> Result<()> {
     on(&lab, "c1", &back)?;
     fs::remove_file(night.terraform.work().join("import.tf"))?;
 
-    // Imported, and not taken over: it is forgotten.
+    // Imported, and not adopted: it is forgotten.
     let import = |which: fn(&str) -> bool| -> Result<()> {
         for (address, id) in import_ids(&lab)?.iter().filter(|(address, _)| which(address)) {
             night
@@ -402,7 +402,7 @@ fn of_refusals_to_take_a_cluster_over() -> Result<()> {
     night.terraform.write("main.tf", &usual.render())?;
     import(|address| !address.contains("this[\"c1\"]"))?;
     let newer = configuration(&lab, &THREE, "3.7.3", Kind::Debian)?;
-    night.refused(&newer, &["Take it over with a version of 3.6", "in a later apply"])?;
+    night.refused(&newer, &["Adopt it with a version of 3.6", "in a later apply"])?;
     night.refused(
         &usual,
         &[

@@ -222,7 +222,7 @@ fn while_a_plain_cluster_is_taken_over() -> Result<()> {
         cluster: one_cluster(&lab, &THREE)?,
         hosts: THREE.to_vec(),
     };
-    let mut change = Change::new(scene, "a plain cluster taken over", wanted, &THREE);
+    let mut change = Change::new(scene, "a plain cluster adopted", wanted, &THREE);
     (change.beside, change.quorum_stays, change.needs_all) = (imports, true, true);
     // The first one is being handed over.
     change.cut_off(|lab| {

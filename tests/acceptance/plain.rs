@@ -1,4 +1,4 @@
-//! A cluster that was made without Terraform: etcd under a service of its own, with addresses as peer URLs. It is imported, taken over one member at
+//! A cluster that was made without Terraform: etcd under a service of its own, with addresses as peer URLs. It is imported, adopted one member at
 //! a time while a client writes, and a cluster like any other afterwards.
 
 use std::collections::BTreeSet;
@@ -327,7 +327,7 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
         "7 to import, 0 to add, 4 to change, 0 to destroy".to_owned(),
         format!("\"{scheme}://203.0.113.11:2380\" -> \"{scheme}://a1.main.etcd.internal:2380\""),
         format!(
-            "- \"{}\" = \"not-adopted: runs the member, which was not taken over yet\" -> null",
+            "- \"{}\" = \"not-adopted: runs the member, which was not adopted yet\" -> null",
             kind.service()
         ),
     ] {
@@ -353,7 +353,7 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
     terraform.write("main.tf", &text)?;
     terraform.nothing_to_do()?;
     let written = writer.stop()?;
-    eprintln!("etcd {version} with {scheme} taken over in {took:.1?}; {written}");
+    eprintln!("etcd {version} with {scheme} adopted in {took:.1?}; {written}");
     written.nothing_lost()?;
     ensure!(one_cluster(&lab, &HOSTS)? == cluster, "it is another cluster");
     ensure!(ctl(&lab, "c1", "get before --print-value-only")?.trim() == "all-that");

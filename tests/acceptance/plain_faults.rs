@@ -89,7 +89,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     refused(
         &terraform,
         &newer,
-        &["It runs etcd 3.6.16 and is still to be taken over. Take it over with a version of 3.6"],
+        &["It runs etcd 3.6.16 and is still to be adopted. Adopt it with a version of 3.6"],
     )?;
     ensure!(hosts(&lab)? == before, "a refusal changed something");
 
@@ -154,7 +154,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         &terraform,
         &short.render(),
         &[
-            "server c1: the provider has not taken this member over yet, and the service that runs it is stopped",
+            "server c1: the provider has not adopted this member yet, and the service that runs it is stopped",
             "would leave 1 of 3 voting members healthy, and 2 are needed",
         ],
     )?;
@@ -184,10 +184,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     refused(
         &terraform,
         &configured,
-        &[
-            "was taken over, and its peer URL stays http://203.0.113",
-            "on c1 the name",
-        ],
+        &["was adopted, and its peer URL stays http://203.0.113", "on c1 the name"],
     )?;
     one_cluster(&lab, &HOSTS)?;
     lab.exec("c1", "mv /root/nsswitch.conf /etc/nsswitch.conf")?.ok()?;
@@ -228,7 +225,7 @@ fn a_member_that_was_imported_and_has_lost_its_data_is_replaced_as_the_refusal_s
         &terraform,
         &short.render(),
         &[
-            "server c1: the provider has not taken this member over yet",
+            "server c1: the provider has not adopted this member yet",
             "If its data is lost",
         ],
     )?;

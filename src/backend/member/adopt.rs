@@ -1,4 +1,4 @@
-//! A member is taken over from the service that ran it before: stopped there, started here with the same data, and then known to the
+//! A member is adopted from the service that ran it before: stopped there, started here with the same data, and then known to the
 //! cluster by its name instead of by addresses. One at a time, and never on the way to less than a quorum.
 
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ const RENAMING: &str = "making its name its peer URL";
 const DIALLING: u64 = 5;
 
 impl BringUp<'_> {
-    /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was taken over.
+    /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
     pub(super) fn adoption(&self, seen: &Seen) -> Option<Adoption> {
         self.member.cluster.adopted_from.as_ref()?;
         if seen.adopting {
@@ -56,7 +56,7 @@ impl BringUp<'_> {
     /// Brings the files into place, stops the foreign service, and starts the member's own with the same data, in one script.
     pub(super) async fn adopt(&self, host: &Host, survey: Option<&Survey>, seen: &Seen) -> Result<Seen, BringUpError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
-        let mut script = Script::new("taking the member over from its previous service")
+        let mut script = Script::new("adopting the member from its previous service")
             .timeout(self.remaining().min(Duration::from_secs(90)))
             .set("user", self.layout.user())
             .set("directory", self.layout.etc_dir().as_str())
@@ -93,12 +93,12 @@ impl BringUp<'_> {
         let token = format!("{}/token", self.layout.etc_dir());
         script
             .write_file(&root_file(self.layout.adopted_from().to_string(), &note))
-            // The mark before the token: with the token alone it would count as taken over.
+            // The mark before the token: with the token alone it would count as adopted.
             .write_file(&root_file(self.layout.adopting().to_string(), service))
             .write_file(&root_file(token, self.member.cluster.token()))
     }
 
-    /// The data directory of what runs, if that is the member which was imported and can still be taken over.
+    /// The data directory of what runs, if that is the member which was imported and can still be adopted.
     async fn still_the_same(&self, host: &Host, survey: &Survey, service: &str) -> Result<String, BringUpError> {
         let coded = |why: String, code: Option<&'static str>| BringUpError::Adoption {
             server: self.member.server.clone(),
@@ -122,7 +122,7 @@ impl BringUp<'_> {
             .map_err(|refusal| coded(refusal.why, refusal.code))?;
         if version.minor() != self.version.minor() {
             return Err(refuse(format!(
-                "it runs etcd {version}, and {} is wanted. Take it over as it is, and change its version in a later apply",
+                "it runs etcd {version}, and {} is wanted. Adopt it as it is, and change its version in a later apply",
                 self.version
             )));
         }
@@ -159,9 +159,9 @@ impl BringUp<'_> {
         }
     }
 
-    /// Notes on the server that the member was taken over.
+    /// Notes on the server that the member was adopted.
     pub(super) async fn end_adoption(&self, host: &Host) -> Result<(), BringUpError> {
-        let script = Script::new("noting that the member was taken over")
+        let script = Script::new("noting that the member was adopted")
             .set("adopting", self.layout.adopting().as_str())
             .line("rm -f \"$adopting\"");
         Ok(host.run_checked(&script).await.map(drop)?)

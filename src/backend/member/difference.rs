@@ -110,8 +110,8 @@ impl Kind {
             Self::Removed => "the cluster does not have this member any more",
             Self::OtherObject => "another object has taken it over: a run was killed, or two states have it",
             Self::Unreached => "does not have the last changes yet",
-            Self::NotAdopted => "runs the member, which was not taken over yet",
-            Self::AdoptionBegun => "ran the member, which is being taken over",
+            Self::NotAdopted => "runs the member, which was not adopted yet",
+            Self::AdoptionBegun => "ran the member, which is being adopted",
             _ => return None,
         })
     }

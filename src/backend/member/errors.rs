@@ -133,10 +133,8 @@ pub(crate) enum BringUpError {
         /// The minor version that it takes.
         needs: u64,
     },
-    /// It can't be taken over from the service that runs it.
-    #[error(
-        "the member can't be taken over from {service} on server {server}: {why}. Nothing was changed on this server"
-    )]
+    /// It can't be adopted from the service that runs it.
+    #[error("the member can't be adopted from {service} on server {server}: {why}. Nothing was changed on this server")]
     Adoption {
         server: String,
         service: String,
@@ -146,7 +144,7 @@ pub(crate) enum BringUpError {
     },
     /// Others can't dial it by its name.
     #[error(
-        "the member of server {server} was taken over, and its peer URL stays {url} for now: {why}. Correct that, and apply again"
+        "the member of server {server} was adopted, and its peer URL stays {url} for now: {why}. Correct that, and apply again"
     )]
     Rename { server: String, url: String, why: String },
     /// Something on the server is in the way of snapshots by a timer.

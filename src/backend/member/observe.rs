@@ -49,7 +49,7 @@ pub(crate) struct Seen {
     /// `net.ipv4.tcp_retries2`, where an apply has set it.
     pub tcp_retries2: Option<i64>,
     pub scheduled: SeenScheduled,
-    /// Whether it was to be taken over from its foreign service, and that has not come to its end yet.
+    /// Whether it was to be adopted from its foreign service, and that has not come to its end yet.
     pub adopting: bool,
     /// The state of its foreign service, if one of that name exists.
     pub foreign_service: Option<ForeignService>,
@@ -69,7 +69,7 @@ pub(crate) struct Seen {
     pub running: Option<String>,
     /// The version that a member which does not run ran last.
     pub last: Option<String>,
-    /// The ID that the data of a member which does not run has.
+    /// The member ID in its data. Of a running member, only [`Look::data_id`] reads it.
     pub data_id: Option<u64>,
     /// Another process that has one of the member's ports.
     pub port_taken: Option<(u16, String)>,

@@ -82,7 +82,7 @@ if [ -n "$binary" ]; then
     fi
   fi
 fi
-# A member that is taken over gets its folders opened, or its data moved.
+# A member that is adopted gets its folders opened, or its data moved.
 if [ -n "$obstacles" ]; then
   closed=
   if [ -z "$former" ]; then closed=$(closed_to "$user" /etc/etcd "${binary%/*}" "${data%/*}"); fi

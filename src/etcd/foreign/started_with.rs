@@ -160,7 +160,7 @@ mod tests {
         assert!(process.options().is_err());
     }
 
-    /// Files as others write them. A change here changes how clusters of theirs are taken over.
+    /// Files as others write them. A change here changes how clusters of theirs are adopted.
     #[test]
     fn files_of_others_are_read() {
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/seeds/yaml");

@@ -62,9 +62,9 @@ pub enum MemberRefusal {
         /// The minor version that it ran last.
         last: u64,
     },
-    /// It is to be taken over from a service that does not run it.
+    /// It is to be adopted from a service that does not run it.
     ForeignServiceStopped,
-    /// The service from which the members are taken over runs one here too, which was not imported.
+    /// The service from which the members are adopted runs one here too, which was not imported.
     NotImported,
     /// It would be too far from the minor version of another member.
     #[strum(serialize = "version-skew")]
@@ -185,12 +185,12 @@ impl fmt::Display for MemberRefusal {
                 last + 1
             ),
             MemberRefusal::ForeignServiceStopped => f.write_str(
-                "the provider has not taken this member over yet, and the service that runs it is stopped. Nothing was changed on this server. Start \
+                "the provider has not adopted this member yet, and the service that runs it is stopped. Nothing was changed on this server. Start \
                  that service (systemctl start), check that the member is healthy, and apply again. If its data is lost, remove the member from the \
                  cluster (etcdctl member remove). Remove it from the state too (terraform state rm). Disable that service, and apply: then a new member joins",
             ),
             MemberRefusal::NotImported => f.write_str(
-                "this member was not imported. The service from which the others are taken over runs here too, with one of the member's ports. \
+                "this member was not imported. The service from which the others are adopted runs here too, with one of the member's ports. \
                  Nothing was changed on this server. Import it with adopted_from, as the others",
             ),
             MemberRefusal::Skew { minor, other } => write!(

@@ -64,7 +64,7 @@ pub enum Operation {
     Stop,
     /// Add it to the member list, as a learner.
     AddLearner,
-    /// Take it over from its foreign service: stop it there, and start it with its data under its own.
+    /// Adopt it from its foreign service: stop it there, and start it with its data under its own.
     Adopt,
     /// Make its name its peer URL in the member list.
     Rename,

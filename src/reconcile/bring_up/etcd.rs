@@ -30,7 +30,7 @@ pub trait Backend: super::Backend {
     async fn rename(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
     /// Gives the member the peer URLs again that it had in `survey`.
     async fn undo_rename(&self, survey: &Self::Survey);
-    /// Writes down that the member was taken over.
+    /// Writes down that the member was adopted.
     async fn end_adoption(&self) -> Result<(), Self::Error>;
     /// Adds the member as a learner, and waits until the others can resolve its name.
     async fn add_learner(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
@@ -137,7 +137,7 @@ impl<B: Backend> Run<'_, B> {
         } else if observed.last_minor.is_none() {
             return Ok(observed);
         }
-        // A member that is taken over keeps its minor version.
+        // A member that is adopted keeps its minor version.
         if observed.adoption.is_some() {
             self.memory.old_entries = Some(false);
         } else if self.memory.old_entries.is_none() {

@@ -174,7 +174,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::AuthorityKeysUnknown { cluster, foreign } => {
                 let detail = if foreign {
-                    "When members are taken over, they get new certificates. That needs the keys of both \
+                    "When members are adopted, they get new certificates. That needs the keys of both \
                      authorities. Give them to the provider (certificate_authorities). Until then nothing is changed \
                      on any server."
                 } else {

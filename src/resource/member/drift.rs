@@ -85,7 +85,7 @@ pub(super) fn brings_program(state: &Value) -> bool {
     )
 }
 
-/// Whether the member of `state` still has to be taken over from its foreign service.
+/// Whether the member of `state` still has to be adopted from its foreign service.
 pub(super) fn is_to_be_adopted(state: &Value) -> bool {
     has(state, &[Kind::NotAdopted, Kind::AdoptionBegun])
 }

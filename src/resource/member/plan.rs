@@ -326,7 +326,7 @@ fn other_certificates(prior: &Value, planned: &Value) -> bool {
         let topology = cluster::topology_in(block, MEMBER.cluster(), &mut Diagnostics::new())?;
         let member: MemberModel = from_value(&block.unknown_as_null()).ok()?;
         let version = Version::parse(&member.version).ok()?;
-        // A member that was taken over has the hosts on its certificates at which the others dial it.
+        // A member that was adopted has the hosts on its certificates at which the others dial it.
         let adopted = member.cluster.adopted_from.is_some();
         (!adopted).then(|| issued(&member, &topology, &version).ok())?
     };

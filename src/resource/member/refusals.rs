@@ -30,11 +30,11 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::AdoptionWithUpgrade { before, after } => {
                 let detail = format!(
-                    "It runs etcd {before} and is still to be taken over. Take it over with a version of {}, and go \
+                    "It runs etcd {before} and is still to be adopted. Adopt it with a version of {}, and go \
                      to {after} in a later apply. Nothing was changed.",
                     before.minor()
                 );
-                Diagnostic::error("Cannot take over and upgrade in the same apply", detail).at(MEMBER.version())
+                Diagnostic::error("Cannot adopt and upgrade in the same apply", detail).at(MEMBER.version())
             }
             MemberBlockRefusal::VersionRevocationUnknown => {
                 let detail = "This provider can't configure revoked certificates for this version of etcd. Use an \
@@ -58,9 +58,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::LeavingNotAdopted { name, service } => {
                 let detail = format!(
-                    "It was imported, and it belongs to {service}. The provider has not taken it over, so it does not \
+                    "It was imported, and it belongs to {service}. The provider has not adopted it, so it does not \
                      remove it. Nothing was changed. There are two ways.\n\
-                     1. Take it over: leave it in the configuration, and apply.\n\
+                     1. Adopt it: leave it in the configuration, and apply.\n\
                      2. Forget it: write a block like this one in place of each block of the cluster, and apply.\n\n\
                      removed {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  }}\n}}"
                 );

@@ -66,7 +66,7 @@ impl FoundServer {
 pub async fn find(connections: &Connections, given: &Given) -> Result<Found, Diagnostics> {
     let name = &given.cluster;
     if given.adopted_from.is_some() {
-        let problem = "A k3s that was installed by other means is not taken over: leave adopted_from out.";
+        let problem = "A k3s that was installed by other means is not adopted: leave adopted_from out.";
         return Err(refused(name, problem));
     }
     let servers = ask_all(connections, name, &given.servers, |host| async move {
@@ -104,7 +104,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
         [] => {
             return Err(format!(
                 "None of the servers {} has /etc/etcd-k3s/{name}/id, so this provider made no k3s cluster {name:?} there. \
-                 `terraform apply` makes a new one, without an import. A k3s that was installed by other means is not taken over.",
+                 `terraform apply` makes a new one, without an import. A k3s that was installed by other means is not adopted.",
                 names()
             ));
         }

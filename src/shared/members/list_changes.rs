@@ -25,7 +25,7 @@ impl Unlisted {
     }
 }
 
-/// Whether most of these voters have such a member list. One that was taken over could claim it alone.
+/// Whether most of these voters have such a member list. A compromised one could claim it alone.
 async fn is_listed(voters: &[Api], done: &impl Fn(&[Member]) -> bool) -> Result<bool, ApiError> {
     let answers = voters.iter().map(|api| async {
         api.confirm_quorum(QUESTION).await?;

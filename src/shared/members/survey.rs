@@ -147,7 +147,7 @@ pub async fn survey_as(
         .iter()
         .find(|(_, name)| **name == server)
         .map(|(id, _)| *id)
-        // One that was not taken over yet, and is down, is known by its ID alone.
+        // One that was not adopted yet, and is down, is known by its ID alone.
         .or_else(|| members.iter().map(|one| one.id).find(|one| Some(*one) == id))
         // A member that was made by hand may be listed by another URL.
         .or_else(|| {
@@ -182,7 +182,7 @@ pub async fn survey_as(
     })
 }
 
-/// The member list that a quorum confirms, with a voter that gives it. A member that was taken over can say anything, and keep others from an answer. So
+/// The member list that a quorum confirms, with a voter that gives it. A compromised member can say anything, and keep others from an answer. So
 /// all voters are asked, and most of them have to give this list. If they disagree, it may have changed meanwhile, and they are asked again.
 async fn confirmed_list(
     etcd_client: &EtcdClient<'_>,

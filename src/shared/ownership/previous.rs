@@ -27,7 +27,7 @@ pub fn how_to_keep(kind: Kind, name: &str, servers: &BTreeMap<String, ServerMode
     format!(
         "\n\nIf the cluster's resources got other addresses in the configuration, write a block for each of them, and apply:\n\n\
          moved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\n\n\
-         If its state was lost, import it. Write these blocks, and apply.{ssh} The guide \"Taking Over a Cluster\" says more.\n\n\
+         If its state was lost, import it. Write these blocks, and apply.{ssh} The guide \"Adopting a Cluster\" says more.\n\n\
          locals {{\n  to_import = {{\n{each}  }}\n}}\n\
          import {{\n  to = {cluster}.<label>\n  id = jsonencode({{ name = {name:?}, servers = local.to_import }})\n}}\n\
          import {{\n  for_each = local.to_import\n  to       = {member}.<label>[each.key]\n  \

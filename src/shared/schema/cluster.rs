@@ -260,7 +260,7 @@ pub fn inputs_without_keys() -> Vec<Attribute> {
     ])
 }
 
-/// The same for a block that also reaches members before they are taken over.
+/// The same for a block that also reaches members before they are adopted.
 pub fn inputs_of_clients() -> Vec<Attribute> {
     let mut all = inputs_without_keys();
     all.push(CLUSTER.adopted_from().input("The service that ran its members before."));

@@ -78,11 +78,11 @@ pub(crate) const ADOPT: Flow = Flow(
         on(&["b1"], "looking at the member's previous service"),
         on(&["b1"], "looking at the member's data directory"),
         on(&["b1"], "reading the certificates of the authorities"),
-        on(&["b1"], "taking the member over from its previous service"),
+        on(&["b1"], "adopting the member from its previous service"),
         // These two run for each other member, in any order.
         on(&["a1"], "dialling the member by its name").containing("name=b1."),
         on(&["a1"], "closing connections to the member").containing("203.0.113.21 "),
-        on(&["b1"], "noting that the member was taken over"),
+        on(&["b1"], "noting that the member was adopted"),
     ],
 );
 
