@@ -189,6 +189,19 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
             "That is safe now",
         ],
     )?;
+    // While the guard prepares the next start, systemd shows neither a process nor its time. That moment is made longer here.
+    let folder = "/run/systemd/system/etcd-main.service.d";
+    let hold = format!("mkdir {folder} && printf '[Service]\\nExecStartPre=+/bin/sleep 80\\n' >{folder}/hold.conf");
+    lab.exec("b1", &format!("{hold} && systemctl daemon-reload"))?.ok()?;
+    eventually("its start is held", || {
+        let holds = "grep -q sleep /proc/$(systemctl show -p ControlPID --value etcd-main)/comm";
+        Ok(lab.exec("b1", holds)?.success())
+    })?;
+    let (text, _) = said(&terraform, &["plan"])?;
+    has(&text, &["Warning: The member on server b1 ends again and again"])?;
+    lab.exec("b1", &format!("rm -r {folder} && systemctl daemon-reload"))?
+        .ok()?;
+
     let (text, code) = said(&terraform, &["apply", "-auto-approve", REPLACE])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.nothing_to_do().context("after the replacement")?;

@@ -308,10 +308,10 @@ fn young(output: &Output) -> bool {
     started.zip(now).is_some_and(|(started, now)| now - started < YOUNG)
 }
 
-/// Whether systemd starts the member's process again and again: it waits to do so, or it has done so several times and the process is young.
+/// Whether systemd starts the member's process again and again. It has done so several times, and the next process is due or young.
 fn ends_again(output: &Output) -> bool {
     let unit = ServiceState::of(output);
-    unit.was_restarted_often() && (unit.waits_to_restart() || young(output))
+    unit.was_restarted_often() && (unit.is_starting() || young(output))
 }
 
 /// Parses the output of the observing script.

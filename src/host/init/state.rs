@@ -116,11 +116,6 @@ impl<'a> ServiceState<'a> {
         self.restarts().is_some_and(|times| times >= OFTEN)
     }
 
-    /// Whether it is in the pause between two processes.
-    pub fn waits_to_restart(self) -> bool {
-        self.value("SubState") == Some("auto-restart")
-    }
-
     /// Under OpenRC a killed supervisor leaves the process running, and nothing would start it again.
     pub fn is_unsupervised(self) -> bool {
         self.value("SubState") == Some("unsupervised")
