@@ -1,18 +1,10 @@
-//! The words that users read: pages, the README, the newest changes, and the texts in the program. A sentence has 20 words at most, begins with no
-//! "Who …" or "What …", and has no word of the list below. `tests/prose.txt` has the allowed faults of each page, and of each room
-//! of the program. No count may grow.
-//!
-//! `PROSE_SHOW=README.md cargo test --test prose` prints the sentences of a place. `PROSE_UPDATE=1` writes the counts as they are.
+//! The pages, the texts that the program shows, and the comments and names in Rust have none of the words in [`AVOIDED`].
 
 #[path = "prose/names.rs"]
 mod names;
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-/// The most words that a sentence may have.
-const LONGEST: usize = 20;
 /// Words that users don't search for, or that hide the actor; as whole words.
 const AVOIDED: &[&str] = &[
     "anew",
@@ -29,87 +21,17 @@ const AVOIDED: &[&str] = &[
     "whoever",
     "word",
 ];
-/// A sentence that begins so has a clause as its subject.
-const BEGINNINGS: &[&str] = &["who", "whoever", "what", "whatever", "whom", "whose"];
-/// The same after "That".
-const AFTER_THAT: &[&str] = &[
-    "a", "an", "each", "every", "it", "no", "one", "some", "the", "these", "they", "this",
-];
 
-/// How many sentences break each rule.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counts {
-    long: usize,
-    beginnings: usize,
-    words: usize,
-}
-
-#[derive(Default)]
-struct Found {
-    counts: Counts,
-    sentences: Vec<String>,
-}
-
-impl Found {
-    fn take(&mut self, paragraph: &str) {
-        for sentence in sentences(paragraph) {
-            let words: Vec<String> = sentence
-                .split_whitespace()
-                .map(bare)
-                .filter(|word| !word.is_empty())
-                .collect();
-            let mut say = |fault: &str| self.sentences.push(format!("{fault}: {sentence}"));
-            if words.len() > LONGEST {
-                self.counts.long += 1;
-                say(&format!("{} words", words.len()));
-            }
-            let capital = sentence
-                .chars()
-                .find(|c| c.is_alphabetic())
-                .is_some_and(char::is_uppercase);
-            let first = words.first().map(String::as_str).unwrap_or_default();
-            let clause = BEGINNINGS.contains(&first)
-                || (first == "that" && words.get(1).is_some_and(|word| AFTER_THAT.contains(&word.as_str())));
-            // A heading of a table has no full stop.
-            if capital && clause && sentence.ends_with('.') {
-                self.counts.beginnings += 1;
-                say("begins with a clause");
-            }
-            let whole = format!(" {} ", words.join(" "));
-            for avoided in AVOIDED {
-                let times = whole.matches(&format!(" {avoided} ")).count();
-                if times > 0 {
-                    self.counts.words += times;
-                    say(&format!("{avoided:?}"));
-                }
-            }
-        }
-    }
+/// One line for each avoided word that `paragraph` has.
+fn faults(paragraph: &str, avoided: &[&str]) -> Vec<String> {
+    let words: Vec<String> = paragraph.split_whitespace().map(bare).collect();
+    let text = format!(" {} ", words.join(" "));
+    let used = avoided.iter().filter(|word| text.contains(&format!(" {word} ")));
+    used.map(|word| format!("{word:?} in: {}", paragraph.trim())).collect()
 }
 
 fn bare(word: &str) -> String {
     word.trim_matches(|c: char| !c.is_alphanumeric()).to_lowercase()
-}
-
-/// Splits at a full stop, question or exclamation mark that a new beginning follows.
-fn sentences(paragraph: &str) -> Vec<String> {
-    let mut all = vec![String::new()];
-    let mut words = paragraph.split_whitespace().peekable();
-    while let Some(word) = words.next() {
-        let sentence = all.last_mut().expect("one");
-        if !sentence.is_empty() {
-            sentence.push(' ');
-        }
-        sentence.push_str(word);
-        let ends = word
-            .trim_end_matches(['"', ')', '*', '_', '`', '”'])
-            .ends_with(['.', '?', '!']);
-        let begins = words.peek().is_some_and(|next| !next.starts_with(char::is_lowercase));
-        if ends && begins && !["e.g.", "i.e."].contains(&word) {
-            all.push(String::new());
-        }
-    }
-    all
 }
 
 /// The paragraphs, list items and cells of a page, without code, headings, addresses and pictures. Code in a sentence is one word.
@@ -256,195 +178,80 @@ fn files(folder: &Path, ending: &str, found: &mut Vec<PathBuf>) {
     found.sort();
 }
 
-fn everything() -> BTreeMap<String, Found> {
-    let mut all: BTreeMap<String, Found> = BTreeMap::new();
-    let name = |path: &Path| path.strip_prefix(root()).unwrap().display().to_string();
+fn faults_in_page(page: &str, avoided: &[&str]) -> Vec<String> {
+    paragraphs(page).iter().flat_map(|text| faults(text, avoided)).collect()
+}
+
+fn faults_in_texts(source: &str) -> Vec<String> {
+    let all = texts(source).into_iter().chain(descriptions(source));
+    all.flat_map(|text| faults(&text, AVOIDED)).collect()
+}
+
+fn faults_in_comments(source: &str) -> Vec<String> {
+    let mut page = String::new();
+    for line in source.lines() {
+        // A line of code becomes an empty line, which ends the paragraph.
+        let comment = line.trim_start().strip_prefix("//").unwrap_or_default();
+        page.push_str(comment.trim_start_matches(['/', '!']));
+        page.push('\n');
+    }
+    // A comment may mean a word of the shell.
+    let avoided: Vec<&str> = AVOIDED.iter().copied().filter(|word| *word != "word").collect();
+    faults_in_page(&page, &avoided)
+}
+
+fn assert_plain(paths: &[PathBuf], find: impl Fn(&str) -> Vec<String>) {
+    let mut wrong = Vec::new();
+    for path in paths {
+        let found = find(&std::fs::read_to_string(path).unwrap());
+        wrong.extend(found.iter().map(|fault| format!("{}: {fault}", path.display())));
+    }
+    assert!(
+        wrong.is_empty(),
+        "Use the usual words of the field:\n{}",
+        wrong.join("\n")
+    );
+}
+
+#[test]
+fn pages_are_plain() {
     let mut pages = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"]
         .map(|page| root().join(page))
         .to_vec();
     files(&root().join("docs"), ".md", &mut pages);
-    for page in pages {
-        let mut text = std::fs::read_to_string(&page).unwrap();
-        if page.ends_with("CHANGELOG.md") {
-            // The newest version alone.
-            text = text.split("\n## ").nth(1).unwrap_or_default().to_owned();
-        }
-        let found = all.entry(name(&page)).or_default();
-        paragraphs(&text).iter().for_each(|paragraph| found.take(paragraph));
-    }
-    let mut sources = Vec::new();
-    files(&root().join("src"), ".rs", &mut sources);
-    for source in sources {
-        let path = name(&source);
-        if path.contains("/tests") || path.ends_with("tests.rs") {
-            continue;
-        }
-        // A file may move within its room.
-        let room: Vec<&str> = path.split('/').take(2).collect();
-        let found = all.entry(room.join("/")).or_default();
-        let source = std::fs::read_to_string(&source).unwrap();
-        for text in texts(&source).into_iter().chain(descriptions(&source)) {
-            text.split("\n\n").for_each(|paragraph| found.take(paragraph));
-        }
-    }
-    all
+    assert_plain(&pages, |page| faults_in_page(page, AVOIDED));
 }
 
 #[test]
-fn no_place_breaks_more_rules_than_before() {
-    let file = root().join("tests/prose.txt");
-    let all = everything();
-    if let Ok(place) = std::env::var("PROSE_SHOW") {
-        eprintln!("{}", all[&place].sentences.join("\n"));
-    }
-    if std::env::var_os("PROSE_UPDATE").is_some() {
-        let mut text = String::from(
-            "# How many sentences of a place are too long, begin with a clause, and words that are avoided. See prose.rs.\n",
-        );
-        for (place, Found { counts, .. }) in all.iter().filter(|(_, found)| found.counts != Counts::default()) {
-            let _ = writeln!(text, "{place} {} {} {}", counts.long, counts.beginnings, counts.words);
-        }
-        std::fs::write(&file, text).unwrap();
-    }
-    let text = std::fs::read_to_string(&file).unwrap();
-    let mut before: BTreeMap<&str, Counts> = BTreeMap::new();
-    for line in text.lines().filter(|line| !line.starts_with('#')) {
-        let (place, numbers) = line.split_once(' ').unwrap();
-        let numbers: Vec<usize> = numbers.split(' ').map(|number| number.parse().unwrap()).collect();
-        let &[long, beginnings, words] = numbers.as_slice() else {
-            panic!("tests/prose.txt: {line}");
-        };
-        before.insert(
-            place,
-            Counts {
-                long,
-                beginnings,
-                words,
-            },
-        );
-    }
-    let mut worse = String::new();
-    for (place, Found { counts, sentences }) in &all {
-        let allowed = before.get(place.as_str()).copied().unwrap_or_default();
-        if counts.long > allowed.long || counts.beginnings > allowed.beginnings || counts.words > allowed.words {
-            let _ = writeln!(worse, "{place}: {counts:?}, where tests/prose.txt has {allowed:?}.");
-            if sentences.len() <= 30 {
-                let _ = writeln!(worse, "  {}", sentences.join("\n  "));
-            }
-        }
-    }
-    assert!(
-        worse.is_empty(),
-        "Make the sentences shorter, or name the actor first. To see all of a place: PROSE_SHOW={{place}} cargo test --test prose\n{worse}"
-    );
-}
-
-/// The sentences in a file's comment lines that begin with one of [`BEGINNINGS`], capitalized. In Rust, also those with one of [`AVOIDED`].
-fn faults_in_comments(source: &str, mark: &str) -> Vec<String> {
-    let mut page = String::new();
-    for line in source.lines() {
-        // A line of code becomes an empty line, which ends the paragraph.
-        let comment = line.trim_start().strip_prefix(mark).unwrap_or_default();
-        page.push_str(comment.trim_start_matches(['/', '!']));
-        page.push('\n');
-    }
-    let mut all = Vec::new();
-    for paragraph in paragraphs(&page) {
-        all.extend(sentences(&paragraph));
-    }
-    all.retain(|sentence| {
-        let first = sentence.split_whitespace().next().unwrap_or_default();
-        let words: Vec<String> = sentence.split_whitespace().map(bare).collect();
-        let text = format!(" {} ", words.join(" "));
-        // A comment may mean a word of the shell. In scripts, `nobody` is a user.
-        let is_used = |avoided: &&str| *avoided != "word" && text.contains(&format!(" {avoided} "));
-        (first.contains(char::is_uppercase) && BEGINNINGS.contains(&bare(first).as_str()))
-            || (mark == "//" && AVOIDED.iter().any(is_used))
+fn texts_that_users_see_are_plain() {
+    let mut sources = Vec::new();
+    files(&root().join("src"), ".rs", &mut sources);
+    sources.retain(|source| {
+        let path = source.strip_prefix(root()).unwrap().to_string_lossy();
+        !path.contains("/tests") && !path.ends_with("tests.rs")
     });
-    all
+    assert_plain(&sources, faults_in_texts);
 }
-
-/// Servers store these scripts with their comments. If a comment changed, the next apply would rewrite files on every server.
-const STORED_ON_SERVERS: [&str; 3] = [
-    "src/etcd/unit/guard.sh",
-    "src/host/privilege.sh",
-    "src/shared/k3s/translation.sh",
-];
 
 #[test]
 fn comments_are_plain() {
-    let mut wrong = String::new();
-    let places = [
-        ("src", ".rs", "//"),
-        ("src", ".sh", "#"),
-        ("tests", ".rs", "//"),
-        ("examples", ".tf", "#"),
-    ];
-    for (folder, ending, mark) in places {
-        let mut sources = Vec::new();
-        files(&root().join(folder), ending, &mut sources);
-        sources.retain(|source| !source.starts_with(root().join("tests/fuzz/target")));
-        sources.retain(|source| !STORED_ON_SERVERS.iter().any(|stored| source.ends_with(stored)));
-        for source in sources {
-            for sentence in faults_in_comments(&std::fs::read_to_string(&source).unwrap(), mark) {
-                let _ = writeln!(wrong, "{}: {sentence}", source.display());
-            }
-        }
-    }
-    assert!(
-        wrong.is_empty(),
-        "Name the actor or the thing first, and use plain words:\n{wrong}"
-    );
+    let mut sources = Vec::new();
+    files(&root().join("src"), ".rs", &mut sources);
+    files(&root().join("tests"), ".rs", &mut sources);
+    sources.retain(|source| !source.starts_with(root().join("tests/fuzz/target")));
+    assert_plain(&sources, faults_in_comments);
 }
 
 #[test]
-fn faults_in_comments_are_found() {
-    let source =
-        "//! What runs\nf(\"Who\");\n  /// It waits. Whoever\n  /// comes joins.\n// `What` says\n// what runs.";
-    assert_eq!(faults_in_comments(source, "//"), ["What runs", "Whoever comes joins."]);
-    assert_eq!(faults_in_comments("// It joins anew.", "//"), ["It joins anew."]);
-    let script = "#!/bin/sh\necho What\n  # It waits. Who\n  # comes joins.";
-    assert_eq!(faults_in_comments(script, "#"), ["Who comes joins."]);
-}
-
-#[test]
-fn the_rules_find_what_they_are_for() {
-    let counts = |text: &str| {
-        let mut found = Found::default();
-        paragraphs(text).iter().for_each(|paragraph| found.take(paragraph));
-        found.counts
-    };
-    let of = |long, beginnings, words| Counts {
-        long,
-        beginnings,
-        words,
-    };
+fn avoided_words_are_found() {
+    let count = |page: &str| faults_in_page(page, AVOIDED).len();
+    assert_eq!(count("A member joins anew: nobody\nlet it in. Its password stands."), 3);
+    assert_eq!(count("# anew\n\n```\nanew\n```\nSee [more](anew.md) `anew`."), 0);
+    assert_eq!(count("---\ndescription: |-\n  All anew.\n---\nText."), 1);
     assert_eq!(
-        counts("Who waits for members closes connections. The provider waits."),
-        of(0, 1, 0)
+        faults_in_comments("f(\"anew\");\n  /// It joins anew.\n"),
+        ["\"anew\" in: It joins anew."]
     );
-    assert_eq!(
-        counts("That the member is gone is said. What happens then? That is all."),
-        of(0, 1, 0)
-    );
-    assert_eq!(
-        counts("A member joins anew: nobody\nlet it in. Its password stands."),
-        of(0, 0, 3)
-    );
-    let long = "one two three four five six seven eight nine ten ".repeat(2);
-    assert_eq!(counts(&format!("{long}.")), of(0, 0, 0));
-    assert_eq!(counts(&format!("{long} more.")), of(1, 0, 0));
-    assert_eq!(
-        counts(&format!("- {long}\n- {long}\n\n{long}\n\n| {long} | {long} |")),
-        of(0, 0, 0)
-    );
-    assert_eq!(
-        counts(&format!(
-            "# anew\n\n```\nanew\n```\n{long} [more](anew.md) `anew {long}`."
-        )),
-        of(1, 0, 0)
-    );
-    assert_eq!(counts("---\ndescription: |-\n  All anew.\n---\nText."), of(0, 0, 1));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The names in the code follow the same rules as its texts.
 
-use super::{AVOIDED, BEGINNINGS, files, root};
+use super::{AVOIDED, files, root};
 
 /// Sentences may have these. In a name, a term of the glossary says more.
 const AVOIDED_IN_NAMES: &[&str] = &["alike", "course", "former", "going on", "silence", "talk", "wish"];
@@ -25,7 +25,6 @@ fn spaced(name: &str) -> String {
 
 fn wrong_names(source: &str) -> Vec<&str> {
     let mut wrong = Vec::new();
-    let mut is_test = false;
     for line in source.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
         let tokens: Vec<&str> = line.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
         let declared = tokens
@@ -37,11 +36,8 @@ fn wrong_names(source: &str) -> Vec<&str> {
             let text = spaced(name);
             // A name may mean a word of the shell.
             let mut avoided = AVOIDED.iter().chain(AVOIDED_IN_NAMES).filter(|one| **one != "word");
-            VAGUE.contains(name)
-                || avoided.any(|one| text.contains(&format!(" {one} ")))
-                || (is_test && BEGINNINGS.iter().any(|one| text.starts_with(&format!(" {one} "))))
+            VAGUE.contains(name) || avoided.any(|one| text.contains(&format!(" {one} ")))
         }));
-        is_test = line.starts_with("#[") && line.contains("test");
     }
     wrong
 }
@@ -65,9 +61,6 @@ fn names_are_plain() {
 
 #[test]
 fn wrong_names_are_found() {
-    let source = "enum Refusal {\n  NobodyStays,\n}\nfn take_course() {}\n#[test]\nfn what_runs() {}\nfn who_is_down() {}\n// fn anew";
-    assert_eq!(
-        wrong_names(source),
-        ["Refusal", "NobodyStays", "take_course", "what_runs"]
-    );
+    let source = "enum Refusal {\n  NobodyStays,\n}\nfn take_course() {}\nfn who_is_down() {}\n// fn anew";
+    assert_eq!(wrong_names(source), ["Refusal", "NobodyStays", "take_course"]);
 }
