@@ -15,6 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::codes::Coded;
 use crate::complaint::Complaint;
 use crate::stripped::stripped;
 
@@ -147,6 +148,18 @@ impl<'a> Terraform<'a> {
     /// Runs Terraform to its end.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<Output> {
         self.start(arguments)?.wait()
+    }
+
+    /// Runs `apply`, `plan` or `destroy` without a question, and collects the codes of its errors and warnings.
+    pub(crate) fn coded(&self, command: &str, arguments: &[&str]) -> Result<Coded> {
+        let log = tempfile::NamedTempFile::new_in(self.folder.path())?;
+        let mut terraform = self.command(&self.program.display().to_string());
+        terraform.args([command, "-input=false", "-no-color"]);
+        terraform.args((command != "plan").then_some("-auto-approve"));
+        terraform.args(arguments);
+        terraform.env("TF_LOG_PROVIDER", "INFO").env("TF_LOG_PATH", log.path());
+        let output = Running::start(terraform)?.wait()?;
+        Ok(Coded::new(output, &fs::read_to_string(log.path())?))
     }
 
     /// `terraform apply` without a question; its words when it succeeds.
@@ -288,9 +301,14 @@ impl<'a> Terraform<'a> {
     }
 
     fn start_program(&self, program: &str, arguments: &[&str]) -> Result<Running> {
-        let mut command: Command = self.lab.controller(program);
+        let mut command = self.command(program);
+        command.args(arguments);
+        Running::start(command)
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = self.lab.controller(program);
         command
-            .args(arguments)
             .current_dir(self.work())
             .env("TF_CLI_CONFIG_FILE", self.folder.path().join("terraformrc"));
         command.env("TF_IN_AUTOMATION", "1").env_remove("TF_LOG");
@@ -299,10 +317,7 @@ impl<'a> Terraform<'a> {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let mut child = command.spawn().context("starting Terraform")?;
-        let stdout = reader(child.stdout.take());
-        let stderr = reader(child.stderr.take());
-        Ok(Running { child, stdout, stderr })
+        command
     }
 }
 
@@ -331,6 +346,13 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    fn start(mut command: Command) -> Result<Self> {
+        let mut child = command.spawn().context("starting Terraform")?;
+        let stdout = reader(child.stdout.take());
+        let stderr = reader(child.stderr.take());
+        Ok(Self { child, stdout, stderr })
+    }
+
     /// The provider's processes (Terraform starts one for a plan and one for an apply).
     pub(crate) fn providers(&self) -> Vec<u32> {
         children_of(self.child.id())
