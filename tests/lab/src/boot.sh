@@ -10,7 +10,14 @@ echo 0 >"$cgroup/$group/cgroup.procs" || exit 1
 mkdir -p /run/systemd/nspawn
 mount -t tmpfs -o mode=755 tmpfs /run/systemd/nspawn || exit 1
 umount -R /sys/fs/cgroup && mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1
-mount -t overlay overlay -o "lowerdir=$root,upperdir=$folder/upper,workdir=$folder/work" "$folder/root" || exit 1
+# Only this namespace has the host's disk mounted, so the disk is released with the host's last process.
+layer=$folder
+if [ -f "$folder/disk.img" ]; then
+  layer=$folder/disk
+  mount -o loop "$folder/disk.img" "$layer" || exit 1
+  if [ ! -d "$layer/upper" ]; then cp -a "$folder/upper" "$folder/work" "$layer/" && sync -f "$layer" || exit 1; fi
+fi
+mount -t overlay overlay -o "lowerdir=$root,upperdir=$layer/upper,workdir=$layer/work" "$folder/root" || exit 1
 
 process=(--boot)
 [ "$init" = ssh-only ] && process=(--as-pid2 -- /bin/sh -c 'mkdir -p /run/sshd; exec /usr/sbin/sshd -D -e')

@@ -9,8 +9,8 @@
 //! * [`spec`]: the description of a lab; pure data.
 //! * `network`: namespaces, routers, NAT rules. `wan`: the state of the links between sites, and `hold` the process or thread
 //!   that holds packets back (kernels of CI machines often have no netem).
-//! * `image`: the shared Debian root. `machine`: boot, power, processes inside a host. `disk`: one that is slow. `cgroup`, `command`: their building
-//!   blocks.
+//! * `image`: the shared Debian root. `machine`: boot, power, processes inside a host. `root_disk`: a disk that a power cut harms. `disk`: one that
+//!   is slow. `cgroup`, `command`: their building blocks.
 //! * [`Lab`]: brings all of it up, operates it, takes it down.
 
 mod cgroup;
@@ -22,6 +22,7 @@ mod lab;
 mod machine;
 mod network;
 mod operate;
+mod root_disk;
 pub mod spec;
 mod traits;
 mod wan;
@@ -30,7 +31,7 @@ pub use command::Output;
 pub use hold::hold_packets;
 pub use image::{cache_folder, private_key_file};
 pub use lab::Lab;
-pub use spec::{Builder, Hairpin, HostSpec, Init, Ipv6, Public, Site, System};
+pub use spec::{Builder, FileSystem, Hairpin, HostSpec, Init, Ipv6, Public, Site, System};
 pub use traits::Trait;
 pub use wan::{CONTROLLER, Delay};
 

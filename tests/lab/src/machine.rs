@@ -11,6 +11,7 @@ use crate::cgroup::{Cgroup, mount_point};
 use crate::command::{must, run};
 use crate::image::{self, cache_folder};
 use crate::network::namespace;
+use crate::root_disk::RootDisk;
 use crate::spec::{HostSpec, Init};
 
 const BOOT: &str = include_str!("boot.sh");
@@ -44,6 +45,9 @@ impl Machine<'_> {
         ] {
             fs::write(etc.join(file), text).with_context(|| format!("writing {file} of {name}"))?;
         }
+        if let Some(file_system) = self.spec.disk {
+            self.root_disk().format(file_system)?;
+        }
         let key = etc.join("ssh/ssh_host_ed25519_key");
         must(
             Command::new("ssh-keygen")
@@ -57,8 +61,16 @@ impl Machine<'_> {
     /// The host's public key as it was made, type and base64.
     pub(crate) fn host_key(&self) -> Result<String> {
         let file = self.folder.join("upper/etc/ssh/ssh_host_ed25519_key.pub");
-        let text = fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+        let text = if self.spec.disk.is_some() && self.leader().is_some() {
+            self.exec("cat /etc/ssh/ssh_host_ed25519_key.pub", b"")?.ok()?
+        } else {
+            fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?
+        };
         Ok(text.split(' ').take(2).collect::<Vec<_>>().join(" "))
+    }
+
+    pub(crate) fn root_disk(&self) -> RootDisk<'_> {
+        RootDisk(&self.folder)
     }
 
     pub(crate) fn is_on(&self) -> bool {
@@ -72,6 +84,9 @@ impl Machine<'_> {
             bail!("{} is on already", self.spec.name);
         }
         self.cgroup.kill()?;
+        if self.spec.disk.is_some() {
+            self.root_disk().wait_until_released()?;
+        }
         self.cgroup.create()?;
         let script = self.folder.join("boot.sh");
         fs::write(&script, BOOT).context("writing boot.sh")?;

@@ -151,16 +151,40 @@ impl Lab {
     /// # Errors
     /// When there is no such host, or it doesn't die or come up. The same for all that follow here.
     pub fn power_off(&self, host: &str) -> Result<()> {
-        self.plug(host, false)?;
-        self.machine(host)?.cgroup.kill()
+        self.power_off_together(&[host])
+    }
+
+    /// Cuts the power of several hosts at one moment: none of them sees another one go.
+    pub fn power_off_together(&self, hosts: &[&str]) -> Result<()> {
+        let machines = hosts.iter().map(|host| self.machine(host));
+        let machines = machines.collect::<Result<Vec<_>>>()?;
+        let running: Vec<_> = machines.iter().filter(|machine| machine.is_on()).collect();
+        for machine in &running {
+            machine.cgroup.set_frozen(true)?;
+        }
+        for machine in running.iter().filter(|machine| machine.spec.disk.is_some()) {
+            machine.root_disk().lose_power(&machine.cgroup)?;
+        }
+        for host in hosts {
+            self.plug(host, false)?;
+        }
+        machines.iter().try_for_each(|machine| machine.cgroup.kill())
+    }
+
+    /// Starts several hosts, and waits until all of them are up.
+    pub fn power_on_together(&self, hosts: &[&str]) -> Result<()> {
+        for host in hosts {
+            self.plug(host, true)?;
+            self.machine(host)?.start()?;
+        }
+        hosts
+            .iter()
+            .try_for_each(|host| self.machine(host)?.wait_until_up(None))
     }
 
     /// Starts the host with the disk that it had and waits until it is up.
     pub fn power_on(&self, host: &str) -> Result<()> {
-        self.plug(host, true)?;
-        let machine = self.machine(host)?;
-        machine.start()?;
-        machine.wait_until_up(None)
+        self.power_on_together(&[host])
     }
 
     /// Puts another machine in the place of one that is off: an empty disk, and another host key. [`Lab::known_hosts_file`] does not

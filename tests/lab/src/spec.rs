@@ -70,6 +70,14 @@ pub enum System {
     OpenRc,
 }
 
+/// The file system of a host's own disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileSystem {
+    /// It flushes a file that is renamed over another one, which hides some missing syncs.
+    Ext4,
+    Xfs,
+}
+
 /// How a site treats packets from inside to one of its own public addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hairpin {
@@ -95,6 +103,9 @@ pub struct HostSpec {
     pub egress: Option<Ipv4Addr>,
     #[serde(default)]
     pub system: System,
+    /// With a disk of its own, a power cut loses what the host has not synced. Without one, it loses nothing.
+    #[serde(default)]
+    pub disk: Option<FileSystem>,
 }
 
 impl HostSpec {
@@ -108,6 +119,7 @@ impl HostSpec {
             init: Init::Systemd,
             egress: None,
             system: System::default(),
+            disk: None,
         }
     }
 
@@ -209,6 +221,20 @@ impl Builder {
     pub fn all_with(self, system: System) -> Self {
         let hosts = self.hosts.clone();
         hosts.iter().fold(self, |lab, host| lab.system(&host.name, system))
+    }
+
+    /// Gives the host a disk of its own. A power cut then loses what was not synced.
+    pub fn disk(mut self, name: &str, file_system: FileSystem) -> Self {
+        for host in self.hosts.iter_mut().filter(|host| host.name == name) {
+            host.disk = Some(file_system);
+        }
+        self
+    }
+
+    /// Gives every host a disk of its own.
+    pub fn all_on(self, file_system: FileSystem) -> Self {
+        let hosts = self.hosts.clone();
+        hosts.iter().fold(self, |lab, host| lab.disk(&host.name, file_system))
     }
 
     /// Gives IPv6 addresses to everything, beside those of IPv4.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, CONTROLLER, Delay, Hairpin, HostSpec, Lab, Site};
+use etcd_lab::{Builder, CONTROLLER, Delay, FileSystem, Hairpin, HostSpec, Lab, Site};
 
 /// Sends `word` from one host to a port of an address, and says what the other host, by name, heard and from where.
 fn heard(lab: &Lab, from: &str, address: &str, to: &str, word: &str) -> Result<String> {
@@ -218,5 +218,27 @@ fn ipv6_has_no_nat_and_the_same_distance() -> Result<()> {
     assert!(far >= 60.0 && near < 60.0, "{far} ms across, {near} ms inside");
     let known_hosts = std::fs::read_to_string(lab.known_hosts_file())?;
     assert!(known_hosts.contains(&b1.public.to_string()));
+    Ok(())
+}
+
+#[test]
+fn a_power_cut_loses_what_a_disk_has_not_synced() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = Builder::standard("t-disks").only(&hosts);
+    let lab = lab.disk("a1", FileSystem::Ext4).disk("b1", FileSystem::Xfs).up()?;
+    // The second round shows that a disk can be cut again after its recovery.
+    for round in ["one", "two"] {
+        for host in hosts {
+            let write = format!("cd /etc; echo lost >lost-{round}; echo kept >kept-{round}; sync kept-{round} .");
+            lab.exec(host, &write)?.ok()?;
+        }
+        lab.power_off_together(&hosts)?;
+        lab.power_on_together(&hosts)?;
+        for host in hosts {
+            let read = format!("cat /etc/kept-{round} /etc/lost-{round}");
+            assert_eq!(lab.exec(host, &read)?.stdout, "kept\n", "{host}");
+            assert_eq!(lab.ssh("admin", host, "hostname")?.ok()?, host);
+        }
+    }
     Ok(())
 }
