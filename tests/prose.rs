@@ -219,6 +219,7 @@ fn pages_are_plain() {
         .map(|page| root().join(page))
         .to_vec();
     files(&root().join("docs"), ".md", &mut pages);
+    files(&root().join("src"), ".md", &mut pages);
     assert_plain(&pages, |page| faults_in_page(page, AVOIDED));
 }
 

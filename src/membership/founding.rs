@@ -1,5 +1,7 @@
 //! Whether a cluster may be founded. A second cluster under the name of a first one is the worst that this
 //! provider could do, so everything that is not plainly clean is refused.
+//!
+#![doc = include_str!("founding.md")]
 
 use std::collections::{BTreeMap, BTreeSet};
 

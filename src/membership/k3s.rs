@@ -1,5 +1,7 @@
 //! Decides which k3s server founds, which ones join, and when one may restart. k3s changes its embedded etcd itself, and founds whenever it is told
 //! to. So these decisions only choose its instructions.
+//!
+#![doc = include_str!("k3s.md")]
 
 use std::collections::BTreeMap;
 use std::fmt;

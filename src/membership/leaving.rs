@@ -1,4 +1,6 @@
 //! How a member leaves: together with all others, alone, or not now. Quorum first.
+//!
+#![doc = include_str!("leaving.md")]
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,5 +1,7 @@
 //! The next step of one member: observe, decide here, perform, and observe again. Killed between any two
 //! steps, the next run finds its place by observing.
+//!
+#![doc = include_str!("member.md")]
 
 mod adoption;
 mod memory;

@@ -196,7 +196,7 @@ pub enum Severity {
 /// A finding as users see it. Each check has an enum `Finding`, and one `From` that gives code, severity and text.
 #[derive(Clone, Debug, PartialEq)]
 struct Note {
-    /// It never changes, so users can search for it. `docs/resources/cluster.md` lists all codes.
+    /// It never changes, so users can search for it. `docs/guides/codes.md` lists all codes.
     code: &'static str,
     severity: Severity,
     body: Body,

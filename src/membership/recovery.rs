@@ -1,5 +1,7 @@
 //! Whether a cluster without a quorum may recover from one member's data. If the old cluster still lived, there would be two. So recovery is refused
 //! while other members could form a quorum.
+//!
+#![doc = include_str!("recovery.md")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,6 +1,8 @@
 //! A member that another service runs, and that is to run under this provider's: once it was stopped there it goes on here with
 //! its data, as the same member, and then its peer URL becomes its name. Killed between any two steps, the marks on the server
 //! say how far it has come.
+//!
+#![doc = include_str!("adoption.md")]
 
 use super::{Answer, MemberRefusal, Memory, Operation, Step, before_restart};
 use crate::membership::member::Desired;

@@ -1,4 +1,6 @@
 //! The ports that several loops share. Each loop adds a `Backend` for its own steps.
+//!
+#![doc = include_str!("ports.md")]
 
 mod admin;
 mod fleet;

@@ -1,4 +1,6 @@
 //! The cluster as its members see it, asked all at once.
+//!
+#![doc = include_str!("survey.md")]
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
