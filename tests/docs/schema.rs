@@ -51,15 +51,55 @@ fn section(attribute: &Attribute) -> &'static str {
     }
 }
 
-/// Lists the attributes of the schema.
-fn wanted(path: &str, attributes: &[Attribute], listing: &mut Listing) {
+/// Where an object is described that several blocks take whole: the resource's page, and the object's path on it.
+fn home(page: &str, attribute: &Attribute) -> Option<(&'static str, &'static str)> {
+    let (home, path) = match attribute.name {
+        "cluster" if page.contains("k3s") => ("resources/k3s_cluster.md", ""),
+        "cluster" => ("resources/cluster.md", ""),
+        "servers" => ("resources/cluster.md", "servers"),
+        _ => return None,
+    };
+    (nested(attribute).is_some() && page != format!("docs/{home}")).then_some((home, path))
+}
+
+fn nested(attribute: &Attribute) -> Option<&[Attribute]> {
+    match &attribute.kind {
+        Kind::Plain(_) => None,
+        Kind::Single(nested) | Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) => Some(nested),
+    }
+}
+
+fn link_to((home, path): (&str, &str)) -> String {
+    match path {
+        "" => format!("(see [its attributes](../{home}#schema))"),
+        _ => format!("(see [their attributes](../{home}#nestedatt--{path}))"),
+    }
+}
+
+/// Checks that the page `home` lists these attributes at `path`, with their types.
+fn assert_described_at(home: &str, path: &str, attributes: &[Attribute]) {
+    let page = format!("docs/{home}");
+    let listing = documented(&read(&page));
+    let bare = |label: &str| label.split(',').next().map(str::to_owned);
+    for attribute in attributes {
+        let listed = listing.get(path).and_then(|here| here.get(attribute.name));
+        let found = listed.and_then(|(_, label)| bare(label));
+        assert_eq!(found, bare(&label(attribute)), "{page}: {path}: {}", attribute.name);
+        let below = format!("{path}.{}", attribute.name);
+        let (home, below) = self::home(&page, attribute).unwrap_or((home, below.trim_start_matches('.')));
+        assert_described_at(home, below, nested(attribute).unwrap_or_default());
+    }
+}
+
+/// Lists the attributes of the schema, without the content of objects that have their [`home`] on another page.
+fn wanted(page: &str, path: &str, attributes: &[Attribute], listing: &mut Listing) {
     for attribute in attributes {
         let entry = (section(attribute).to_owned(), label(attribute));
         let here = listing.entry(path.to_owned()).or_default();
         here.insert(attribute.name.to_owned(), entry);
-        if let Kind::Single(nested) | Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) = &attribute.kind {
+        if let Some(nested) = nested(attribute).filter(|_| home(page, attribute).is_none()) {
             let dot = if path.is_empty() { "" } else { "." };
-            wanted(&format!("{path}{dot}{}", attribute.name), nested, listing);
+            wanted(page, &format!("{path}{dot}{}", attribute.name), nested, listing);
         }
     }
 }
@@ -107,7 +147,7 @@ fn differences(wanted: &Listing, documented: &Listing) -> Vec<String> {
 }
 
 /// The lists of one object, then those of the objects in it. Pages say more than descriptions, so the texts of `old` stay.
-fn render(path: &[&str], attributes: &[Attribute], old: &str) -> String {
+fn render(page: &str, path: &[&str], attributes: &[Attribute], old: &str) -> String {
     let anchor = |path: &[&str]| format!("nestedatt--{}", path.join("--"));
     let mut text = match path {
         [] => String::new(),
@@ -131,10 +171,12 @@ fn render(path: &[&str], attributes: &[Attribute], old: &str) -> String {
         };
         for attribute in attributes.iter().filter(|one| section(one) == list) {
             let mut description = attribute.description.to_owned();
-            if let Kind::Single(nested) | Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested) = &attribute.kind {
+            if let Some(home) = home(page, attribute) {
+                description += &format!(" {}", link_to(home));
+            } else if let Some(nested) = nested(attribute) {
                 let path = [path, &[attribute.name]].concat();
                 description += &format!(" (see [below for nested schema](#{}))", anchor(&path));
-                below += &render(&path, nested, old);
+                below += &render(page, &path, nested, old);
             }
             let begin = format!("- `{}` (", attribute.name);
             let kept = own.lines().find_map(|line| line.strip_prefix(&begin)?.split_once(") "));
@@ -146,10 +188,10 @@ fn render(path: &[&str], attributes: &[Attribute], old: &str) -> String {
     text + &below
 }
 
-fn regenerated(page: &str, attributes: &[Attribute]) -> String {
-    let (before, rest) = page.split_once("\n## Schema\n").unwrap_or((page, ""));
+fn regenerated(page: &str, text: &str, attributes: &[Attribute]) -> String {
+    let (before, rest) = text.split_once("\n## Schema\n").unwrap_or((text, ""));
     let (old, after) = rest.split_at(rest.find("\n## ").unwrap_or(rest.len()));
-    format!("{before}\n## Schema\n{}{after}", render(&[], attributes, old))
+    format!("{before}\n## Schema\n{}{after}", render(page, &[], attributes, old))
 }
 
 /// The most names in a field. The elements of a collection begin their own fields.
@@ -165,17 +207,23 @@ fn depth(attributes: &[Attribute], around: usize) -> usize {
 fn assert_documented(page: &str, attributes: &[Attribute]) {
     assert!(depth(attributes, 0) <= DEEPEST, "{page}: raise DEEPEST");
     let mut listing = Listing::new();
-    wanted("", attributes, &mut listing);
-    let updated = regenerated(&read(page), attributes);
+    wanted(page, "", attributes, &mut listing);
+    let updated = regenerated(page, &read(page), attributes);
     if std::env::var_os("DOCS_UPDATE").is_some() && documented(&read(page)) != listing {
         std::fs::write(root().join(page), &updated).unwrap();
     }
     let text = read(page);
     let differences = differences(&listing, &documented(&text));
     assert!(differences.is_empty(), "{page}:\n{}", differences.join("\n"));
-    assert_eq!(documented(&regenerated("", attributes)), listing, "{page}");
+    assert_eq!(documented(&regenerated(page, "", attributes)), listing, "{page}");
     let lost: Vec<&str> = text.lines().filter(|line| !updated.contains(line)).collect();
     assert!(lost.is_empty(), "{page}: an update would lose {lost:#?}");
+    for attribute in attributes {
+        if let Some(home) = home(page, attribute) {
+            assert!(text.contains(&link_to(home)), "{page} lacks {}", link_to(home));
+            assert_described_at(home.0, home.1, nested(attribute).unwrap_or_default());
+        }
+    }
 }
 
 #[test]
