@@ -29,6 +29,7 @@ pub mod leaving;
 pub mod links;
 pub mod member;
 pub mod member_list;
+pub mod phase;
 pub mod preflight;
 pub mod recovery;
 pub mod refounding;

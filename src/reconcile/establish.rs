@@ -137,6 +137,8 @@ pub struct Before {
     pub servers: BTreeSet<String>,
     /// The servers that found it, as far as its state knows.
     pub founders: BTreeSet<String>,
+    /// Whether its state says that there never was a quorum.
+    pub stranded: bool,
     /// Whether this change recovers it. Then no member list counts, and the user has accepted what is lost.
     pub recovers: bool,
 }
@@ -165,6 +167,8 @@ pub struct Established<S> {
     pub wrote: bool,
     /// Whether the cluster was seen to be founded, by whatever servers.
     pub founded: bool,
+    /// Whether permits were due, and some server may not have got its own.
+    pub stranded: bool,
     /// The servers that found it together. `None` if that was not to be decided.
     pub founders: Option<BTreeSet<String>>,
     /// Data of a previous cluster of this name, which the empty one that is founded now does not have.
@@ -188,6 +192,7 @@ impl<S> Default for Established<S> {
             obstacle: None,
             wrote: false,
             founded: false,
+            stranded: false,
             founders: None,
             aside: BTreeMap::new(),
             findings: Findings::default(),
@@ -304,6 +309,7 @@ impl<B: Backend> Establishing<'_, B> {
         } else {
             self.backend.end_preflight(&look).await;
         }
+        done.stranded = decided.permits && !(done.failed.is_empty() && done.not_brought.is_empty());
         done.restored = decided.snapshot;
         done.left = self.remove(&decided.vacating, decided.votes, &look).await;
         Ok(())

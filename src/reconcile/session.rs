@@ -48,6 +48,7 @@ struct Facts {
     links: BTreeMap<(String, String), f64>,
     /// Whether it was seen to be founded. A cluster that is founded stays so.
     founded: Option<bool>,
+    all_data_gone: bool,
     /// The first member that was not changed because others were missing.
     refused: Option<String>,
     said: BTreeSet<String>,
@@ -71,6 +72,7 @@ impl Session {
         facts.planned = Default::default();
         facts.ending = None;
         facts.refreshes = false;
+        facts.all_data_gone = false;
         facts.founded = facts.founded.filter(|founded| *founded);
         (facts.failed, facts.refused) = (None, None);
         facts.said.clear();
@@ -253,6 +255,15 @@ impl Session {
     /// Whether the cluster was founded, as far as this run has seen its servers.
     pub fn is_founded(&self) -> Option<bool> {
         self.facts().founded
+    }
+
+    pub fn note_all_data_gone(&self, gone: bool) {
+        self.facts().all_data_gone = gone;
+    }
+
+    /// Whether this run's refresh reached all servers of the founded cluster, and found no data.
+    pub fn is_all_data_gone(&self) -> bool {
+        self.facts().all_data_gone
     }
 
     /// Notes that a member was not changed because others were missing. Returns the first such member of the cluster, if that is another one.

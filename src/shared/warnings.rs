@@ -12,7 +12,7 @@ use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
 use super::schema::snapshot::SNAPSHOT;
 use crate::etcd::certificates::CertificateInfo;
-use crate::membership::quorum;
+use crate::membership::{phase, quorum};
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 use crate::plugin::path::Path;
 use crate::topology::FailureDomainWarning;
@@ -62,6 +62,10 @@ pub(crate) enum Warning<'a> {
     OwnedByAnother {
         what: &'a str,
         server: &'a str,
+    },
+    ClusterLost {
+        kind: Kind,
+        name: &'a str,
     },
     FoundedEmpty {
         kind: Kind,
@@ -240,6 +244,18 @@ impl From<Warning<'_>> for Diagnostic {
                      remove it."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+            Warning::ClusterLost { kind, name } => {
+                let ways = match kind {
+                    Kind::Etcd => phase::ETCD_IS_LOST,
+                    Kind::K3s => phase::K3S_IS_LOST,
+                };
+                let detail = format!(
+                    "All its servers were reached, and no data of a member was found on them. A cluster that may \
+                     have had a quorum is never founded again by itself. {ways}."
+                );
+                let summary = format!("No server has data of the {} {name}", kind.cluster());
+                Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
             Warning::FoundedEmpty { kind, cluster, aside } => {
                 let places =

@@ -21,6 +21,7 @@ mod datastore;
 mod field;
 mod firewalls;
 mod guide;
+mod lost;
 mod names;
 mod objects;
 mod program;

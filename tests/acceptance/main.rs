@@ -46,6 +46,7 @@ mod installing;
 mod interruption;
 mod k3s;
 mod kubernetes;
+mod lost_cluster;
 mod lost_quorum;
 mod machines;
 mod mocks;

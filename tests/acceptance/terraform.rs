@@ -238,7 +238,12 @@ impl<'a> Terraform<'a> {
 
     /// Succeeds if a refresh finds what the state has, to the last attribute and output. Terraform 1.11 compares lists of sensitive attributes
     /// whose order is chance: if a resource has several, this needs a later one.
+    ///
+    /// One change is expected, and made here first: the refresh after a create notes that the cluster is founded.
     pub(crate) fn untouched(&self) -> Result<()> {
+        let state = fs::read_to_string(self.work().join("terraform.tfstate"))?;
+        let founded = state.replace("\"founding\": \"prepared\"", "\"founding\": \"founded\"");
+        self.write("terraform.tfstate", &founded)?;
         let plan = [
             "plan",
             "-refresh-only",

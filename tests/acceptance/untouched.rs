@@ -46,10 +46,12 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
     let whole = |configuration: &Configuration| configuration.render() + access + CERTIFICATE + &snapshot;
     terraform.configure(&whole(&configuration))?;
     terraform.apply()?;
+    let created = std::fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
     // The first one, and a later one.
     terraform.untouched()?;
     terraform.nothing_to_do()?;
     terraform.untouched()?;
+    terraform.write("terraform.tfstate", &created)?;
     ensure!(founding(&terraform)? == "prepared", "{}", founding(&terraform)?);
 
     // The state is from before the founding. The provider still detects the founding: by the refresh, or else by asking the servers.

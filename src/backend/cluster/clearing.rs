@@ -9,6 +9,7 @@ use super::READ;
 use super::observation::Observation;
 use super::servers::{clear, observe, seen};
 use crate::membership::founding::known;
+use crate::membership::phase::Phase;
 use crate::reconcile::clear::{Clear, Cleared, Failure, Members};
 use crate::shared::linking::Linking;
 use crate::shared::model::cluster::ClusterModel;
@@ -22,15 +23,15 @@ pub(crate) struct Before {
     /// The cluster, with its authorities.
     pub cluster: ClusterModel,
     pub topology: Topology,
-    /// Whether the state says so. It may be from before: a create ends before its members start.
-    pub founded: bool,
+    /// As the state has it. A create ends before its members start.
+    pub phase: Phase,
 }
 
 impl Before {
     /// Asks the servers, unless the cluster is known to be founded: another run may have founded it. `None` if they don't say.
     pub(crate) async fn ask_founded(&self, connections: &Connections) -> Option<bool> {
         let session = connections.session(self.cluster.token());
-        if self.founded || session.is_founded() == Some(true) {
+        if self.phase == Phase::Founded || session.is_founded() == Some(true) {
             return Some(true);
         }
         let servers = seen(&observed(connections, &self.cluster, &self.topology).await);

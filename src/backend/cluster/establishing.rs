@@ -13,6 +13,7 @@ use super::restoring::Restoring;
 use super::servers::{observe_and_borrow, prepare};
 use crate::etcd::lock::Lock;
 use crate::membership::member_list::MemberList;
+use crate::membership::phase::Phase;
 use crate::membership::preflight::{Findings, Verdict, judge};
 use crate::membership::whereabouts::Misplaced;
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
@@ -100,6 +101,7 @@ impl<'a> Establishing<'a> {
         let before = self.before().map(|before| establish::Before {
             servers: before.cluster.servers.keys().cloned().collect(),
             founders: before.cluster.founders(),
+            stranded: before.phase == Phase::Stranded,
             recovers,
         });
         Change {

@@ -61,6 +61,7 @@ impl Establishing<'_> {
             before: self.before.map(|before| establish::Before {
                 servers: before.decoded.cluster.servers.keys().cloned().collect(),
                 founders: BTreeSet::new(),
+                stranded,
                 recovers: false,
             }),
             // k3s has no preflight of the network and the disks.

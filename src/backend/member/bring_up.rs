@@ -32,6 +32,8 @@ pub(crate) struct BringUp<'a> {
     pub verify: bool,
     /// Whether the state has it already.
     pub existed: bool,
+    /// Whether the state remembers it as one of a quorum of this cluster.
+    pub had_quorum: bool,
     /// Whether the last refresh saw that its data is another server's member's.
     pub suspect: bool,
     /// The checksum and origin of its program.

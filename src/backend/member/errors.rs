@@ -198,7 +198,9 @@ impl BringUpError {
             | Self::Scheduled { .. }
             | Self::Copied { .. }
             | Self::Configuration { .. } => true,
-            Self::Refused { refusal, .. } => refusal.may_pass() && *refusal != MemberRefusal::NoCluster,
+            Self::Refused { refusal, .. } => {
+                refusal.may_pass() && !matches!(refusal, MemberRefusal::NoCluster | MemberRefusal::ClusterLost)
+            }
             _ => false,
         }
     }

@@ -11,6 +11,7 @@ pub(crate) mod errors;
 mod file;
 mod install;
 pub(crate) mod leave;
+mod lost;
 mod membership_changes;
 pub(crate) mod model;
 pub(crate) mod moved;

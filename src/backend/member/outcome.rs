@@ -17,6 +17,8 @@ pub(crate) struct Up {
     pub member_id: Option<MemberId>,
     /// The ID of its cluster, as far as it can be known.
     pub cluster_id: Option<ClusterId>,
+    /// Whether it has answered as one of a quorum.
+    pub answered: bool,
     pub configuration: String,
     /// The SHA-256 of its program.
     pub binary_sum: Option<String>,

@@ -136,6 +136,7 @@ impl BringUp<'_> {
 
     /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
     fn up(&self, up: bring_up::Up<Reached<'_, '_>>, left: Vec<String>) -> Up {
+        let answered = up.status.is_some();
         let (member_id, cluster_id) = match up.status {
             Some(status) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
             None => self.founding_ids(),
@@ -144,6 +145,7 @@ impl BringUp<'_> {
         Up {
             member_id,
             cluster_id,
+            answered,
             configuration: plan.configuration,
             binary_sum: seen.binary_sum,
             arch: Arch::from_uname(&seen.machine),
@@ -239,6 +241,8 @@ impl Backend for Reached<'_, '_> {
         Observed {
             permit: seen.permit.clone(),
             permit_fits: match &seen.permit_peers {
+                // The machine was set back to a time before the founding.
+                _ if self.member.had_quorum => false,
                 Some(peers) => *peers == self.member.topology.name_form(),
                 // An earlier version of the provider issued it.
                 None => self.member.member.has_its_founders(),

@@ -26,16 +26,24 @@ impl BringUp<'_> {
             let down = Vec::new();
             return BringUpError::Refused { server, refusal, down };
         }
+        let lost = refusal == MemberRefusal::NoCluster && self.is_all_data_gone().await;
+        let refusal = if lost { MemberRefusal::ClusterLost } else { refusal };
         if let Some(first) = self.session().refused_before(&server) {
             let code: &'static str = refusal.into();
             return BringUpError::AsAnother { server, first, code };
         }
-        let down = self.who_is_down().await.down;
+        let down = match lost {
+            true => Vec::new(),
+            false => self.who_is_down().await.down,
+        };
         BringUpError::Refused { server, refusal, down }
     }
 
     /// Says for which members this one waits. Returns whether all of those stay down.
     pub(super) async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        if *refusal == MemberRefusal::NoCluster && self.is_all_data_gone().await {
+            return true;
+        }
         let down = self.who_is_down().await.down;
         tracing::info!(server = self.member.server, %refusal, down = lines(&down), "waiting for other members");
         !down.is_empty() && down.iter().all(|one| one.stays_down(coming))

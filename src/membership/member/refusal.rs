@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::membership::k3s::NotNow;
+use crate::membership::phase::ETCD_IS_LOST;
 use crate::membership::quorum;
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
@@ -23,6 +24,8 @@ pub enum MemberRefusal {
     PortTaken(u16, String),
     /// It has no permit and no data, and there is no cluster that it could join.
     NoCluster,
+    /// The same, and no other server has data either.
+    ClusterLost,
     /// Its data is lost, and without it too few of the others are healthy to take it out of the cluster.
     #[strum(serialize = "replacement-unsafe")]
     Quorum { others: usize, healthy: usize },
@@ -93,6 +96,7 @@ impl MemberRefusal {
             Self::Restart { .. }
                 | Self::NoQuorum
                 | Self::NoCluster
+                | Self::ClusterLost
                 | Self::StartedOnly
                 | Self::Unsettled
                 | Self::NoRoom { .. }
@@ -129,6 +133,11 @@ impl fmt::Display for MemberRefusal {
                 "it has neither a founding permit nor the data of its member. No other member answers and knows a leader, so there is no cluster \
                  that it could join. Founding it again could lose data. Bring the other members back, and apply again. If most members have lost \
                  their data for good, continue from one that still has its data. See \"Go on from a survivor\" in the guide on disaster recovery",
+            ),
+            MemberRefusal::ClusterLost => write!(
+                f,
+                "no server of the cluster has the data of a member. A cluster that may have had a quorum is never founded again by itself, so \
+                 etcd was not started. {ETCD_IS_LOST}"
             ),
             MemberRefusal::Quorum { others, healthy } => write!(
                 f,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Backend, Decided, DesiredState, Each, Established, Establishing, Kind, ObservedFleet, Obstacle};
 use crate::membership::founding::{Founding, FoundingRefusal, Seen, found, found_again};
 use crate::membership::k3s;
+use crate::membership::phase::may_have_had_quorum;
 use crate::membership::preflight::judge;
 use crate::membership::vacating::{Leaving, Listed, There, Vacating, decide};
 use crate::membership::whereabouts::{Misplaced, Server, misplaced, stays_as};
@@ -101,8 +102,15 @@ impl<B: Backend> Establishing<'_, B> {
                 let mut removed = seen(&fleet.leaving);
                 removed.retain(|name, _| before.founders.contains(name));
                 let (founders, moved) = (&before.founders, !self.change.moved.is_empty());
-                let decision = found_again(&self.change.token, founders, &servers, &removed, moved);
-                done.founded = decision == Founding::Underway && (moved || !servers.keys().eq(founders));
+                let token = &self.change.token;
+                let had_quorum =
+                    !before.stranded && may_have_had_quorum(token, founders, servers.iter().chain(&removed));
+                let decision = match had_quorum {
+                    true => Founding::Underway,
+                    false => found_again(token, founders, &servers, &removed, moved),
+                };
+                done.founded =
+                    had_quorum || (decision == Founding::Underway && (moved || !servers.keys().eq(founders)));
                 done.founders = Some(before.founders.clone());
                 decision
             }

@@ -186,6 +186,7 @@ fn change(servers: &[&str], before: Option<&[&str]>) -> Change {
         before: before.map(|before| Before {
             servers: names(before),
             founders: names(before),
+            stranded: false,
             recovers: false,
         }),
         fresh: names(servers)

@@ -425,6 +425,7 @@ impl Backend for Member<'_> {
         let (own, scope) = (self.plan.server, scope.map(servers));
         let in_scope = |server: &Server| *server == own || scope.as_ref().is_none_or(|scope| scope.contains(server));
         if !self.plan.existed && !self.k3s {
+            world.had_quorum.insert(self.token);
             for server in self.plan.servers.iter().filter(|server| in_scope(server)) {
                 let machine = &mut world.machines[*server];
                 machine.founded |= machine.up && machine.token == Some(self.token);

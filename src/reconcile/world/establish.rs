@@ -15,7 +15,8 @@ use super::etcd::World;
 use super::machine::{Machine, Ports, Server, Servers};
 use super::shared::Shared;
 use super::turn::{Process, name, servers};
-use crate::membership::founding::{Founding, Holding, Seen, found_again, known};
+use crate::membership::founding::{Holding, Seen, known};
+use crate::membership::phase::Phase;
 use crate::membership::{k3s, whereabouts};
 use crate::reconcile::clear::{Cause, Clear, Cleared, Failure, Left, Members, clear_all, remaining};
 use crate::reconcile::establish::{self, Before, Change, Established, Kind, establish};
@@ -79,6 +80,7 @@ pub(super) struct Made {
     pub cleared: bool,
     pub wrote: bool,
     pub founded: bool,
+    pub stranded: bool,
     pub founders: Option<Servers>,
     /// Servers that don't have their view.
     pub unwritten: Servers,
@@ -107,21 +109,17 @@ fn holding(machine: &Machine, ports: &Ports) -> Holding {
     }
 }
 
-/// Whether a founding that was begun needs new permits.
-pub(super) fn is_stranded(world: &World, token: u32, founders: &Servers, ports: &Ports) -> bool {
-    let servers = &ports.keys().copied().collect();
-    if world.k3s {
-        return k3s::is_stranded(&world.k3s_on_all(servers));
+/// The phase after a refresh.
+pub(super) fn refreshed(world: &World, phase: Phase, token: u32, founders: &Servers, ports: &Ports) -> Phase {
+    let (token, servers) = (token.to_string(), &ports.keys().copied().collect());
+    match world.k3s {
+        true => phase.refresh_k3s(&token, &world.k3s_on_all(servers)).phase,
+        false => {
+            phase
+                .refresh(&token, &names(founders), &seen(world, servers, ports))
+                .phase
+        }
     }
-    let removed = seen(world, &founders.difference(servers).copied().collect(), ports);
-    let again = found_again(
-        &token.to_string(),
-        &names(founders),
-        &seen(world, servers, ports),
-        &removed,
-        false,
-    );
-    matches!(again, Founding::Permit(_))
 }
 
 /// Whether the cluster was founded, as far as its servers tell.
@@ -223,6 +221,7 @@ impl<'a> Cluster<'a> {
             before: before.map(|before| Before {
                 servers: names(&before.servers),
                 founders: names(&before.founders),
+                stranded: before.stranded,
                 recovers: before.recovers,
             }),
             fresh: servers
@@ -301,6 +300,7 @@ fn made(done: &Established<()>) -> Made {
         cleared: false,
         wrote: done.wrote,
         founded: done.founded,
+        stranded: done.stranded,
         founders: done.founders.as_ref().map(servers),
         unwritten: servers(unwritten),
         remaining: servers(&remaining(&done.left)),

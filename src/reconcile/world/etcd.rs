@@ -30,6 +30,8 @@ pub(super) struct World {
     pub left: BTreeSet<Server>,
     /// The object that each member belongs to by Terraform's state, by its cluster, ID and server.
     pub owners: BTreeMap<(usize, Id, Server), Incarnation>,
+    /// The tokens of the clusters whose quorum a run has seen.
+    pub had_quorum: BTreeSet<u32>,
     /// Options that no etcd starts with.
     pub unfit: BTreeSet<u32>,
     /// Whether the cluster is to be founded from a snapshot.
@@ -77,6 +79,7 @@ impl World {
             teardown: false,
             left: BTreeSet::new(),
             owners: BTreeMap::new(),
+            had_quorum: BTreeSet::new(),
             unfit: BTreeSet::new(),
             restores: false,
             k3s: false,

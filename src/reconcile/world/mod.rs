@@ -94,6 +94,7 @@ const WANTED: &[&str] = &[
     "copy replaced",
     "adopted",
     "recovered",
+    "reinstalled",
     "k3s founded",
     "k3s joined",
     "k3s promoted",
@@ -201,6 +202,31 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
         let mut stage = Stage::new(&story);
         assert_eq!(stage.play(&story), Ok(End::Converged));
         assert_eq!(stage.world.lock().seen["not back from its restart"], 1);
+    }
+}
+
+/// One machine, a quorum or all are new, right after the founding or after another run.
+#[test]
+fn a_cluster_that_had_a_quorum_is_never_founded_again() {
+    for seed in 0..24 {
+        let applies = Act {
+            parallelism: 5,
+            ..Act::default()
+        };
+        let mask = [0b001, 0b011, 0b111][usize::try_from(seed % 3).unwrap()];
+        let mut acts = vec![applies.clone(); 1 + usize::from(seed % 4 < 2)];
+        acts.push(Act {
+            event: Some(Event::Reinstall(mask)),
+            ..applies
+        });
+        let story = Story {
+            k3s: seed % 2 == 0,
+            ..story(seed, 3, acts)
+        };
+        let mut stage = Stage::new(&story);
+        let end = stage.play(&story).unwrap();
+        assert_eq!(end == End::Converged, mask == 0b001, "{story:?}: {end:?}");
+        assert_eq!(stage.world.lock().histories.len(), 1, "{story:?}");
     }
 }
 

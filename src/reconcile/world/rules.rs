@@ -164,6 +164,9 @@ impl World {
 
     /// Before a permit is left on a server. Two runs may issue the same one.
     pub(super) fn may_found(&self, token: u32, founders: &Ports) -> Result<(), Violation> {
+        if self.had_quorum.contains(&token) {
+            return Err("a cluster that had a quorum is founded again".to_owned());
+        }
         let held = |history: usize| {
             let mut logs = self.machines.iter().filter_map(|machine| machine.log.as_ref());
             logs.any(|log| log.history == history)

@@ -3,6 +3,7 @@
 mod any;
 mod ending;
 mod events;
+mod machines;
 
 use std::cell::RefCell;
 use std::sync::MutexGuard;
@@ -21,6 +22,7 @@ use crate::membership::quorum;
 
 pub(super) use any::{any_action, any_story};
 pub(super) use events::Event;
+use machines::{boot, reinstall, wipe};
 
 /// A failure, or the end of one, that the story injects.
 #[derive(Clone, Copy, Debug)]
@@ -447,28 +449,5 @@ impl Stage {
         let run = RefCell::new(run);
         self.until_done(Run::drive(&run, &self.world)).await?;
         Ok(run.into_inner())
-    }
-}
-
-fn wipe(world: &mut World, server: Server) {
-    let machine = &mut world.machines[server];
-    if machine.runs() {
-        machine.end(Runs::Crashed);
-    }
-    machine.tombstone = false;
-    if let Some(log) = machine.log.take() {
-        let mut logs = world.machines.iter().filter_map(|machine| machine.log.as_ref());
-        // Nothing is left of it that could be lost.
-        world.histories[log.history].over |= !logs.any(|other| other.history == log.history);
-    }
-}
-
-fn boot(world: &mut World, server: Server) {
-    let machine = &mut world.machines[server];
-    if !machine.up {
-        machine.up = true;
-        if machine.enabled {
-            machine.process = Runs::Crashed;
-        }
     }
 }

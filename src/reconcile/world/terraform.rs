@@ -15,9 +15,10 @@ use super::machine::{Addresses, Ports, Server, Servers, Wanted};
 use super::turn::Process;
 use crate::membership::incarnation::Incarnation;
 use crate::membership::leaving::Fate;
+use crate::membership::phase::Phase;
 
 pub(super) use state::State;
-use state::{ClusterState, MemberState, Phase};
+use state::{ClusterState, MemberState};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Config {
@@ -406,6 +407,9 @@ impl Run {
                         if changed {
                             cluster.founders = made.founders.unwrap_or_else(|| cluster.founders.clone());
                             cluster.phase = if made.founded { Phase::Founded } else { cluster.phase };
+                        }
+                        if made.stranded {
+                            cluster.phase = Phase::Stranded;
                         }
                         cluster.servers.extend(&made.remaining);
                         let remaining = prior.iter().flat_map(|prior| &prior.ports);

@@ -1,5 +1,6 @@
 //! Whether a cluster was founded. Its state may be from before: a create ends before its members start.
 
+use super::refusals::ClusterRefusal;
 use super::{ClusterResource, to_model};
 use crate::backend::cluster::clearing::Before;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -7,7 +8,8 @@ use crate::plugin::field::Field;
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::cluster as model;
-use crate::shared::ownership::founded::{is_founded, seen_founded};
+use crate::shared::model::founding::phase;
+use crate::shared::ownership::founded::{is_lost, seen_founded};
 use crate::shared::schema::cluster::CLUSTER;
 
 impl ClusterResource {
@@ -18,11 +20,19 @@ impl ClusterResource {
                 let before = Before {
                     cluster: to_model(prior).ok()?,
                     topology: model::topology(prior, &Path::root(), &mut Diagnostics::new())?,
-                    founded: is_founded(prior),
+                    phase: phase(prior),
                 };
                 before.ask_founded(&self.connections).await
             }
             seen => seen,
+        }
+    }
+
+    /// Refuses a new cluster with the token of a lost one. It would have the same IDs, and neither clients nor old members could tell them apart.
+    pub(super) fn refuse_token_of_lost(&self, prior: &Value, planned: &Value) -> Diagnostics {
+        match prior.is_null() && is_lost(&self.connections, planned, CLUSTER.token()) {
+            true => Diagnostic::from(ClusterRefusal::ClusterTokenReused).into(),
+            false => Diagnostics::new(),
         }
     }
 }
@@ -56,7 +66,7 @@ pub(super) fn before(prior: &Value) -> Result<Option<Before>, Diagnostics> {
         (Ok(cluster), Some(topology)) => Ok(Some(Before {
             cluster,
             topology,
-            founded: is_founded(prior),
+            phase: phase(prior),
         })),
         (Err(error), _) => Err(Diagnostic::error("The state of the cluster can't be read", error.to_string()).into()),
         (_, None) => Err(diagnostics),

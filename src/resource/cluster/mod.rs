@@ -32,7 +32,6 @@ use crate::backend::cluster::clearing::{Before, Previous};
 use crate::backend::cluster::establishing::Establishing;
 use crate::backend::cluster::servers::seen;
 use crate::backend::cluster::survivor::Recovering;
-use crate::membership::founding::{Founding, found_again, known};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -44,17 +43,16 @@ use crate::plugin::value::{FormError, Value, from_value};
 use crate::reconcile::clear::{clear_all, remaining};
 use crate::reconcile::establish::establish;
 use crate::shared::linking;
+use crate::shared::members::kind::Kind;
 use crate::shared::model::authority_checks;
 use crate::shared::model::cluster as model;
 use crate::shared::model::cluster::ClusterModel;
-use crate::shared::model::founding::FOUNDED;
-use crate::shared::model::founding::PREPARED;
-use crate::shared::model::founding::STRANDED;
+use crate::shared::model::founding::{FOUNDED, PREPARED, STRANDED, phase};
 use crate::shared::model::mocked::without_mocked_ports;
 use crate::shared::model::preflight::{at_another_port, fresh};
 use crate::shared::model::private_state::ClusterPrivateState;
 use crate::shared::model::{timeouts, unfinished};
-use crate::shared::ownership::founded::{as_known, is_founded};
+use crate::shared::ownership::founded::{as_known, is_lost, note_refresh};
 use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
 use crate::shared::schema::cluster::{AUTHORITIES, CLUSTER, VIEW};
@@ -202,7 +200,9 @@ impl ClusterResource {
             };
             state.set(CLUSTER.founders(), founders);
         }
-        if state.get(CLUSTER.founding()).is_unknown() {
+        if established.stranded {
+            state.set(CLUSTER.founding(), STRANDED);
+        } else if state.get(CLUSTER.founding()).is_unknown() {
             let founded = established.founded;
             state.set(CLUSTER.founding(), if founded { FOUNDED } else { PREPARED });
         }
@@ -275,26 +275,9 @@ impl ClusterResource {
         state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
         state.set(CLUSTER.links(), linking::value(topology));
         measured::remember(&self.connections, &state);
-        let (founders, servers) = (cluster.founders(), seen(&observed));
-        let founded = known(cluster.token(), &founders, &servers);
-        if let Some(founded) = founded {
-            self.connections.session(cluster.token()).saw_founded(founded);
-        }
-        let before = state.known(CLUSTER.founding());
-        let founding = if before == Some(FOUNDED) {
-            // Data that was there once: never founded again, whatever has become of it.
-            FOUNDED
-        } else if founded == Some(true) {
-            match before {
-                Some(PREPARED) => PREPARED,
-                _ => FOUNDED,
-            }
-        } else if let Founding::Permit(_) = found_again(cluster.token(), &founders, &servers, &BTreeMap::new(), false) {
-            STRANDED
-        } else {
-            PREPARED
-        };
-        state.set(CLUSTER.founding(), founding);
+        let refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
+        let session = self.connections.session(cluster.token());
+        diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));
         rotation::refresh(&self.connections, cluster, &mut state).await;
         (state, diagnostics)
     }
@@ -361,6 +344,12 @@ impl Resource for ClusterResource {
         let founded = self.founded_for(&request.prior, &request.planned).await;
         let known = as_known(&request.prior, founded);
         let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned, &request.config, founded);
+        // If in doubt, treat the cluster as founded.
+        if founded != Some(false) {
+            let lost = is_lost(&self.connections, &request.prior, CLUSTER.token());
+            diagnostics.append(plan::refuse_refounding(&request.prior, &planned, lost));
+        }
+        diagnostics.append(self.refuse_token_of_lost(&request.prior, &planned));
         diagnostics.append(restoring::refine(&self.connections.stores(), &known, &mut planned).await);
         if let Some(name) = planned.known(CLUSTER.name()) {
             let AuthorityKeys {
@@ -464,7 +453,7 @@ impl Resource for ClusterResource {
             let before = Before {
                 cluster,
                 topology,
-                founded: is_founded(&request.prior),
+                phase: phase(&request.prior),
             };
             let previous = Previous {
                 connections: &self.connections,

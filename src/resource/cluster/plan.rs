@@ -123,7 +123,6 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
         .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
     // If in doubt, treat the cluster as founded.
     if founded != Some(false) {
-        diagnostics.append(refuse_refounding(prior, planned));
         // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
         if let (Some(before), Some(after)) = (&before, &after)
             && !before.iter().any(|name| after.contains(name))
@@ -162,8 +161,9 @@ pub fn note_founded(prior: &Value, planned: &mut Value, founded: Option<bool>) {
     }
 }
 
-/// Refuses to change the cluster's identity. That would found a new cluster on servers with the old one's data.
-pub(super) fn refuse_refounding(prior: &Value, planned: &Value) -> Diagnostics {
+/// Refuses to change the cluster's identity. That would found a new cluster on servers with the old one's data. One that is `lost` may get
+/// another token.
+pub(super) fn refuse_refounding(prior: &Value, planned: &Value, lost: bool) -> Diagnostics {
     let tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
     let changed = |name: Field<String>| text(planned, name).is_some() && text(planned, name) != text(prior, name);
@@ -171,7 +171,7 @@ pub(super) fn refuse_refounding(prior: &Value, planned: &Value) -> Diagnostics {
     let recovers = recovering::of(prior, planned).is_some();
     let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
         .into_iter()
-        .filter(|name| changed(*name) && !(recovers && *name == CLUSTER.token()))
+        .filter(|name| changed(*name) && !((recovers || lost) && *name == CLUSTER.token()))
         .map(Field::any)
         .collect();
     if tls(prior) != tls(planned) {
@@ -301,9 +301,14 @@ mod tests {
         assert_eq!(planned(grown(), Some(true)), (Value::Unknown, false));
         assert_eq!(planned(grown(), Some(false)), (Value::Unknown, false));
         assert_eq!(planned(grown(), None), (Value::Unknown, false));
-        // A cluster counts as founded unless it is known to be empty.
-        let refused = |founded| planned(cluster("other", &["a", "b"]), founded).1;
-        assert_eq!([Some(true), None, Some(false)].map(refused), [true, true, false]);
+    }
+
+    #[test]
+    fn a_lost_cluster_may_get_another_token_and_nothing_else() {
+        let cluster = |name: &str, token: &str| Value::object([("name", name.into()), ("token", token.into())]);
+        let refused = |after: Value, lost| refuse_refounding(&cluster("main", "t"), &after, lost).has_errors();
+        assert!(refused(cluster("main", "other"), false) && !refused(cluster("main", "other"), true));
+        assert!(refused(cluster("other", "t"), false) && refused(cluster("other", "t"), true));
     }
 
     #[test]

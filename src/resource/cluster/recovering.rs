@@ -314,7 +314,7 @@ mod tests {
             let mut planned = block("a", &["b", "c"], PHRASE, &["a"]);
             planned.set("token", token);
             let config = planned.clone();
-            let refounding = plan::refuse_refounding(&prior, &planned);
+            let refounding = plan::refuse_refounding(&prior, &planned, false);
             let (_, diagnostics) = refine(&prior, &mut planned, &config);
             assert_eq!(
                 refounding.iter().chain(diagnostics.iter()).count(),

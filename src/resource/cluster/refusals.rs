@@ -19,6 +19,7 @@ pub(crate) enum ClusterRefusal<'a> {
         before: Option<&'a str>,
     },
     ClusterRestoreChanged,
+    ClusterTokenReused,
     CertificateInUse {
         cluster: &'a str,
         server: &'a str,
@@ -86,6 +87,12 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let detail = "Its servers know what to found it from, and may have begun. Put `restore` back as it was \
                      and apply. Nothing was changed.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
+            }
+            ClusterRefusal::ClusterTokenReused => {
+                let detail = "With the `token` of the cluster that was lost, the new one would get the same ID. Clients and old \
+                     members could not tell the two apart. Nothing was changed. Give `token` another value, or leave \
+                     it out, and run the command again.";
+                Diagnostic::error("A new cluster needs a new token", detail).at(CLUSTER.token())
             }
             ClusterRefusal::CertificateInUse {
                 cluster,

@@ -118,7 +118,9 @@ impl K3sClusterResource {
         for name in done.unwritten.keys() {
             session.says_first(&not_written(name));
         }
-        if planned.get(K3S_CLUSTER.founding()).is_unknown() {
+        if done.stranded {
+            planned.set(K3S_CLUSTER.founding(), STRANDED);
+        } else if planned.get(K3S_CLUSTER.founding()).is_unknown() {
             planned.set(K3S_CLUSTER.founding(), if done.founded { FOUNDED } else { PREPARED });
         }
         if let Some(previous) = previous {

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{FOUNDED, K3sClusterResource, PREPARED, READ, STRANDED, decoded, rules};
-use crate::membership::k3s::{is_stranded, known};
+use super::{K3sClusterResource, READ, decoded, rules};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::k3s::observe;
 use crate::shared::linking;
+use crate::shared::members::kind::Kind;
+use crate::shared::model::founding::phase;
+use crate::shared::ownership::founded::note_refresh;
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::each::on_each;
@@ -60,19 +62,11 @@ impl K3sClusterResource {
         }
         state.set(K3S_CLUSTER.rules(), rules);
         state.set(K3S_CLUSTER.links(), linking::value(&decoded.topology));
-        let servers = observe::seen(&observed);
-        let founded = known(&servers);
-        if let Some(founded) = founded {
-            self.connections.session(cluster.id()).saw_founded(founded);
-        }
-        if founded == Some(true) {
-            // The first refresh after a create finds nothing changed.
-            if state.known(K3S_CLUSTER.founding()) != Some(PREPARED) {
-                state.set(K3S_CLUSTER.founding(), FOUNDED);
-            }
-        } else if state.known(K3S_CLUSTER.founding()) != Some(FOUNDED) && is_stranded(&servers) {
-            state.set(K3S_CLUSTER.founding(), STRANDED);
-        }
+        let mut refreshed = phase(&state).refresh_k3s(cluster.id(), &observe::seen(&observed));
+        // With a `datastore` no server has data.
+        refreshed.lost &= decoded.translation.is_some();
+        let session = self.connections.session(cluster.id());
+        diagnostics.append(note_refresh(&session, Kind::K3s, &mut state, refreshed));
         (state, diagnostics)
     }
 }

@@ -109,6 +109,9 @@ impl MemberResource {
         let verified = ServiceState::Running.is_in(&prior) && !private.has(Note::Unverified);
         // One that may have joined again is asked who it is now.
         let verify = !verified || request.planned.get(MEMBER.member_id()).is_unknown() || drift::is_copied(&prior);
+        let had_quorum = private.has(Note::HadQuorum)
+            && prior.get(MEMBER.cluster().token()) == request.planned.get(MEMBER.cluster().token());
+        let private_after = |answered| claim.private_state().with_if(had_quorum || answered, Note::HadQuorum);
         let bring_up = BringUp {
             connections: &self.connections,
             member: &decoded.member,
@@ -118,6 +121,7 @@ impl MemberResource {
             keys: &keys,
             verify,
             existed: !prior.is_null(),
+            had_quorum,
             suspect: drift::is_copied(&prior),
             program: program::known(&prior, &request.planned),
             moved: moved::moved(&decoded.member, &decoded.topology, &prior),
@@ -148,7 +152,7 @@ impl MemberResource {
                 .flatten()
                 .collect(),
                 state: state_of(request.planned, &up),
-                private: claim.private_state().write(),
+                private: private_after(up.answered).write(),
             },
             // A running member belongs in the state, and an error would make Terraform replace it.
             Err(error @ BringUpError::Stopped { runs: true }) => {
@@ -157,7 +161,7 @@ impl MemberResource {
                 let warning = Diagnostic::from(Warning::MemberNotVerified { server, error });
                 ApplyResponse {
                     state,
-                    private: claim.private_state().with(Note::Unverified).write(),
+                    private: private_after(false).with(Note::Unverified).write(),
                     diagnostics: warning.into(),
                 }
             }
@@ -173,7 +177,7 @@ impl MemberResource {
                     &prior,
                     request.planned,
                     first.then_some(&error),
-                    claim.private_state(),
+                    private_after(false),
                 )
             }
             // A failed create returns no state on purpose: Terraform would mark the member as tainted and replace it,

@@ -87,7 +87,10 @@ impl MemberResource {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error).into()),
         };
-        if seen.is_nothing() && !drift::awaits_adoption(&state, &seen) {
+        // A create would found the cluster again with that permit.
+        let is_set_back =
+            private.has(Note::HadQuorum) && seen.permit.as_deref() == Some(decoded.member.cluster.token());
+        if seen.is_nothing() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
             return (Value::Null, Diagnostics::new());
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());

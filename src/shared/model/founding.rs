@@ -1,9 +1,30 @@
 //! The values of the attribute `founding`.
 
-/// The founding of a cluster that needs new permits.
+use crate::membership::phase::Phase;
+use crate::plugin::value::Value;
+use crate::shared::schema::cluster::CLUSTER;
+
+/// See [`Phase::Stranded`].
 pub const STRANDED: &str = "stranded";
-/// The founding of a cluster that has got its permits. Whether its members have used them, only its servers know: a refresh leaves it as it is,
-/// so that the first one after a create finds nothing changed.
+/// See [`Phase::Prepared`].
 pub const PREPARED: &str = "prepared";
-/// The founding of a cluster whose members hold their data.
+/// See [`Phase::Founded`].
 pub const FOUNDED: &str = "founded";
+
+/// The phase that the state of a cluster has.
+pub fn phase(state: &Value) -> Phase {
+    match state.known(CLUSTER.founding()) {
+        Some(FOUNDED) => Phase::Founded,
+        Some(STRANDED) => Phase::Stranded,
+        _ => Phase::Prepared,
+    }
+}
+
+pub fn set_phase(state: &mut Value, phase: Phase) {
+    let text = match phase {
+        Phase::Prepared => PREPARED,
+        Phase::Stranded => STRANDED,
+        Phase::Founded => FOUNDED,
+    };
+    state.set(CLUSTER.founding(), text);
+}

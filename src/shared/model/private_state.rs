@@ -35,10 +35,12 @@ pub enum Note {
     Imported,
     /// An import made the object, and no apply has changed it since. The state may have the same thing at another address.
     FromImport,
+    /// The member has answered as one of a quorum. No founding permit is for it any more.
+    HadQuorum,
 }
 
 impl Note {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Unverified,
         Self::Created,
         Self::ClusterStays,
@@ -48,6 +50,7 @@ impl Note {
         Self::OtherObject,
         Self::Imported,
         Self::FromImport,
+        Self::HadQuorum,
     ];
 
     /// Its code, in both forms. Never changed: it is in the states of users.
@@ -62,6 +65,7 @@ impl Note {
             Self::OtherObject => "other-object",
             Self::Imported => "imported",
             Self::FromImport => "from-import",
+            Self::HadQuorum => "had-quorum",
         }
     }
 

@@ -1,11 +1,36 @@
 //! Whether a cluster was founded, as the blocks of etcd and of k3s have it in common. The state of a cluster may be from before: a create ends
 //! before its members start.
 
+use crate::membership::phase::Refreshed;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
-use crate::shared::model::founding::FOUNDED;
+use crate::reconcile::session::Session;
+use crate::shared::members::kind::Kind;
+use crate::shared::model::founding::{FOUNDED, set_phase};
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::servers::connections::Connections;
+use crate::shared::warnings::Warning;
+
+/// Writes what a refresh concluded into the state, and keeps it for the plan.
+pub fn note_refresh(session: &Session, kind: Kind, state: &mut Value, refreshed: Refreshed) -> Diagnostics {
+    set_phase(state, refreshed.phase);
+    if let Some(founded) = refreshed.founded {
+        session.saw_founded(founded);
+    }
+    session.note_all_data_gone(refreshed.lost);
+    let name = state.known(CLUSTER.name()).unwrap_or_default();
+    let warning = refreshed
+        .lost
+        .then(|| Diagnostic::from(Warning::ClusterLost { kind, name }));
+    warning.into_iter().collect()
+}
+
+/// Whether this run's refresh found no data of the cluster on any server. A new cluster may then take its place.
+pub fn is_lost(connections: &Connections, cluster: &Value, identity: Field<String>) -> bool {
+    let session = cluster.known(identity).map(|token| connections.session(token));
+    session.is_some_and(|session| session.is_all_data_gone())
+}
 
 /// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.
 pub fn seen_founded(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {

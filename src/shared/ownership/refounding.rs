@@ -1,6 +1,6 @@
 //! Refuses a plan in which a new cluster would replace a founded one. The decisions are in [`crate::membership::refounding`].
 
-use super::founded::{as_known, is_founded, seen_founded};
+use super::founded::{as_known, is_founded, is_lost, seen_founded};
 use super::objects::refuse_twice;
 use super::other_aliases::{Event, opposite};
 use crate::membership::refounding::Planned;
@@ -74,7 +74,7 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
         let (block, name) = (kind.cluster, &cluster.name);
         diagnostics.push(SharedRefusal::ClusterDeletionProtected { block, name }.into());
     }
-    if is_founded(prior) {
+    if has_data(connections, kind, prior) {
         let new = connections.clusters(kind.cluster, |clusters| {
             clusters.goes(token(kind, prior), cluster.clone())
         });
@@ -96,7 +96,7 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
 /// The plan of a create, or of a change. A replacement has both.
 pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, planned_block: &Value) -> Diagnostics {
     if !prior.is_null() {
-        if is_founded(prior) {
+        if has_data(connections, kind, prior) {
             connections.clusters(kind.cluster, |clusters| {
                 clusters.stays(token(kind, prior), planned(prior))
             });
@@ -108,6 +108,10 @@ pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, plan
     let elsewhere = elsewhere(kind, Event::Comes, &new);
     let old = old.flatten().or(elsewhere);
     old.map(|old| refusal(kind, &old, &new)).into_iter().collect()
+}
+
+fn has_data(connections: &Connections, kind: Kind, prior: &Value) -> bool {
+    is_founded(prior) && !is_lost(connections, prior, kind.token)
 }
 
 /// Refuses a plan that keeps the cluster, and deletes it at another address.

@@ -55,9 +55,9 @@ attributes! {
         /// The service that ran its members before this provider took them over, such as `etcd.service`. Null for a cluster that this provider
         /// made.
         pub adopted_from: Option<String> [computed, use_state],
-        /// The state of its founding at the last change of the cluster. `prepared`: every server had its permit, and a plan asks the servers
-        /// whether the members have used it. `founded`: a quorum had data. `stranded`: a refresh saw that the permits are gone and no server ever
-        /// got data. Then the next apply issues new permits.
+        /// The state of its founding. `prepared`: every server got its permit; the create ends with this, before the members start. `founded`: a
+        /// refresh saw that a quorum had data, or may have had it on machines that are gone. It is never founded again. `stranded`: there never
+        /// was a quorum, and the next apply issues new permits.
         founding: String [computed, use_state],
         /// Its certificate authorities. Private keys that it made itself are kept here and nowhere else.
         pub certificate_authorities: Option<Authorities> [computed, use_state],

@@ -53,9 +53,9 @@ attributes! {
         links: BTreeMap<String, Vec<String>> [like(CLUSTER.links().attribute())],
         /// The URL of each server for agents, `kubectl` and servers of other networks. A server that is `outbound_only` has none.
         urls: BTreeMap<String, String> [computed],
-        /// The state of its founding at the last change of the cluster. `prepared`: a server had the permit, and a plan asks the servers whether it
-        /// has used it. `founded`: a server had data. `stranded`: a refresh saw that the permit is gone and no server ever got data. Then the next
-        /// apply issues a new permit.
+        /// The state of its founding. `prepared`: a server got the permit; the create ends with this, before k3s starts. `founded`: a refresh saw
+        /// that a server had data, or may have had it on a machine that is gone. It is never founded again. `stranded`: no server ever got data,
+        /// and the next apply issues a new permit.
         founding: String [computed, use_state],
         timeouts: Timeouts [like(CLUSTER.timeouts().attribute())],
     }

@@ -103,6 +103,7 @@ impl bring_up::k3s::Backend for Member<'_> {
     async fn until_ready(&self) -> Result<(), Why> {
         let ready = |world: &mut World| {
             let votes = self.answer_now(world).is_some_and(|says| says.answer == Answer::Voter);
+            world.had_quorum.extend(votes.then_some(self.token));
             let machine = &mut world.machines[self.plan.server];
             machine.founded |= votes;
             machine.joining.take_if(|_| votes);

@@ -53,8 +53,13 @@ fn any_act() -> impl Strategy<Value = Act> {
         places,
         prop::collection::vec((when(), any_fault()), 0..5),
         prop::option::weighted(
-            0.1,
-            prop_oneof![Just(Event::Adoption), any::<u16>().prop_map(Event::Disaster)],
+            0.17,
+            prop_oneof![
+                2 => Just(Event::Adoption),
+                2 => any::<u16>().prop_map(Event::Disaster),
+                2 => some_servers().prop_map(Event::Reinstall),
+                1 => Just(Event::Reinstall(u16::MAX)),
+            ],
         ),
     )
         .prop_map(
@@ -112,7 +117,8 @@ pub(crate) fn any_action() -> impl Strategy<Value = Story> {
 fn as_k3s(mut story: Story) -> Story {
     (story.k3s, story.restored) = (true, false);
     for act in &mut story.acts {
-        (act.event, act.moved, act.upgrade) = (None, 0, false);
+        act.event = act.event.filter(|event| matches!(event, Event::Reinstall(_)));
+        (act.moved, act.upgrade) = (0, false);
     }
     story
 }

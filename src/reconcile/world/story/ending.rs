@@ -183,6 +183,9 @@ impl Stage {
             let run = match self.plan(&Replace::default(), 10, false) {
                 Ok(run) if run.is_nothing() => {
                     self.is_converged()?;
+                    if self.can_live() && !run.state.is_founded() {
+                        return Err("a refresh of a living cluster does not remember its quorum".to_owned());
+                    }
                     return Ok(End::Converged);
                 }
                 Ok(run) => run,

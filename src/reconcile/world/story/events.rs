@@ -18,6 +18,8 @@ pub(crate) enum Event {
     Adoption,
     /// The servers of these bits are gone for good, and the user asks for a recovery.
     Disaster(u16),
+    /// Between two runs the servers of these bits get a new system, without their data volumes. It may come at any stage of the cluster.
+    Reinstall(u16),
     /// Two calls of `etcd_restart` run at the same time.
     Restart,
     /// `etcd_defragment` runs beside `etcd_restart`.
@@ -26,6 +28,13 @@ pub(crate) enum Event {
 
 impl Stage {
     pub(super) async fn event(&mut self, event: Event, act: &Act) -> Result<(), Violation> {
+        if let Event::Reinstall(mask) = event {
+            self.tell(|| format!("{event:?}"));
+            bits(mask)
+                .into_iter()
+                .for_each(|server| reinstall(&mut self.world(), server));
+            return self.act(act).await;
+        }
         let end = self.bring_to_its_end().await?;
         self.rounds = 0;
         let lives = self.world().histories.iter().position(|of| of.led && !of.over);
@@ -47,6 +56,7 @@ impl Stage {
             Event::Adoption => self.adopt(history, &act).await,
             Event::Disaster(lost) => self.recover(history, &bits(lost) & &self.config.servers, &act).await,
             Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
+            Event::Reinstall(_) => Ok(()),
         }
     }
 

@@ -1,8 +1,8 @@
 //! The simulated refresh.
 
-use super::state::{Phase, State};
+use super::state::State;
 use crate::membership::incarnation::is_superseded;
-use crate::reconcile::world::establish::{is_known, is_stranded};
+use crate::reconcile::world::establish::refreshed;
 use crate::reconcile::world::etcd::World;
 use crate::reconcile::world::history::{founding_id, url};
 use crate::reconcile::world::machine::Process as Runs;
@@ -83,19 +83,6 @@ impl State {
             .map(|server| &world.machines[*server])
             .filter(|machine| machine.up);
         cluster.views_differ |= { reached }.any(|machine| machine.view != cluster.addresses);
-        let known = is_known(world, cluster.token, &cluster.founders, &cluster.servers);
-        cluster.phase = if cluster.phase == Phase::Founded {
-            Phase::Founded
-        } else if known == Some(true) {
-            // The first refresh after a create finds nothing changed.
-            match cluster.phase {
-                Phase::Prepared => Phase::Prepared,
-                Phase::Stranded | Phase::Founded => Phase::Founded,
-            }
-        } else if is_stranded(world, cluster.token, &cluster.founders, &cluster.ports) {
-            Phase::Stranded
-        } else {
-            Phase::Prepared
-        };
+        cluster.phase = refreshed(world, cluster.phase, cluster.token, &cluster.founders, &cluster.ports);
     }
 }

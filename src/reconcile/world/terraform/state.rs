@@ -5,16 +5,9 @@ use std::collections::BTreeMap;
 use super::{Delete, Planned};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::leaving::Fate;
+use crate::membership::phase::Phase;
 use crate::reconcile::world::establish::Previous;
 use crate::reconcile::world::machine::{Addresses, Ports, Server, Servers, Wanted};
-
-/// `founding` of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
-    Prepared,
-    Founded,
-    Stranded,
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct ClusterState {
@@ -115,6 +108,12 @@ impl State {
             .retain(|other, one| *other != server || one.object != *object);
         self.deposed
             .retain(|(other, one)| *other != server || one.object != *object);
+    }
+
+    pub(crate) fn is_founded(&self) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.phase == Phase::Founded)
     }
 
     pub(crate) fn is_stranded(&self) -> bool {

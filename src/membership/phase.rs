@@ -1,0 +1,178 @@
+//! What the state remembers of a cluster's founding. The marks on the servers go with their machines, so the state has to outlive them: a cluster
+//! that had a quorum is never founded again.
+//!
+//! The create of a cluster ends before its members start. So `Prepared` does not say that there never was a quorum. It only stays while enough
+//! servers can testify to that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::founding::{self, Founding};
+use super::{k3s, quorum};
+
+/// The ways on from an etcd cluster that has no data any more.
+pub const ETCD_IS_LOST: &str = "If the data is on volumes, mount them, and apply again. Otherwise replace the cluster by a new one, which gets \
+    another ID and other certificate authorities:\n\n  terraform apply -replace=etcd_cluster.<name>\n\nTo found it from a snapshot, first add \
+    `restore = { snapshot_file = \"<file>\" }` to the etcd_cluster. Without `restore` it is founded empty";
+/// The same for k3s.
+pub const K3S_IS_LOST: &str = "If the data is on volumes, mount them, and apply again. Otherwise replace the cluster by a new and empty one, \
+    which gets another ID:\n\n  terraform apply -replace=etcd_k3s_cluster.<name>\n\nTo restore a snapshot of k3s into it, follow the guide on k3s";
+
+/// The attribute `founding`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The permits were issued. Members may have used them since.
+    Prepared,
+    /// There never was a quorum, and new permits are needed.
+    Stranded,
+    /// There was a quorum, or nothing can show that there was none.
+    Founded,
+}
+
+/// What a refresh concludes from the state and the servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Refreshed {
+    pub phase: Phase,
+    /// Whether the cluster was founded. `None` if servers that were not reached could make the difference.
+    pub founded: Option<bool>,
+    /// It was founded, all servers were reached, and none has data.
+    pub lost: bool,
+}
+
+impl Phase {
+    /// The refresh of an etcd cluster.
+    #[must_use]
+    pub fn refresh(
+        self,
+        token: &str,
+        founders: &BTreeSet<String>,
+        servers: &BTreeMap<String, founding::Seen>,
+    ) -> Refreshed {
+        let forgotten = self == Self::Prepared && may_have_had_quorum(token, founders, servers.iter());
+        let founded = forgotten
+            .then_some(true)
+            .or_else(|| founding::known(token, founders, servers));
+        let again = founding::found_again(token, founders, servers, &BTreeMap::new(), false);
+        let empty = |seen: &founding::Seen| matches!(seen, founding::Seen::Reached(one) if one.data.is_none());
+        self.next(
+            founded,
+            matches!(again, Founding::Permit(_)),
+            servers.values().all(empty),
+        )
+    }
+
+    /// The refresh of a k3s cluster. Any one server may have founded it.
+    #[must_use]
+    pub fn refresh_k3s(self, id: &str, servers: &BTreeMap<String, k3s::Seen>) -> Refreshed {
+        let stranded = k3s::is_stranded(servers);
+        let blank = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.id.as_deref() != Some(id));
+        let forgotten = self == Self::Prepared && stranded && servers.values().any(blank);
+        let founded = forgotten.then_some(true).or_else(|| k3s::known(servers));
+        let empty = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.data == k3s::Data::Empty);
+        self.next(founded, stranded, servers.values().all(empty))
+    }
+
+    fn next(self, founded: Option<bool>, needs_permits: bool, no_data: bool) -> Refreshed {
+        let phase = match (self, founded) {
+            (Self::Founded, _) | (_, Some(true)) => Self::Founded,
+            _ if needs_permits => Self::Stranded,
+            (phase, None) => phase,
+            (_, Some(false)) => Self::Prepared,
+        };
+        let is_founded = phase == Self::Founded;
+        Refreshed {
+            phase,
+            founded: is_founded.then_some(true).or(founded),
+            lost: is_founded && no_data,
+        }
+    }
+}
+
+/// Whether a quorum of the founders, who all got a permit, has data or has forgotten the cluster. A machine that was installed again may have had data.
+pub fn may_have_had_quorum<'a>(
+    token: &str,
+    founders: &BTreeSet<String>,
+    servers: impl Iterator<Item = (&'a String, &'a founding::Seen)>,
+) -> bool {
+    let may_have_voted = servers.filter(|(name, seen)| match seen {
+        founding::Seen::Reached(one) if founders.contains(*name) => {
+            // An empty token is a damaged file, which a new machine does not have.
+            let remembers = one.token.as_deref().is_some_and(|own| own == token || own.is_empty());
+            one.data.is_some() || !(remembers || one.permit)
+        }
+        _ => false,
+    });
+    may_have_voted.count() >= quorum(founders.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use founding::{Holding, Seen};
+
+    fn server(token: bool, permit: bool, data: bool) -> Seen {
+        Seen::Reached(Holding {
+            token: token.then(|| "t".to_owned()),
+            permit,
+            data: data.then(|| "/var/lib/etcd/main".to_owned()),
+            ..Holding::default()
+        })
+    }
+
+    fn refresh(phase: Phase, seen: [&Seen; 3]) -> (Phase, bool) {
+        let servers: BTreeMap<String, Seen> = { ["a", "b", "c"].map(str::to_owned).into_iter() }
+            .zip(seen.map(Seen::clone))
+            .collect();
+        let refreshed = phase.refresh("t", &servers.keys().cloned().collect(), &servers);
+        (refreshed.phase, refreshed.lost)
+    }
+
+    #[test]
+    fn a_quorum_is_remembered_for_good() {
+        let (member, blank) = (&server(true, false, true), &server(false, false, false));
+        let gone = &Seen::Unreached("gone".to_owned());
+        assert_eq!(
+            refresh(Phase::Prepared, [member, member, gone]),
+            (Phase::Founded, false)
+        );
+        assert_eq!(refresh(Phase::Founded, [blank, blank, gone]), (Phase::Founded, false));
+        assert_eq!(refresh(Phase::Founded, [blank; 3]), (Phase::Founded, true));
+    }
+
+    #[test]
+    fn new_machines_do_not_show_that_there_was_no_quorum() {
+        let (blank, waiting) = (&server(false, false, false), &server(true, true, false));
+        assert_eq!(refresh(Phase::Prepared, [blank; 3]), (Phase::Founded, true));
+        assert_eq!(
+            refresh(Phase::Prepared, [blank, blank, waiting]),
+            (Phase::Founded, true)
+        );
+        assert_eq!(
+            refresh(Phase::Prepared, [blank, waiting, waiting]),
+            (Phase::Stranded, false)
+        );
+        assert_eq!(refresh(Phase::Stranded, [blank; 3]), (Phase::Stranded, false));
+        let without_permit = &server(true, false, false);
+        assert_eq!(refresh(Phase::Prepared, [without_permit; 3]), (Phase::Stranded, false));
+    }
+
+    #[test]
+    fn one_new_machine_may_have_been_a_whole_k3s_cluster() {
+        let server = |id: Option<&str>, permit| {
+            k3s::Seen::Reached(k3s::Holding {
+                id: id.map(str::to_owned),
+                permit,
+                ..k3s::Holding::default()
+            })
+        };
+        let refresh = |one, other| {
+            let servers = BTreeMap::from([("a".to_owned(), one), ("b".to_owned(), other)]);
+            Phase::Prepared.refresh_k3s("t", &servers).phase
+        };
+        assert_eq!(refresh(server(None, false), server(Some("t"), false)), Phase::Founded);
+        assert_eq!(refresh(server(None, false), server(Some("t"), true)), Phase::Prepared);
+        assert_eq!(
+            refresh(server(Some("t"), false), server(Some("t"), false)),
+            Phase::Stranded
+        );
+    }
+}
