@@ -15,13 +15,13 @@ pub enum RangeError {
     #[error("a permission is for a key or for a prefix: set one of the two")]
     OneOfBoth,
     /// A prefix has its end.
-    #[error("a prefix has its end already: range_end goes with key")]
+    #[error("range_end can be used with key, and not with prefix")]
     EndOfPrefix,
     /// Nothing is in it.
-    #[error("no key is in it: range_end is the first key behind the range, and has to come after {0:?}")]
+    #[error("the range is empty: range_end is the first key after the range, and has to come after {0:?}")]
     Empty(String),
     /// etcd has no such key.
-    #[error("a key is not empty; all keys are the prefix \"\"")]
+    #[error("key can't be empty. For all keys, write prefix = \"\"")]
     NoKey,
 }
 

@@ -94,7 +94,7 @@ async fn serves_again(
             (Err(error), _) | (_, Err(error)) => error.to_string(),
         };
         if invocation.remaining().is_zero() {
-            return Err(format!("it was defragmented, and does not serve again: {last}"));
+            return Err(format!("it was defragmented, and does not serve requests yet: {last}"));
         }
         let waited = invocation.connections.pause(Duration::from_millis(100)).await;
         waited.map_err(|error| error.to_string())?;

@@ -84,7 +84,7 @@ async fn disarm(
                 Alarm::NoSpace => room(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
                 Alarm::Corrupt if *id == UNKNOWN_MEMBER => Err(
-                    "the members' data differ, and no majority agrees. Find out whose are right (etcdctl endpoint hashkv). Disarm the alarm with \
+                    "the members' data differ, and no majority agrees. Find out which member has the right data (etcdctl endpoint hashkv). Disarm the alarm with \
                      `corrupt = true`. Then replace the others one by one"
                         .to_owned(),
                 ),
@@ -100,13 +100,13 @@ async fn disarm(
                 } else {
                     COMMON.cluster().any()
                 };
-                let summary = format!("The alarm of {name} stays");
+                let summary = format!("The alarm of {name} was not disarmed");
                 let error = Diagnostic::error(summary, format!("{why}.")).at(at);
                 refused.push(error.coded(Some(Code::ActionAlarmStays.into())));
             }
             Ok(()) => {
                 let disarmed = seen.api.disarm(*id, *alarm, QUESTION).await;
-                disarmed.map_err(|error| invocation.trouble("has its alarm still", format!("{error}.")))?;
+                disarmed.map_err(|error| invocation.trouble("still has the alarm", format!("{error}.")))?;
                 progress.say(format!("{name}: {alarm} is disarmed"));
             }
         }

@@ -99,7 +99,9 @@ impl<'a> Invocation<'a> {
             from_value::<ClusterModel>(config.get(COMMON.cluster())).map_err(|error| unread(error.to_string()))?;
         let Some(topology) = topology else {
             if !diagnostics.has_errors() {
-                diagnostics.push(unread("Something in it is not known yet.".to_owned()));
+                diagnostics.push(unread(
+                    "Some of its values are not known yet. Apply the cluster first.".to_owned(),
+                ));
             }
             return Err(diagnostics);
         };
@@ -120,7 +122,12 @@ impl<'a> Invocation<'a> {
         let within = QUESTION * 3;
         borrow(self.connections, &self.model, &self.topology, within)
             .await
-            .map_err(|why| self.trouble("can't be asked", format!("None of its servers helped: {why}.")))
+            .map_err(|why| {
+                self.trouble(
+                    "can't be asked",
+                    format!("No server of the cluster gave this action access to etcd: {why}."),
+                )
+            })
             .map_err(|error| error.coded(Some(Code::ActionUnreached.into())))
     }
 
@@ -157,14 +164,14 @@ impl<'a> Invocation<'a> {
             ),
             Obstacle::Late(error) => self.busy(&error),
             Obstacle::Stopped => self.stopped(),
-            Obstacle::Refused(name, refusal) => self.trouble("was not restarted further", format!("The member on {name}: {refusal}.")),
+            Obstacle::Refused(name, refusal) => self.trouble("was not restarted completely", format!("The member on {name}: {refusal}.")),
             Obstacle::Unfinished(name) => {
                 let detail = format!(
-                    "An earlier change of the cluster was cut off. Finish it before {name} is restarted: run `terraform apply`, then this action."
+                    "An earlier change of the cluster was interrupted. Finish it before {name} is restarted: run `terraform apply`, then this action."
                 );
-                self.trouble("was not restarted further", detail)
+                self.trouble("was not restarted completely", detail)
             }
-            Obstacle::Unsafe(why) => self.trouble("was not defragmented further", format!("{why}.")),
+            Obstacle::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
             Obstacle::Step(error) => error,
         };
         error.coded(Some(code))
@@ -192,7 +199,7 @@ impl<'a> Invocation<'a> {
 
     pub(super) fn stopped(&self) -> Diagnostic {
         self.trouble(
-            "was left in the middle",
+            "has an unfinished action",
             "Stopped on request. Completed steps stay. Invoke the action again.",
         )
         .coded(Some(Obstacle::<Diagnostic>::Stopped.code()))
@@ -241,7 +248,7 @@ impl Members<'_> {
         let (from, name) = (name_of(seen, seen.leader), name_of(seen, id));
         let failed = |why: String| {
             invocation.trouble(
-                "has its old leader",
+                "did not get a new leader",
                 format!("{from} did not hand over to {name}: {why}."),
             )
         };

@@ -53,12 +53,9 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
         } else {
             COMMON.cluster().any()
         };
-        Diagnostic::error(
-            "The leadership stays where it is",
-            format!("Nothing was changed: {why}."),
-        )
-        .at(at)
-        .coded(Some(Code::ActionNoSuccessor.into()))
+        Diagnostic::error("The leader was not moved", format!("Nothing was changed: {why}."))
+            .at(at)
+            .coded(Some(Code::ActionNoSuccessor.into()))
     };
     let chosen = successor(&members(seen), seen.leader, wanted).map_err(refused)?;
     let from = name_of(seen, seen.leader);

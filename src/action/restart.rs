@@ -103,7 +103,11 @@ impl Backend for Members<'_> {
     }
 
     fn not_back_error(&self, name: &str, last: String) -> Diagnostic {
-        failed(self.invocation, name, &format!("it was restarted, and then: {last}"))
+        failed(
+            self.invocation,
+            name,
+            &format!("it was restarted, and did not become healthy: {last}"),
+        )
     }
 }
 

@@ -38,7 +38,9 @@ impl Snapshot {
         let invocation = Invocation::of(&self.connections, config)?;
         let unread = |text: String| Diagnostic::error("The snapshot can't be read", text);
         let wanted = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
-        let place = wanted.place().ok_or_else(|| unread("it has no place".to_owned()))?;
+        let place = wanted
+            .place()
+            .ok_or_else(|| unread("neither path nor directory is set".to_owned()))?;
         let said = AtomicU64::new(0);
         let taking = Taking {
             connections: &self.connections,
@@ -59,8 +61,12 @@ impl Snapshot {
             },
         };
         let taken = tokio::time::timeout(invocation.remaining(), taking.take()).await;
-        let taken =
-            taken.map_err(|_| invocation.trouble("has no snapshot", "It was not complete in time. Raise timeout."))?;
+        let taken = taken.map_err(|_| {
+            invocation.trouble(
+                "has no snapshot",
+                "The snapshot was not complete in time. Raise the action's `timeout`.",
+            )
+        })?;
         let taken = taken.map_err(|error| explain(&error, &invocation.model.name, &place))?;
         progress.say(format!(
             "{}: {}, revision {}, sha256 {}",

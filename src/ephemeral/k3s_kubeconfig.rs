@@ -65,8 +65,8 @@ impl K3sKubeconfig {
             .map_err(|error| failed(error.to_string()).coded(Some(Code::ServerUnreached.into())))?;
         let text = kubeconfig(&host).await.map_err(|error| failed(error.to_string()))?;
         let Some(text) = text else {
-            let detail = "/etc/rancher/k3s/k3s.yaml is not there: k3s has not run. If this very run brings it there, \
-                 this block has to wait for it: server = etcd_k3s_server.<name>.id.";
+            let detail = "/etc/rancher/k3s/k3s.yaml is not there: k3s has not run. If this apply installs k3s, let this \
+                 block wait for it: server = etcd_k3s_server.<name>.id.";
             return Err(failed(detail.to_owned()).coded(Some(Code::KubeconfigMissing.into())));
         };
         let address = server.ssh_address();

@@ -84,7 +84,7 @@ impl Endpoint {
 #[strum(prefix = "adoption-")]
 pub enum Obstacle {
     /// It is not said, or not said well, where it listens.
-    #[error("{option} is {value:?}, which is no list of http or https URLs with ports, all of one kind")]
+    #[error("{option} is {value:?}, which is not a list of URLs with ports that are all http or all https")]
     #[strum(serialize = "invalid-urls")]
     Urls { option: &'static str, value: String },
     /// One with TLS, the other one without.
@@ -110,7 +110,7 @@ pub enum Obstacle {
         problem: &'static str,
     },
     /// A number that is none.
-    #[error("{option} is {value:?}, which is no number of milliseconds")]
+    #[error("{option} is {value:?}, which is not a number of milliseconds")]
     #[strum(serialize = "invalid-timing")]
     Milliseconds { option: &'static str, value: String },
     /// An option of which nothing could be adopted.
@@ -334,8 +334,8 @@ mod tests {
         );
         assert!(one_way.starts_with("client-cert-auth is off"), "{one_way}");
         assert!(said("listen-peer-urls=unix://x:1").contains("listen-peer-urls is \"unix://x:1\""));
-        assert!(said("listen-client-urls=http://1.1.1.1:1,https://1.1.1.1:2").contains("all of one kind"));
-        assert!(said("heartbeat-interval=1s").contains("no number of milliseconds"));
+        assert!(said("listen-client-urls=http://1.1.1.1:1,https://1.1.1.1:2").contains("all http or all https"));
+        assert!(said("heartbeat-interval=1s").contains("not a number of milliseconds"));
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl ServerPath {
         }
         let path = text.trim_end_matches('/');
         if path.is_empty() {
-            return Err(bad("it is the root of all files"));
+            return Err(bad("it is the root directory"));
         }
         if path.split('/').skip(1).any(|part| matches!(part, "" | "." | "..")) {
             return Err(bad("it has an empty part, . or .. in it"));
@@ -370,7 +370,7 @@ fn visible(path: &ServerPath) -> Result<(), PathError> {
     if HIDDEN.iter().any(|hidden| path.is_within(hidden)) {
         return Err(PathError {
             path: path.to_string(),
-            why: "the member's service unit doesn't see home folders, temporary and volatile ones",
+            why: "the member's sandbox hides home folders and temporary folders",
         });
     }
     Ok(())
@@ -423,7 +423,7 @@ mod tests {
             assert!(Layout::new(&main, Some(bad)).is_err(), "{bad}");
         }
         let why = Layout::new(&main, Some("/home/admin/etcd")).unwrap_err().to_string();
-        assert!(why.contains("doesn't see home folders"), "{why}");
+        assert!(why.contains("hides home folders"), "{why}");
     }
 
     #[test]

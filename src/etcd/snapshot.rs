@@ -48,11 +48,11 @@ pub enum SnapshotError {
     #[error("{path} can't be read: {source}")]
     Read { path: String, source: io::Error },
     /// It is something else.
-    #[error("{path} is no snapshot of etcd: {why}")]
+    #[error("{path} is not a snapshot of etcd: {why}")]
     Foreign { path: String, why: &'static str },
     /// It is a database without the checksum, or not all of it.
     #[error(
-        "{path} is not whole: its {size} bytes are no database with a checksum behind it. Perhaps it was cut off while it was copied. Or it is a \
+        "{path} is incomplete: its {size} bytes are not a database followed by a checksum. Perhaps it was cut off while it was copied. Or it is a \
          copy of a member's `member/snap/db` and not a snapshot. Nothing shows whether such a copy is damaged"
     )]
     Cut { path: String, size: u64 },
@@ -202,7 +202,7 @@ fn open(path: &Path) -> Result<File, SnapshotError> {
         Ok((true, file)) => Ok(file),
         Ok((false, _)) => Err(SnapshotError::Foreign {
             path: name,
-            why: "it is no file",
+            why: "it is not a file",
         }),
         Err(source) => Err(SnapshotError::Read { path: name, source }),
     }

@@ -42,7 +42,7 @@ impl fmt::Display for Minor {
 pub enum VersionError {
     #[error("{0:?} is not an etcd version; write all three numbers, like 3.6.5")]
     Malformed(String),
-    #[error("etcd {0} is too old: {floor} is the floor", floor = Minor::OLDEST)]
+    #[error("etcd {0} is too old: the provider needs {floor} or later", floor = Minor::OLDEST)]
     TooOld(String),
 }
 
@@ -255,7 +255,7 @@ mod tests {
         }
         assert_eq!(
             Version::parse("3.3.27").unwrap_err().to_string(),
-            "etcd 3.3.27 is too old: 3.4 is the floor"
+            "etcd 3.3.27 is too old: the provider needs 3.4 or later"
         );
     }
 

@@ -22,7 +22,7 @@ const DEEPEST: usize = 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum YamlError {
-    #[error("it has {0} bytes, and {LONGEST} are read at most")]
+    #[error("it has {0} bytes, and the limit is {LONGEST}")]
     TooLong(usize),
     #[error("{0}")]
     NoYaml(#[from] ScanError),
@@ -46,7 +46,7 @@ pub enum YamlError {
     #[error("it has more than one document")]
     Documents,
     /// It is YAML, but something else.
-    #[error("it is no list of options with values")]
+    #[error("it is not a map of options and their values")]
     NoOptions,
 }
 

@@ -115,7 +115,7 @@ impl Function for AccessFlows {
         for (purpose, ranges) in sources {
             let Some(service) = ACCESS.iter().find(|service| service.purpose == purpose) else {
                 let known: Vec<&str> = ACCESS.iter().map(|service| service.purpose).collect();
-                let message = format!("{purpose:?} is no purpose: use one of {}", known.join(", "));
+                let message = format!("{purpose:?} is not a known purpose: use one of {}", known.join(", "));
                 return Err(wrong(1, message));
             };
             let Some(ranges) = ranges.as_map() else {

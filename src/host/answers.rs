@@ -19,13 +19,13 @@ const MOST_KEYS: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AnswerFault {
     /// A line has the mark, and is no answer.
-    #[error("a line is no `key=value` ({0})")]
+    #[error("a line is not `key=value` ({0})")]
     NoAnswer(String),
     /// A value has a control character in it.
     #[error("the value of {0} holds a control character")]
     Control(String),
     /// A value is said to be base64, and is not.
-    #[error("the value of {0} is no base64")]
+    #[error("the value of {0} is not base64")]
     Encoding(String),
     /// A key that has one value is there twice.
     #[error("{0} is there twice")]

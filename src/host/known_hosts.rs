@@ -231,7 +231,8 @@ pub enum Verdict {
 /// A line that may revoke a key, and can't be read. Passing over it could accept the key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{origin} may revoke a host key and can't be read: {problem}. A server could show that key, so none is connected to. Correct the line or remove it"
+    "{origin} may revoke a host key and can't be read: {problem}. A server could show that key, so the provider connects to no server. \
+     Correct the line or remove it"
 )]
 pub struct UnreadableRevocation {
     origin: String,

@@ -51,7 +51,7 @@ pub enum Recovery {
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum RecoveryRefusal {
-    /// It is said to be lost, and answers.
+    /// It is named in `lost`, but answers.
     #[strum(serialize = "lost-server-answers")]
     Answers,
     /// It is not said to be lost, and does not answer.
@@ -74,11 +74,11 @@ impl fmt::Display for RecoveryRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RecoveryRefusal::Answers => f.write_str(
-                "is said to be lost, and answers. If only its data is gone, take it out of `lost` and leave it in `servers`: its member joins again",
+                "is named in `lost`, but answers. If only its data is gone, take it out of `lost` and leave it in `servers`: its member joins again",
             ),
             RecoveryRefusal::Unreached(why) => write!(
                 f,
-                "could not be observed, and is not said to be lost. Its member may run and make a quorum with others. Bring it back. If it is gone \
+                "could not be observed, and is not named in `lost`. Its member may run and make a quorum with others. Bring it back. If it is gone \
                  for good, name it in `lost`: {why}"
             ),
             RecoveryRefusal::Leader => f.write_str(
@@ -90,10 +90,10 @@ impl fmt::Display for RecoveryRefusal {
                  cluster from a snapshot\" in the guide on disaster recovery",
             ),
             RecoveryRefusal::OtherCluster(Some(token)) => write!(f, "belongs to a cluster of the same name with the token {token:?}"),
-            RecoveryRefusal::OtherCluster(None) => f.write_str("holds data, and nothing says of which cluster"),
+            RecoveryRefusal::OtherCluster(None) => f.write_str("holds data of an unknown cluster"),
             RecoveryRefusal::Quorum { with_data, members } => write!(
                 f,
-                "holds data, as {with_data} of {members} servers do that answer, and a quorum is {}. Nothing is lost. Take `recovery` out \
+                "holds data. In all, {with_data} of {members} servers answer and hold data, and a quorum is {}. Nothing is lost. Take `recovery` out \
                  of the configuration, and apply: that starts their members",
                 quorum(*members)
             ),

@@ -191,7 +191,7 @@ pub fn compaction(current: i64, history: History) -> Result<Option<i64>, String>
 pub fn has_room(name: &str, size: u64, quota: u64) -> Result<(), String> {
     if quota > 0 && size >= quota {
         return Err(format!(
-            "the database on {name} has {size} bytes, and may have {quota}. The next write would raise the alarm again. Free space first with \
+            "the database on {name} has {size} bytes, and its quota is {quota}. The next write would raise the alarm again. Free space first with \
              etcd_compact and then etcd_defragment. Or raise quota-backend-bytes in the members' config"
         ));
     }

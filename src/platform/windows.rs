@@ -62,7 +62,7 @@ impl PrivateSocket {
     /// # Errors
     /// Always.
     pub fn bind(_prefix: &str, _name: &'static str) -> io::Result<Self> {
-        let text = "Windows has no such sockets. Leave unix_socket out";
+        let text = "Unix sockets are not available on Windows. Leave unix_socket out";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 

@@ -147,9 +147,9 @@ fn checked(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Error> {
     };
     let is_word = |key| of(key).is_none_or(|text| text.bytes().all(|byte| byte.is_ascii_graphic()));
     if !of(Key::S3Endpoint).or(of(Key::Endpoint)).is_none_or(is_url) {
-        Err(S3Error::Setting("endpoint is no URL with https://"))
+        Err(S3Error::Setting("endpoint is not a URL with https://"))
     } else if !of(Key::Region).is_none_or(is_name) {
-        Err(S3Error::Setting("region is no plain name"))
+        Err(S3Error::Setting("region is not a plain name"))
     } else if !is_word(Key::AccessKeyId) || !is_word(Key::Token) {
         Err(S3Error::Setting("key or token has a space or a line break"))
     } else {

@@ -297,7 +297,7 @@ fn unusable(address: IpAddr) -> Option<&'static str> {
     }
     match address {
         IpAddr::V4(v4) if v4.is_broadcast() => Some("the broadcast address belongs to no machine"),
-        IpAddr::V4(v4) if v4.is_link_local() => Some("a link-local address doesn't outlive the link it was made for"),
+        IpAddr::V4(v4) if v4.is_link_local() => Some("a link-local address is valid only on its own network segment"),
         IpAddr::V6(v6) if v6.is_unicast_link_local() => {
             Some("a link-local address means nothing without its interface")
         }

@@ -40,17 +40,17 @@ impl Pool {
             why,
         };
         let (address, bits) = text.split_once('/').ok_or(bad("it has no /"))?;
-        let address: Ipv4Addr = address.parse().map_err(|_| bad("it is no IPv4 range"))?;
-        let bits: u8 = bits.parse().map_err(|_| bad("its length is no number"))?;
+        let address: Ipv4Addr = address.parse().map_err(|_| bad("it is not an IPv4 range"))?;
+        let bits: u8 = bits.parse().map_err(|_| bad("its prefix length is not a number"))?;
         if !(8..=30).contains(&bits) {
-            return Err(bad("its length has to be between 8 and 30"));
+            return Err(bad("its prefix length has to be between 8 and 30"));
         }
         let pool = Self {
             first: u32::from(address),
             bits,
         };
         if pool.first & pool.rest() != 0 {
-            return Err(bad("its address has bits behind its length"));
+            return Err(bad("its address is not the first of the range"));
         }
         Ok(pool)
     }
@@ -86,10 +86,10 @@ pub enum TranslationError {
     )]
     OfKubernetes { range: &'static str },
     #[error(
-        "the pool has no address left for server {server}. Give the cluster a larger one: what was given from it before stays"
+        "the pool has no address left for server {server}. Give the cluster a larger pool. The other servers keep their addresses"
     )]
     PoolFull { server: ServerName },
-    #[error("server {server}: {address} is no IPv4 address, and only those are translated")]
+    #[error("server {server}: {address} is not an IPv4 address, and only those are translated")]
     NotIpv4 {
         server: ServerName,
         field: AddressField,

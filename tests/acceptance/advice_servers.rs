@@ -153,10 +153,7 @@ fn of_refusals_about_a_token() -> Result<()> {
     let recovering = recovering.cluster("token", quoted("next"));
     let (_, said) = night.refused(
         &recovering,
-        &[
-            "holds data, and nothing says of which cluster",
-            "write the cluster's `token` into",
-        ],
+        &["holds data of an unknown cluster", "write the cluster's `token` into"],
     )?;
     let file = between(&said, "write the cluster's `token` into ", " there, and apply")?;
     on(&lab, "b1", &format!("echo ours >{file}"))?;

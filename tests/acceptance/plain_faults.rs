@@ -52,11 +52,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     let other = whole.replace("etcd.service", "none.service");
     refused(&terraform, &other, &["Server a1: there is no service none.service."])?;
     let ours = whole.replace("etcd.service", "etcd-main");
-    refused(
-        &terraform,
-        &ours,
-        &["would run the cluster's members by the service etcd-main.service too"],
-    )?;
+    refused(&terraform, &ours, &["would also be called etcd-main.service"])?;
     // Where the service could not see it.
     let hidden = whole.replace(&format!("\"/opt/etcd/{VERSION}\""), "\"/root/etcd\"");
     refused(
@@ -144,7 +140,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     }
     let said = terraform.run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?;
     ensure!(
-        !said.success() && said.stderr.contains("is not this provider's yet"),
+        !said.success() && said.stderr.contains("was not adopted yet"),
         "{said:?}"
     );
     ensure!(hosts(&lab)? == before, "a destroy that was refused changed something");
@@ -160,11 +156,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     )?;
     // Its service is still the one that has it, so no delete takes it for gone.
     let two_members = configuration(&lab, &HOSTS, VERSION, Kind::Debian)?.members_on(&["a1", "b1"]);
-    refused(
-        &terraform,
-        &two_members.render(),
-        &["Member c1 is not this provider's yet"],
-    )?;
+    refused(&terraform, &two_members.render(), &["Member c1 was not adopted yet"])?;
     ensure!(member_list(&lab, "a1")?.len() == 3, "its member was removed");
     for host in HOSTS {
         // The cluster's names are written before its members are asked.

@@ -177,7 +177,7 @@ fn what_is_wrong_with_a_server_is_named() -> Result<()> {
 
     lab.slow_disk("b1", "/var/lib/etcd", 20)?;
     let words = [
-        "Server b1: every second synchronous write to /var/lib/etcd takes 1",
+        "Server b1: half of the synchronous writes to /var/lib/etcd take 1",
         "a faster disk",
     ];
     wrong.refused("a slow disk", &good, CLUSTER, "servers", &words)

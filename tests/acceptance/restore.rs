@@ -215,14 +215,14 @@ fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<(
     flipped[whole.len() / 2] ^= 1;
     let bad = [
         ("flipped", flipped, "is damaged"),
-        ("cut", whole[..whole.len() / 2].to_vec(), "is not whole"),
-        ("copied", whole[..whole.len() - 32].to_vec(), "is not whole"),
+        ("cut", whole[..whole.len() / 2].to_vec(), "is incomplete"),
+        ("copied", whole[..whole.len() - 32].to_vec(), "is incomplete"),
         (
             "foreign",
             b"#!/bin/sh\necho no snapshot\n".repeat(1000),
-            "is no snapshot of etcd",
+            "is not a snapshot of etcd",
         ),
-        ("empty", Vec::new(), "is no snapshot of etcd"),
+        ("empty", Vec::new(), "is not a snapshot of etcd"),
     ];
     for (name, bytes, words) in bad {
         let path = terraform.work().join(name);

@@ -189,7 +189,7 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
         .as_array()
         .context("no problems")?;
     for (host, why) in [("a1", ""), ("b1", "the member does not run")] {
-        let said = format!("{host}: it takes no snapshots as it should: its last run took none: {why}");
+        let said = format!("{host}: its scheduled snapshots fail: its last run took none: {why}");
         ensure!(
             problems
                 .iter()
@@ -306,7 +306,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
         (
             "{ schedule = \"every hour\" }",
             "etcd_member.this",
-            "no calendar expression",
+            "not a systemd calendar expression",
         ),
         ("{ schedule = \"hourly\", keep = 0 }", "etcd_member.this", "1 at least"),
         (

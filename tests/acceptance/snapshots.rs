@@ -150,7 +150,7 @@ fn a_place_that_can_not_be_written_to_is_named() -> Result<()> {
     terraform.configure(&(configuration.clone() + &resource("path = \"/proc/none/main.db\"")))?;
     let said = terraform.apply_fails()?;
     ensure!(
-        said.contains("There is no snapshot of the cluster main") && said.contains("/proc/none"),
+        said.contains("No snapshot of the cluster main was taken") && said.contains("/proc/none"),
         "{said}"
     );
     // Without anybody to ask there is none either, and the one that there was stays.

@@ -163,7 +163,7 @@ async fn a_panic_is_an_error_that_names_the_block() {
     let answer = create(&mut client, &thing([("name", "panic".into())])).await;
     assert_eq!(
         summaries(&answer.diagnostics),
-        ["things_thing: the provider failed inside itself"]
+        ["things_thing: internal error in the provider"]
     );
     assert!(answer.diagnostics[0].detail.contains("cannot be made"));
     assert_eq!(
@@ -179,7 +179,7 @@ async fn a_panic_is_an_error_that_names_the_block() {
     let answer = client.configure_provider(request).await.unwrap().into_inner();
     assert_eq!(
         summaries(&answer.diagnostics),
-        ["provider: the provider failed inside itself"]
+        ["provider: internal error in the provider"]
     );
 }
 

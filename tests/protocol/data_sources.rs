@@ -92,12 +92,12 @@ async fn its_bugs_are_errors_that_name_it() {
     let answer = read(&mut client, "panic").await;
     assert_eq!(
         summaries(&answer.diagnostics),
-        ["things_count: the provider failed inside itself"]
+        ["things_count: internal error in the provider"]
     );
     let answer = read(&mut client, "stars").await;
     assert_eq!(
         summaries(&answer.diagnostics),
-        ["things_count: something that was read is unknown"]
+        ["things_count: the result has unknown values"]
     );
 }
 

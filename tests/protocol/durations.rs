@@ -285,7 +285,9 @@ fn no_text_makes_a_block_fail_inside_itself() {
                     said.extend(planned(&mut client, block, &config).await);
                     said
                 });
-                let inside = said.iter().find(|one| one.summary.contains("failed inside itself"));
+                let inside = said
+                    .iter()
+                    .find(|one| one.summary.contains("internal error in the provider"));
                 prop_assert!(inside.is_none(), "{} {way:?} = {text:?}: {inside:?}", block.name);
             }
         }
@@ -312,7 +314,9 @@ async fn no_number_makes_a_block_fail_inside_itself() {
                 let config = with(&block.schema.attributes, &way, number.clone());
                 let mut said = validated(&mut client, &block, &config).await;
                 said.extend(planned(&mut client, &block, &config).await);
-                let inside = said.iter().find(|one| one.summary.contains("failed inside itself"));
+                let inside = said
+                    .iter()
+                    .find(|one| one.summary.contains("internal error in the provider"));
                 assert!(inside.is_none(), "{} {way:?} = {number:?}: {inside:?}", block.name);
             }
         }

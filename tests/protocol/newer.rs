@@ -117,7 +117,7 @@ async fn an_action_says_what_it_does_and_how_it_ended() {
     assert_eq!(said.len(), 2);
     assert_eq!(
         summaries(&diagnostics),
-        ["things_shake: the provider failed inside itself"]
+        ["things_shake: internal error in the provider"]
     );
     let request = invoke_action::Request {
         action_type: ACTION.into(),

@@ -158,7 +158,7 @@ async fn terraform_shows_errors_where_they_belong() {
 
     workspace.write("resource \"things_thing\" \"other\" {\n name = \"panic\"\n}\n");
     let applied = workspace.apply().await;
-    assert!(applied.contains("the provider failed inside itself"), "{applied}");
+    assert!(applied.contains("internal error in the provider"), "{applied}");
 
     workspace.write("output \"half\" {\n value = provider::things::half(7)\n}\n");
     let applied = workspace.apply().await;

@@ -164,7 +164,7 @@ async fn a_sentence_of_an_older_state_refuses_the_delete() {
             ..Default::default()
         };
         let answer = client.apply_resource_change(request).await.unwrap().into_inner();
-        assert_eq!(summaries(&answer.diagnostics), ["Member a1 is not this provider's yet"]);
+        assert_eq!(summaries(&answer.diagnostics), ["Member a1 was not adopted yet"]);
     }
 }
 

@@ -70,13 +70,19 @@ pub(crate) const OWNED: &[(&str, &str)] = &[
         "the server is reached at its private and its public address",
     ),
     ("disable-etcd", "each server of this cluster runs etcd"),
-    ("disable-apiserver", "the server could not be joined through"),
+    ("disable-apiserver", "other servers could not join through this one"),
     ("datastore-endpoint", "it comes from the cluster's `datastore`"),
     ("datastore-cafile", "it comes from the cluster's `datastore`"),
     ("datastore-certfile", "it comes from the cluster's `datastore`"),
     ("datastore-keyfile", "it comes from the cluster's `datastore`"),
-    ("vpn-auth", "addresses would be those of the VPN"),
-    ("vpn-auth-file", "addresses would be those of the VPN"),
+    (
+        "vpn-auth",
+        "the VPN's addresses would replace those that the provider translates",
+    ),
+    (
+        "vpn-auth-file",
+        "the VPN's addresses would replace those that the provider translates",
+    ),
 ];
 
 /// The file with k3s' options, without secrets. `None` if the server is not in the topology.

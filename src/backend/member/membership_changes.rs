@@ -43,7 +43,7 @@ impl BringUp<'_> {
     pub(super) async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
         let Some(own) = own_entry(survey) else { return Ok(()) };
         let urls = [self.own_peer_url()?];
-        self.update_urls("taking out its previous peer URL", survey, own.id, &urls)
+        self.update_urls("removing its previous peer URL", survey, own.id, &urls)
             .await
     }
 
@@ -138,8 +138,8 @@ impl BringUp<'_> {
     /// which fails with access control (before 3.5.28 and 3.6.6).
     pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
         let what = match Some(id) == survey.list.own {
-            true => "making a voter of it",
-            false => "making a voter of a learner that was left",
+            true => "promoting it to a voter",
+            false => "promoting a learner that an earlier apply left",
         };
         let leader = survey.leading.as_ref().unwrap_or(&survey.api);
         self.until_listed(

@@ -82,7 +82,7 @@ impl BringUp<'_> {
         for (name, address) in &self.moved.peers {
             if missing.contains(&address.to_string().as_str()) {
                 left.push(format!(
-                    "it has not reached {name} at {address}. Let TCP from {} through to it, and see that its member runs",
+                    "it has not reached {name} at {address}. Allow TCP from {} to that address, and check that its member runs",
                     self.member.server
                 ));
             }

@@ -99,7 +99,8 @@ impl Tunnel {
             let cluster = config.known(TUNNEL.cluster().name()).unwrap_or_default();
             diagnostics.push(Warning::OpenToAll { cluster }.into());
         }
-        let no_place = |error: std::io::Error| trouble("No place to listen at", error.to_string());
+        let no_place =
+            |error: std::io::Error| trouble("The tunnel can't open a local port or socket", error.to_string());
         let listener = if private {
             Listener::socket()
         } else {

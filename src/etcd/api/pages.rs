@@ -116,7 +116,7 @@ impl Pages {
             false => self.broken(&*error),
         })?;
         let bytes = if packed {
-            unpacked(&body).map_err(|error| self.rejected(call, "not to be unpacked", &error.to_string()))?
+            unpacked(&body).map_err(|error| self.rejected(call, "it can't be decompressed", &error.to_string()))?
         } else {
             Vec::from(body)
         };

@@ -13,7 +13,7 @@ use super::typed::typed;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
     /// The provider sets it itself.
-    #[error("the option {key} is not for config: {}{}", .owned.why, .owned.attribute.map(|a| format!("; use {a}")).unwrap_or_default())]
+    #[error("the option {key} can't be set in `config`: {}{}", .owned.why, .owned.attribute.map(|a| format!("; use {a}")).unwrap_or_default())]
     Owned {
         /// etcd's name of the option.
         key: String,
@@ -136,7 +136,7 @@ mod tests {
     fn options_of_ours_name_the_attribute() {
         assert_eq!(
             said("heartbeat-interval", "100", "3.5.33"),
-            "the option heartbeat-interval is not for config: it must be the same on all members; use heartbeat_interval of the cluster"
+            "the option heartbeat-interval can't be set in `config`: it must be the same on all members; use heartbeat_interval of the cluster"
         );
         for key in [
             "proxy",

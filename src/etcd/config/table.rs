@@ -127,10 +127,7 @@ const CLIENT_URLS: Owned = instead(
     "private_address, public_address and client_port of the server",
     "client URLs are made from the server's addresses",
 );
-const INITIAL_CLUSTER: Owned = instead(
-    "servers of the cluster",
-    "every server's own string is computed from the cluster's servers",
-);
+const INITIAL_CLUSTER: Owned = instead("servers of the cluster", "the provider computes it for each server");
 const TOKEN: Owned = instead("token of the cluster", "it is the same on all members");
 const HEARTBEAT: Owned = instead(
     "heartbeat_interval of the cluster",

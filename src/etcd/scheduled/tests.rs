@@ -311,7 +311,7 @@ fn the_folder_is_not_one_that_goes_with_the_member() {
         ("/data", "is renamed as a whole"),
         ("/etc/etcd/main", "deleted with the member"),
         ("/var/lib", "need one of their own"),
-        ("/home/admin", "doesn't see"),
+        ("/home/admin", "sandbox hides"),
         ("/a b", "only letters"),
     ] {
         assert!(

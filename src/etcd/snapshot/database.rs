@@ -59,7 +59,7 @@ struct Leaf<'a> {
     value: &'a [u8],
 }
 
-const CUT: DatabaseError = DatabaseError::Foreign("a page of its database makes no sense");
+const CUT: DatabaseError = DatabaseError::Foreign("a page of its database is invalid");
 
 impl Database {
     pub(super) fn open(file: &mut File) -> Result<Self, DatabaseError> {

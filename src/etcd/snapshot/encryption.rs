@@ -17,7 +17,7 @@ pub enum DecryptionError {
     #[error("it is encrypted. Give the provider its key, in `age_identity` or in ETCD_AGE_IDENTITY")]
     NoKey,
     #[error(
-        "`age_identity` is no key of age. It needs lines that begin with AGE-SECRET-KEY-, as age-keygen writes them"
+        "`age_identity` is not a private key of age. It needs lines that begin with AGE-SECRET-KEY-, as age-keygen writes them"
     )]
     InvalidKey,
     #[error("it is encrypted for other keys than those in `age_identity`")]

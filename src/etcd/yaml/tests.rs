@@ -62,8 +62,8 @@ fn a_file_without_options_has_none() {
 #[test]
 fn only_a_file_of_options_is_accepted() {
     for (text, why) in [
-        ("just a text", "no list of options"),
-        ("- a", "no list of options"),
+        ("just a text", "not a map of options"),
+        ("- a", "not a map of options"),
         ("a: b: c", ""),
         ("a: [", ""),
         ("a: 1\na: 2", "\"a\" is in it twice"),

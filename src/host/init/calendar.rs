@@ -32,10 +32,10 @@ const WEEKDAYS: [&str; 7] = [
 pub fn check(text: &str) -> Result<(), String> {
     let known = |c: char| c.is_ascii_alphanumeric() || " *,-/.:~_+".contains(c);
     if let Some(other) = text.chars().find(|c| !known(*c)) {
-        return Err(format!("{other:?} is in no calendar expression"));
+        return Err(format!("{other:?} is not allowed in a calendar expression"));
     }
     if text.trim() != text {
-        return Err("a space is before or behind it".to_owned());
+        return Err("it begins or ends with a space".to_owned());
     }
     let mut words: Vec<&str> = text.split(' ').filter(|word| !word.is_empty()).collect();
     if words.is_empty() {
@@ -101,7 +101,7 @@ fn date(text: &str) -> Result<(), String> {
         [year, month, day] if marks[0] == '-' => (Some(year), month, day),
         _ => {
             return Err(format!(
-                "{text:?} is no date: that is year-month-day or month-day, such as *-*-01"
+                "{text:?} is not a date. Write year-month-day or month-day, such as *-*-01"
             ));
         }
     };
@@ -128,7 +128,7 @@ fn time(text: &str) -> Result<(), String> {
         [hour, minute, second] => (hour, minute, second),
         _ => {
             return Err(format!(
-                "{text:?} is no time: that is hour:minute or hour:minute:second, such as *:0/15"
+                "{text:?} is not a time. Write hour:minute or hour:minute:second, such as *:0/15"
             ));
         }
     };
@@ -184,7 +184,7 @@ impl Component {
         let Self { name, least, most, .. } = self;
         let most = most / self.parts;
         Err(format!(
-            "{text:?} is no {name}. It has to be *, or numbers from {least} to {most}, such as {least}, {least}..{most} or {least}/5. The first \
+            "{text:?} is not a valid {name}. It has to be *, or numbers from {least} to {most}, such as {least}, {least}..{most} or {least}/5. The first \
              repetition has to come before the end"
         ))
     }
@@ -341,7 +341,7 @@ mod tests {
                 assert_ne!(systemd(text), Some(true), "{text:?}");
             }
         }
-        assert!(check("0 * * * *").unwrap_err().contains("is no date"));
+        assert!(check("0 * * * *").unwrap_err().contains("is not a date"));
         assert!(check("often").unwrap_err().contains("hourly, daily"));
     }
 

@@ -15,7 +15,7 @@ impl From<Warning<'_>> for Diagnostic {
         let code: &'static str = (&warning).into();
         match warning {
             Warning::ServerSkipped { name, why } => {
-                let summary = format!("Server {name} was not looked at");
+                let summary = format!("Server {name} was skipped");
                 let detail = format!("Clusters on it are not listed. {why}");
                 Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry(name))
             }

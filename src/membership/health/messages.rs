@@ -18,8 +18,8 @@ impl fmt::Display for Remark {
                 let tenths = ms.unsigned_abs() / 100;
                 write!(
                     f,
-                    "has a clock that is {}.{} s {direction} that of the machine that runs Terraform. Leases and certificates depend on clocks. Let \
-                     a time service keep both",
+                    "has a clock that is {}.{} s {direction} that of the machine that runs Terraform. Leases and certificates depend on clocks. Run \
+                     a time service on both machines",
                     tenths / 10,
                     tenths % 10
                 )
@@ -84,7 +84,7 @@ impl fmt::Display for Problem {
             ),
             Self::Lossy(pair, percent) => write!(
                 f,
-                "{percent:.1}% of the packets from {} to {} are lost: writes wait for those that are sent again. `links` has the loss of each way",
+                "{percent:.1}% of the packets from {} to {} are lost: writes wait for those that are sent again. `links` has the loss in each direction",
                 pair.from, pair.to
             ),
             Self::Unhealthy(name, why) => write!(f, "{name}: etcd is not healthy: {why}"),
@@ -109,10 +109,10 @@ impl fmt::Display for Problem {
                 f,
                 "{name}: its certificate for {kind} expires in {days} days; `terraform apply` issues a new one"
             ),
-            Self::Snapshots(name, why) => write!(f, "{name}: it takes no snapshots as it should: {why}"),
+            Self::Snapshots(name, why) => write!(f, "{name}: its scheduled snapshots fail: {why}"),
             Self::Clocks(one, other, apart) => write!(
                 f,
-                "the clocks of {one} and {other} differ by {}.{:01} s or more; let a time service (chrony, systemd-timesyncd) keep them",
+                "the clocks of {one} and {other} differ by {}.{:01} s or more; run a time service (chrony, systemd-timesyncd) on both",
                 apart / 1000,
                 apart % 1000 / 100
             ),

@@ -84,7 +84,7 @@ impl From<Finding<'_>> for Note {
         match finding {
             Finding::TooSlow(name, place, ms) => {
                 let text = format!(
-                    "{name}: every second synchronous write to {place} takes {ms:.0} ms or more, and etcd waits for one at each change. It should take \
+                    "{name}: half of the synchronous writes to {place} take {ms:.0} ms or more, and etcd waits for one at each change. It should take \
                      {WRITE_WARNS_MS:.0} ms or less. Give its data a faster disk"
                 );
                 Self::new("disk-too-slow", Severity::Error, text)

@@ -39,7 +39,7 @@ impl From<Finding<'_>> for Note {
             Finding::Partial(from, to, bulk) => {
                 let (arrived, sent) = (bulk.arrived / 1024, bulk.sent / 1024);
                 let text = format!(
-                    "From {from} to {to} only {arrived} of {sent} KiB arrived in time: the link is very slow, or busy"
+                    "From {from} to {to} only {arrived} of {sent} KiB arrived in time: the network is very slow, or busy"
                 );
                 Self::new("large-messages-slow", Severity::Warning, text)
             }

@@ -61,7 +61,7 @@ impl Service {
         let mut answer = self.run("ReadDataSource", &request.type_name, task).await?;
         if !answer.state.is_wholly_known() && !answer.diagnostics.has_errors() {
             answer.diagnostics.push(Diagnostic::error(
-                format!("{}: something that was read is unknown", entry.name),
+                format!("{}: the result has unknown values", entry.name),
                 "This is a bug of the provider; please report it.",
             ));
         }

@@ -65,7 +65,7 @@ impl Service {
         let mut opened = self.run("OpenEphemeralResource", &request.type_name, task).await?;
         if !opened.result.is_wholly_known() && !opened.diagnostics.has_errors() {
             opened.diagnostics.push(Diagnostic::error(
-                format!("{}: something of what was opened is unknown", entry.name),
+                format!("{}: the result has unknown values", entry.name),
                 "This is a bug of the provider; please report it.",
             ));
         }

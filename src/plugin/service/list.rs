@@ -70,7 +70,7 @@ impl Service {
     fn found(&self, entry: Option<&ResourceEntry>, found: Found) -> Result<list_resource::Event, Diagnostics> {
         let Some(entry) = entry else {
             return Err(Diagnostic::error(
-                "What was found is of no managed resource",
+                "The list returned a type that is not a managed resource",
                 "This is a bug of the provider; please report it.",
             )
             .into());

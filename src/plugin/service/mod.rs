@@ -93,7 +93,7 @@ fn panicked(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnostic {
     let message = message.unwrap_or("no message");
     tracing::error!(tf_rpc = rpc, tf_resource_type = block, "panicked: {message}");
     Diagnostic::error(
-        format!("{block}: the provider failed inside itself"),
+        format!("{block}: internal error in the provider"),
         format!(
             "{rpc} panicked: {message}\n\nThis is a bug of the provider. Please report it with the output of TF_LOG=debug. The state may lack the \
              changes that were made before it. The next apply looks again."

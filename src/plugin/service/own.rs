@@ -162,6 +162,6 @@ impl Service {
         let result = self.run("CallFunction", &name, task).await;
         let result = result.map_err(|bug| failed(format!("{}: {}", bug.summary, bug.detail), None))?;
         let value = result.map_err(|error| failed(error.message, error.argument))?;
-        encode(&value, &returns).map_err(|error| failed(format!("{name} returned what it must not: {error}."), None))
+        encode(&value, &returns).map_err(|error| failed(format!("{name} returned an invalid value: {error}."), None))
     }
 }

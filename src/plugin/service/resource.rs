@@ -166,7 +166,11 @@ impl Service {
                 Diagnostic::error(
                     format!("{name}: the state can't be read"),
                     // Report only the position: the text there may be a secret.
-                    format!("It is no JSON at line {}, column {}.", error.line(), error.column()),
+                    format!(
+                        "It has invalid JSON at line {}, column {}.",
+                        error.line(),
+                        error.column()
+                    ),
                 )
             })?
         };

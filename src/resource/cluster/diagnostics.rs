@@ -64,7 +64,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
             .collect(),
     );
     for (name, Failure { why, .. }) in &done.failed {
-        let text = format!("Its view could not be written: {why}");
+        let text = format!("The addresses of its peers could not be written there: {why}");
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
     }
     diagnostics

@@ -45,7 +45,7 @@ impl ClusterResource {
         let mut state = found.cluster;
         let topology = model::topology(&state, &Path::root(), &mut diagnostics);
         let Some(topology) = topology else {
-            diagnostics.append(refused("etcd_cluster", "These servers make no cluster."));
+            diagnostics.append(refused("etcd_cluster", "These servers can't form a cluster."));
             return Err(diagnostics);
         };
         state.set(CLUSTER.id(), given.cluster.as_str());

@@ -77,7 +77,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The cluster runs without TLS", detail).at(CLUSTER.tls().enabled())
             }
             Warning::AllRestarted => {
-                let detail = "A certificate authority of the cluster has ended, and another one takes its place. Until then \
+                let detail = "A certificate authority of the cluster has expired, and is being replaced. Until then \
                      members can't connect to each other. All are stopped and started with the data that they have. \
                      The cluster does not answer for some seconds.";
                 Diagnostic::warning(code, "All members are restarted at once", detail)
@@ -111,7 +111,7 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let detail = format!(
                     "The longest round trip between two servers is {longest:.0} ms, and election_timeout is {chosen} \
-                     ms: members may elect without need. {advised} ms is ten round trips, which etcd's authors ask for."
+                     ms: members may start needless elections. {advised} ms is ten round trips, which etcd's authors ask for."
                 );
                 Diagnostic::warning(code, "The election timeout is short for this network", detail)
                     .at(CLUSTER.election_timeout())
@@ -146,7 +146,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "Its /etc/hosts and its member's configuration {are} as before. So {are} the addresses by which \
                      it reaches the others. A later apply brings them up to date. If the machine is gone for good, \
-                     remove it from the configuration. If it has a successor, write the addresses of that. {why}"
+                     remove it from the configuration. If another machine replaces it, write that machine's addresses. {why}"
                 );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(name))
             }

@@ -44,7 +44,7 @@ pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) ->
         all.push(Warning::ServerNotWritten { name, why }.into());
     }
     for (name, failure) in &done.failed {
-        let detail = format!("Its addresses could not be put into place: {}", failure.why);
+        let detail = format!("Its address translation could not be set up: {}", failure.why);
         all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
     }
     all.append(clearing::explain(cluster, &done.left));

@@ -34,7 +34,7 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::EvenServers { voters } => {
                 let detail = format!(
-                    "{voters} servers bear no more failures than {} do, and one more of them can fail. Use an odd \
+                    "{voters} servers tolerate no more failures than {} do. The additional one only adds something that can fail. Use an odd \
                      number.",
                     voters - 1
                 );

@@ -35,7 +35,7 @@ pub(super) fn of_departed(model: &K3sServerModel, departed: Departed) -> Option<
             Some(Warning::ServerLeftBehind { server, command, error }.into())
         }
         Departed::Mounted(mounts) => {
-            let state = "k3s is stopped there, and in its cluster no longer; all its files are there.";
+            let state = "k3s is stopped there, and has left its cluster. All its files are still there.";
             let detail = mounted::refusal(server, &mounts, state)?;
             Some(mounted::coded(failed(Kind::K3s, server, detail)))
         }

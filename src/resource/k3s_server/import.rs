@@ -26,7 +26,7 @@ impl K3sServerResource {
             return Err(hindered(
                 Code::ImportMemberUnusable,
                 &what,
-                "It is not there: the server has no options or no program of it. `terraform apply` makes it.",
+                "The server lacks the options or the program of k3s. `terraform apply` installs them, without an import.",
             ));
         };
         let mut cluster = found.cluster;

@@ -26,15 +26,15 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
             K3sServerRefusal::FixedOptionChanged { server, one } => {
                 let detail = format!(
                     "On server {server} {one}, with which the cluster was made. Addresses of pods and services, \
-                     names and tokens follow from it, and no restart changes those. Write what it was. Another one \
-                     needs another cluster, on other servers."
+                     names and tokens follow from it, and no restart changes those. Write the previous value again. A \
+                     different value needs a new cluster, on other servers."
                 );
                 Diagnostic::error(format!("{} of a k3s cluster can't be changed", one.option), detail)
             }
             K3sServerRefusal::OptionsDiffer { server, other, one } => {
                 let detail = format!(
                     "On server {server} {one} as on server {other}. All servers of a k3s cluster must have the same \
-                     value. k3s refuses a new server that differs. Of a server that has joined, it says nothing."
+                     value. k3s refuses a new server that differs. For a server that has joined already, k3s reports no difference."
                 );
                 let summary = format!("k3s servers {other} and {server} differ in {}", one.option);
                 Diagnostic::error(summary, detail)

@@ -28,7 +28,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     let install = config.get(K3S_SERVER.install());
     if install.as_map().is_some() && ways != 1 {
         let detail = "Give one of host_path, upload, or url with sha256.";
-        diagnostics.push(Diagnostic::error("Where does k3s come from?", detail).at(at.clone()));
+        diagnostics.push(Diagnostic::error("`install` needs exactly one source", detail).at(at.clone()));
     }
     diagnostics.append(download_password::validate(install, &at));
     if given(INSTALL.url()) && !given(INSTALL.sha256()) {
@@ -48,7 +48,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
                 .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         {
             let detail = format!(
-                "{option:?} is no option of k3s: write its name as in `k3s server --help`, without dashes in front."
+                "{option:?} is not an option of k3s: write its name as in `k3s server --help`, without dashes in front."
             );
             diagnostics.push(Diagnostic::error("Invalid option", detail).at(at));
         } else if plain == "etcd-arg" && value.as_str().is_some_and(|value| value.contains("force-new-cluster")) {

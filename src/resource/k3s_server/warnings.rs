@@ -81,7 +81,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("k3s on server {name} could not be observed"), detail)
             }
             Warning::MemberNotItself { server, advice } => {
-                let summary = format!("The etcd of k3s on server {server} is not itself");
+                let summary = format!("The etcd of k3s on server {server} has another member's data");
                 Diagnostic::warning(code, summary, advice).at(K3S_SERVER.server())
             }
             Warning::TokenRotated => {
@@ -104,7 +104,7 @@ impl From<Warning<'_>> for Diagnostic {
                 from_host,
             } => {
                 let next = match from_host {
-                    true => "The next apply restarts k3s with it, or refuses it if `sha256` is another.",
+                    true => "The next apply restarts k3s with it, or refuses it if it does not match `sha256`.",
                     false => "The next apply installs the right one again, and restarts k3s.",
                 };
                 let detail = format!("{binary} is another program than the last apply left there. {next}");
@@ -120,7 +120,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ServerLeftBehind { server, command, error } => {
                 let detail = format!(
-                    "It is in its cluster no longer. If the machine ever comes back, run there as root:\n\n  \
+                    "It was removed from its cluster. If the machine ever comes back, run there as root:\n\n  \
                      {command}\n\nThen reboot it. Its data stays in {DATA}. The server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("Server {server} was left as it is"), detail).at(K3S_SERVER.server())

@@ -128,7 +128,7 @@ fn options(extra: BTreeMap<String, String>) -> Value {
 fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Value, String> {
     let (Some(configuration), Some(executable)) = (&found.configuration, &found.executable) else {
         return Err(
-            "It is not there: the server has no configuration or no service of it. `terraform apply` makes one.".into(),
+            "The server lacks the member's configuration or service. `terraform apply` creates the member, without an import.".into(),
         );
     };
     let version = found

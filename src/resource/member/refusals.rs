@@ -64,7 +64,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                      2. Forget it: write a block like this one in place of each block of the cluster, and apply.\n\n\
                      removed {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  }}\n}}"
                 );
-                Diagnostic::error(format!("Member {name} is not this provider's yet"), detail).at(MEMBER.server())
+                Diagnostic::error(format!("Member {name} was not adopted yet"), detail).at(MEMBER.server())
             }
             MemberBlockRefusal::LeavingNotLost { name } => {
                 let detail = format!(

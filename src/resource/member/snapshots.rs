@@ -64,7 +64,7 @@ fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
     if s3.get(BUCKET.access_key()).is_null() && secret.as_str().is_some() {
         wrong(
             BUCKET.access_key(),
-            "A key needs its ID. For the instance profile, leave out `secret_key_wo` too.".into(),
+            "`secret_key_wo` needs `access_key`. For the instance profile, leave out `secret_key_wo` too.".into(),
         );
     }
     if (secret.is_null() && s3.known(BUCKET.access_key()).is_some())
@@ -72,7 +72,10 @@ fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
             .as_str()
             .is_some_and(|text| text.is_empty() || text.contains(char::is_control))
     {
-        wrong(BUCKET.secret_key_wo(), "The servers need the key, on one line.".into());
+        wrong(
+            BUCKET.secret_key_wo(),
+            "`access_key` needs `secret_key_wo`, as one line of text.".into(),
+        );
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissi
         let text = one.known(PERMISSION.access()).unwrap_or_default();
         let Some(access) = Access::parse(text) else {
             wrong(format!(
-                "The access is {text:?}. It is \"read\", \"write\" or \"readwrite\"."
+                "The access is {text:?}. It has to be \"read\", \"write\" or \"readwrite\"."
             ));
             continue;
         };
@@ -28,7 +28,7 @@ pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissi
             Err(error) => wrong(format!("In {}, {error}.", describe_range(one))),
             Ok(range) => {
                 if all.insert(range, access).is_some_and(|before| before != access) {
-                    let detail = "It has another access in another permission. etcd has one for each range.";
+                    let detail = "Another permission gives the same keys a different access. etcd stores one access for each range.";
                     wrong(format!("{} is there twice. {detail}", describe_range(one)));
                 }
             }

@@ -88,7 +88,7 @@ impl SnapshotResource {
         let (topology, model, place) = match (topology, model) {
             (Some(topology), Ok(model)) => match model.place() {
                 Some(place) => (topology, model, place),
-                None => return keep(unreadable("it has no place").into()),
+                None => return keep(unreadable("neither path nor directory is set").into()),
             },
             (_, Err(error)) => return keep(unreadable(&error.to_string()).into()),
             (None, _) => {

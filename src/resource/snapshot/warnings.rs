@@ -25,7 +25,7 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::FileStays { file } => {
                 let detail = format!("{file} was written by something else since. Delete it if you don't need it.");
-                Diagnostic::warning(code, "The file of a snapshot stays", detail)
+                Diagnostic::warning(code, "The snapshot's file was not deleted", detail)
             }
             Warning::NotProtected { file, error } => {
                 let detail = format!(

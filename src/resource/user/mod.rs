@@ -160,7 +160,10 @@ impl Resource for UserResource {
         if password.is_null() != version.is_null() && !password.is_unknown() && !version.is_unknown() {
             let detail = "Terraform stores no password. Only password_wo_version shows that there is one, and that it has changed. Set \
                           both, or none.";
-            diagnostics.push(Diagnostic::error("Half a password", detail).at(USER.password_wo_version()));
+            diagnostics.push(
+                Diagnostic::error("password_wo and password_wo_version belong together", detail)
+                    .at(USER.password_wo_version()),
+            );
         }
 
         diagnostics

@@ -149,7 +149,7 @@ fn id_or_identity(
 
 fn decode(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Diagnostics> {
     let parsed = serde_json::from_str(json).map_err(|error| {
-        let problem = format!("{json:?} is no JSON ({error}). The ID is {example}; see the guide on adoption.");
+        let problem = format!("{json:?} is not valid JSON ({error}). The ID is {example}; see the guide on adoption.");
         refused(what, &problem)
     })?;
     decode_given(&parsed, of).map_err(|error| {
@@ -176,7 +176,8 @@ fn service(given: &Value, what: &str) -> Result<Option<String>, Diagnostics> {
         return Ok(None);
     };
     if !is_service(name) {
-        let problem = format!("adopted_from is {name:?}, which is no name of a service, such as \"etcd.service\".");
+        let problem =
+            format!("adopted_from is {name:?}, which is not the name of a service, such as \"etcd.service\".");
         return Err(refused(what, &problem));
     }
     let ending = if name.ends_with(".service") { "" } else { ".service" };
@@ -248,7 +249,7 @@ mod tests {
                 .map(|one| one.detail.clone())
                 .collect::<String>()
         };
-        assert!(said("main/a1").contains("is no JSON"), "{}", said("main/a1"));
+        assert!(said("main/a1").contains("is not valid JSON"), "{}", said("main/a1"));
         let misspelt = r#"{"cluster": "main", "server": "a1", "servers": {"a1": {"private": "10.0.0.11"}}}"#;
         assert!(
             said(misspelt).contains(r#"no attribute "private""#),

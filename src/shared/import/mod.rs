@@ -262,8 +262,8 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         .any(several)
     {
         return Err(
-            "Its members trust more than one authority: these were being replaced when the state was lost. Which step that had \
-             come to is in no file, so such a cluster can't be imported. Restore a backup of the state."
+            "Its members trust more than one authority: these were being replaced when the state was lost. No file records which \
+             step the replacement had reached, so such a cluster can't be imported. Restore a backup of the state."
                 .to_owned(),
         );
     }

@@ -141,13 +141,13 @@ impl Sight {
         let options = self
             .started_with
             .options()
-            .map_err(|error| NotAdoptable::because(format!("its configuration file is no YAML ({error})")))?;
+            .map_err(|error| NotAdoptable::because(format!("its configuration file is not valid YAML ({error})")))?;
         let foreign_member = ForeignMember::of(&options, &version).map_err(NotAdoptable::of_options)?;
         let mut obstacles = misplaced(&foreign_member, server);
         if !self.ours && !self.tied.is_empty() {
             obstacles.push(format!(
                 "{service} can't be stopped alone: systemd would stop {} with it, or start it again. See RequiredBy, BoundBy, ConsistsOf and \
-                 TriggeredBy in `{}`. Untie them first, for example with Wants in place of Requires",
+                 TriggeredBy in `{}`. Remove these dependencies first, for example with Wants in place of Requires",
                 self.tied.join(", "),
                 by_hand::show(service)
             ));

@@ -70,7 +70,9 @@ impl Kind {
             Self::Etcd => {
                 "`terraform apply` renews them first, which needs no restart, and then makes all other changes."
             }
-            Self::K3s => "k3s renews them when it starts. `terraform apply` restarts it on each server with such.",
+            Self::K3s => {
+                "k3s renews them when it starts. `terraform apply` restarts k3s on each server whose certificates have expired."
+            }
         }
     }
 

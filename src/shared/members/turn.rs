@@ -27,10 +27,10 @@ pub enum TurnError {
          disarm the alarm (the action etcd_disarm_alarms). Until then the provider changes no other member"
     )]
     Corrupt(String),
-    /// The same, and etcd can't tell whose are right.
+    /// The same, and etcd can't tell which member is right.
     #[error(
-        "the alarm CORRUPT is raised, for no member in particular. The members' data differ, no majority agrees, and etcd can't tell whose are \
-         right. Find that out (etcdctl endpoint hashkv). Then disarm the alarm (the action etcd_disarm_alarms with corrupt = true). Replace the \
+        "the alarm CORRUPT is raised, for no member in particular. The members' data differ, no majority agrees, and etcd can't tell which member \
+         is right. Find that out (etcdctl endpoint hashkv). Then disarm the alarm (the action etcd_disarm_alarms with corrupt = true). Replace the \
          others one by one (terraform apply -replace). Until then the provider changes no member"
     )]
     Undecided,

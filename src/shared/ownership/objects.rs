@@ -19,7 +19,7 @@ use crate::shared::servers::connections::Connections;
 /// If the machine gives no random text.
 pub fn fresh() -> Result<Incarnation, Diagnostic> {
     let text = random_text()?;
-    Incarnation::parse(&text).ok_or_else(|| Diagnostic::error("No random text could be made", text))
+    Incarnation::parse(&text).ok_or_else(|| Diagnostic::error("The system gave no random numbers", text))
 }
 
 /// Members of one kind, as their blocks have them.

@@ -11,6 +11,6 @@ use crate::plugin::diagnostics::Diagnostic;
 /// If the machine gives none.
 pub fn random_text() -> Result<String, Diagnostic> {
     let bytes =
-        random::bytes().map_err(|error| Diagnostic::error("No random text could be made", error.to_string()))?;
+        random::bytes().map_err(|error| Diagnostic::error("The system gave no random numbers", error.to_string()))?;
     Ok(HEXLOWER.encode(&bytes))
 }

@@ -250,7 +250,7 @@ fn schedule(value: &Value) -> Option<Diagnostic> {
     let schedule = value.as_str()?;
     let why = calendar::check(schedule).err()?;
     let text = format!(
-        "{schedule:?} is no calendar expression of systemd's: {why}. Examples: \"hourly\", \"*-*-* 03:30\" (every day), \
+        "{schedule:?} is not a systemd calendar expression: {why}. Examples: \"hourly\", \"*-*-* 03:30\" (every day), \
          \"Sun 04:00\", \"*:0/15\" (every quarter of an hour)."
     );
     Some(Diagnostic::error("Invalid schedule", text))

@@ -321,7 +321,7 @@ fn pin_bastion(bastion: &mut Target, line: Option<&str>) -> Result<(), ConfigErr
         return Err(ConfigError::Value {
             name: SERVER.bastion_host_key().as_str(),
             value: line.to_owned(),
-            problem: "no line as in a known_hosts file, such as \"bastion.example.com ssh-ed25519 AAAA…\"",
+            problem: "not a known_hosts line, such as \"bastion.example.com ssh-ed25519 AAAA…\"",
         });
     };
     if name == bastion.known_name() {

@@ -28,7 +28,7 @@ pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
         _ => None,
     };
     Diagnostic::error(
-        format!("There is no snapshot of the cluster {cluster}"),
+        format!("No snapshot of the cluster {cluster} was taken"),
         // A path keeps its spelling.
         if matches!(error, TakeError::File { .. }) {
             detail

@@ -72,7 +72,7 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     if !path.is_null() && !config.get(SNAPSHOT.max_age()).is_null() {
         wrong(
             SNAPSHOT.max_age().any(),
-            "It is for the snapshots in a directory; a path has one.",
+            "It works only with `directory`, since `path` holds a single snapshot.",
         );
     }
     let is_local = path
@@ -89,12 +89,15 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
         .as_str()
         .is_some_and(|path| Stores::default().of(path).is_folder(path))
     {
-        wrong(SNAPSHOT.path().any(), "It is a folder. Use directory for one.");
+        wrong(
+            SNAPSHOT.path().any(),
+            "`path` names a folder. For a folder, use `directory`.",
+        );
     }
     if !path.is_null() && !keep.is_null() && !keep.is_unknown() {
         wrong(
             SNAPSHOT.keep().any(),
-            "It counts the snapshots in a directory; a path has one.",
+            "It works only with `directory`, since `path` holds a single snapshot.",
         );
     }
 }

@@ -96,14 +96,14 @@ pub enum TakeError {
         path: String,
     },
     /// More came than was announced.
-    #[error("the member on {member} announced {announced} bytes and sent more. What came was deleted")]
+    #[error("the member on {member} announced {announced} bytes and sent more. The incomplete file was deleted")]
     Endless {
         member: String,
         /// How many bytes it announced.
         announced: u64,
     },
     /// The received data is not a snapshot.
-    #[error("what the member on {member} sent is of no use: {source}")]
+    #[error("the member on {member} sent an invalid snapshot: {source}")]
     Useless { member: String, source: SnapshotError },
     #[error("stopped on request")]
     Stopped,

@@ -56,7 +56,7 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
     let cluster_error = |problem: String| hindered(Code::AdoptionClusterUnfit, name, &problem);
     if service == format!("etcd-{name}.service") {
         return Err(cluster_error(format!(
-            "This provider would run the cluster's members by the service {service} too. Give the cluster another name."
+            "The provider's own service for this cluster would also be called {service}. Give the cluster another name."
         )));
     }
     let mut models = BTreeMap::new();
@@ -192,7 +192,7 @@ async fn ask(
     let topology = model::topology(cluster, &Path::root(), &mut diagnostics);
     let model: ClusterModel = from_value(cluster).map_err(|error| refused(name, &error.to_string()))?;
     let Some(topology) = topology else {
-        diagnostics.append(refused(name, "These servers make no cluster."));
+        diagnostics.append(refused(name, "These servers can't form a cluster."));
         return Err(diagnostics);
     };
     let keys = Keys {

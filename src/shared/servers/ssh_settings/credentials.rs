@@ -68,7 +68,7 @@ impl SshConfig {
         let agent = self.agent.unwrap_or(agents || there);
         if agents && !agent {
             let problem =
-                "of no use with a public key as private_key or private_key_file: only an agent can sign with it";
+                "not possible with a public key as private_key or private_key_file: only an agent can sign with it";
             return Err(wrong("ssh.agent", agent, problem));
         }
         if agent {
@@ -78,7 +78,7 @@ impl SshConfig {
                 // ssh's configuration may allow named keys alone, and this machine have none of them.
                 Some(none) if none.is_empty() && said.is_some() && self.identities_only.is_none() => {}
                 Some(none) if none.is_empty() => {
-                    let problem = "of no use with the agent unless a key is named. Give private_key_file: an OpenSSH private key, a public key, or a \
+                    let problem = "not possible with the agent unless a key is named. Give private_key_file: an OpenSSH private key, a public key, or a \
                                    key with its .pub file next to it";
                     return Err(wrong("ssh.identities_only", true, problem));
                 }

@@ -40,7 +40,7 @@ impl Store for Bucket {
 
     fn fault(&self, path: &str) -> Option<String> {
         Some(format!(
-            "It names no place in a bucket: {}.",
+            "It is not a valid path in a bucket: {}.",
             Location::parse(path).err()?
         ))
     }
