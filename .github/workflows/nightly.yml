@@ -20,6 +20,7 @@ jobs:
           - kills
           - disasters
           - interruptions
+          - power-cuts
           - ten-clusters
           - survivors-log
           - rare-cases

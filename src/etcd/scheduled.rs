@@ -14,7 +14,7 @@ use super::textfile;
 use super::version::Version;
 use crate::host::sandbox::{Programs, Sandbox, Writes};
 use crate::host::unit::{MANAGED, Started, Unit, unit_path};
-use crate::host::{PRIVILEGE, SERVICE_STATE};
+use crate::host::{DISK, PRIVILEGE, SERVICE_STATE};
 use crate::topology::ClusterName;
 use bucket::Bucket;
 
@@ -201,7 +201,7 @@ endpoint={}
 pki={pki}
 tools={tools}
 reader={}
-{PRIVILEGE}{SERVICE_STATE}{}{}{}{after}",
+{DISK}{PRIVILEGE}{SERVICE_STATE}{}{}{}{after}",
         layout.cluster(),
         layout.unit_name(),
         what.directory,

@@ -14,7 +14,7 @@ use super::version::{Minor, Version};
 use super::wal::HAS_LOG;
 use crate::host::sandbox::{Programs, Sandbox, Writes};
 use crate::host::unit::{CLOCK, MANAGED, NETWORK, Restart, Started, Unit};
-use crate::host::{PRIVILEGE, hosts_file};
+use crate::host::{DISK, PRIVILEGE, hosts_file};
 
 /// The exit status of a refused start (`EX_CONFIG`).
 pub const REFUSED_STATUS: u8 = 78;
@@ -97,7 +97,7 @@ user={}
 refused={REFUSED_STATUS}
 hosts_file={}
 rest=5
-{PRIVILEGE}{HAS_LOG}{}{}",
+{DISK}{PRIVILEGE}{HAS_LOG}{}{}",
         layout.cluster(),
         layout.etc_dir(),
         layout.run_dir(),

@@ -2,6 +2,7 @@
 //!
 //! Several at a time, with as few processes as can be: on a small server those are what takes the time. Each is first written beside its place,
 //! then all of one mode and of one owner are given that at once, and then one after the other is renamed into its place.
+//! One sync before the renames has the contents on the disk, and one after them the names.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,7 +64,7 @@ impl Contents {
 
 /// The shell functions that write files: `write_text`, and those that [`put`] needs. An external `printf` would show the text in its argument list.
 /// `set -C` refuses a temporary file that another user has put there.
-pub(super) const FUNCTIONS: &str = include_str!("files.sh");
+pub(super) const FUNCTIONS: &str = concat!(include_str!("disk.sh"), include_str!("files.sh"));
 
 /// The text that writes these files, whose paths differ. On a failure none of the temporary files stays, and the script ends.
 pub(super) fn put(files: &[FileSpec]) -> String {
@@ -87,11 +88,15 @@ pub(super) fn put(files: &[FileSpec]) -> String {
     for (mode, files) in modes {
         steps.push(format!("chmod {mode:o} {} &&\n", files.join(" ")));
     }
+    let all = files.iter().map(temporary).collect::<Vec<_>>().join(" ");
+    steps.push(format!("sync_files {all} &&\n"));
     for file in files {
         steps.push(format!("put_place {} {} &&\n", quote(&file.path), temporary(file)));
     }
-    let all: Vec<String> = files.iter().map(temporary).collect();
-    format!("{{\n{}true; }} || put_failed {}\n", steps.concat(), all.join(" "))
+    // Also for files that were there already: their writer may have been killed before its sync.
+    let places: Vec<String> = files.iter().map(|file| quote(&file.path)).collect();
+    steps.push(format!("sync_names {}", places.join(" ")));
+    format!("{{\n{}; }} || put_failed {all}\n", steps.concat())
 }
 
 fn bytes(beside: &str, contents: &[u8]) -> String {

@@ -1,5 +1,5 @@
 # How files of root's are written: each is first written next to its place, and then renamed. One that can't be written ends the script, with its path, why,
-# and what was written before.
+# and what was written before. Needs disk.sh.
 changed=0
 put_why=
 put_done=
@@ -28,8 +28,16 @@ put_bytes() {
   put_at=$1
   rm_stale "$1" && put_why=$({ set -C; base64 -d >"$1"; } 2>&1)
 }
-# put_place FILE NEW: renames a new file to its place, unless it is there already.
+# put_sweep FILE: removes new files that a power cut has left next to this one. Their names have the number of a process that is gone.
+put_sweep() {
+  for put_left in "$1".[0-9]*.new; do
+    put_process=${put_left%.new}
+    if [ ! -d "/proc/${put_process##*.}" ]; then rm_stale "$put_left"; fi
+  done
+}
+# put_place FILE NEW: renames a new file to its place, unless it is there already. The caller syncs before and after.
 put_place() {
+  put_sweep "$1"
   if [ -f "$1" ] && [ ! -L "$1" ] && [ "$(sha256sum <"$1")" = "$(sha256sum <"$2")" ] &&
     [ "$(stat -c %a:%u:%g "$1")" = "$(stat -c %a:%u:%g "$2")" ]; then
     rm -f "$2"
@@ -52,9 +60,10 @@ put_failed() {
   echo "Files that this step has written before: ${put_done:-none}. Mend that, and apply again" >&2
   exit 1
 }
-# write_text FILE TEXT: a file of the script's own.
+# write_text FILE TEXT [MODE]: a file of the script's own.
 write_text() {
-  { put_text "$1.$$.new" "$2" && mv -fT "$1.$$.new" "$1"; } || put_failed "$1.$$.new"
+  put_sweep "$1"
+  { put_text "$1.$$.new" "$2" && { [ $# = 2 ] || chmod "$3" "$1.$$.new"; } && replace_file "$1.$$.new" "$1"; } || put_failed "$1.$$.new"
 }
 # file_setting KEY FILE: the value of the first line `KEY=value` in such a file.
 file_setting() { sed -n "s/^$1=//p" "$2" | head -n 1; }

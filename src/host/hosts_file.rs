@@ -66,7 +66,7 @@ pub fn render(cluster: &ClusterName, lines: &[String]) -> String {
 /// `BLOCK` is what [`render`] gives, or empty to remove the block. It prints `changed` or `unchanged` and returns 0;
 /// if the marks are not what it wrote, it returns 65 and says why on standard error, and 74 if the file can't be read
 /// or written. The file is written in place, never replaced, and only when its content changes; a lock (where the
-/// host has `flock`) keeps two clusters' edits apart. Needs only awk, head, tail, tr, wc, mktemp and cat.
+/// host has `flock`) keeps two clusters' edits apart. Needs [`DISK`](super::DISK), and only awk, head, tail, tr, wc, mktemp and cat.
 pub const EDIT: &str = include_str!("hosts_file/edit.sh");
 
 /// The shell function `edit_templates BEGIN_MARK END_MARK BLOCK`, for programs that write the hosts file from a template.

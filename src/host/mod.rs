@@ -69,6 +69,9 @@ pub use shell::shells;
 pub use target::{Credential, HostKeyPolicy, Sudo, Target};
 pub use upload::{Upload, UploadOutcome};
 
+/// POSIX shell functions that make changes outlast a power cut: `sync_files`, `sync_names`, `replace_file` and `remove_files`. Every [`Script`]
+/// has them. A script that is stored on a server includes them itself.
+pub const DISK: &str = include_str!("disk.sh");
 /// A POSIX shell function: `download URL FILE MIB`.
 pub const DOWNLOAD: &str = include_str!("download.sh");
 /// POSIX shell functions: `closed_to USER PATH`, `is_noexec PATH` and `needs_other_place USUAL OTHER`. They need [`PRIVILEGE`].

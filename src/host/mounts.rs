@@ -7,7 +7,7 @@ pub const MOUNTS: &str = include_str!("mounts.sh");
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::{ANSWERS, shells};
+    use crate::host::{ANSWERS, DISK, shells};
     use std::process::{Command, Output};
 
     /// Runs it in a mount namespace of its own, in each shell that is there.
@@ -20,7 +20,7 @@ mod tests {
             let mut command = Command::new("unshare");
             command.args(["--mount", "--propagation", "private"]).args(shell);
             command
-                .args(["-euc", &format!("cd \"$1\"\n{ANSWERS}{MOUNTS}{text}"), "sh"])
+                .args(["-euc", &format!("cd \"$1\"\n{ANSWERS}{DISK}{MOUNTS}{text}"), "sh"])
                 .arg(folder.path());
             command.output().expect("it runs")
         };

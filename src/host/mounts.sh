@@ -1,4 +1,4 @@
-# Looks for mounts below folders, and deletes folders without going through one. Needs answers.sh.
+# Looks for mounts below folders, and deletes folders without going through one. Needs answers.sh and disk.sh.
 # mounts WHICH FOLDER...: the mount points `at` these folders or `below` them, links followed, the last one first. Each is on a line of its own, as the
 # kernel writes it: a space, a tab, a line end and a backslash are numbers there.
 mounts() (
@@ -58,7 +58,7 @@ delete_trees() {
     else
       # shellcheck disable=SC2086
       rm -rf $one_system -- "$tree"
-    fi
+    fi && sync_names "$tree/." || exit 1
   done
 }
 # close_folders FOLDER [OWNER]: gives it and the folders in it to root or OWNER alone, before root deletes it or changes its owner. Busybox does both by

@@ -29,14 +29,14 @@ const KNOWN_SUM: &str = "a495115162845640be08c6cda069ff961260dbced53207c5a83b1b0
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 
 /// A web server on the controller with an archive that is laid out as the official ones.
-struct FileServer {
+pub(crate) struct FileServer {
     _serving: Serving,
     folder: TempDir,
     url: String,
 }
 
 impl FileServer {
-    fn start(lab: &Lab, reader: &str, version: &str) -> Result<Self> {
+    pub(crate) fn start(lab: &Lab, reader: &str, version: &str) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let name = format!("etcd-v{version}-linux");
         fs::create_dir(folder.path().join("unpacked"))?;
@@ -63,6 +63,15 @@ impl FileServer {
     fn sha256(&self) -> Result<String> {
         let sum = Sha256::digest(fs::read(self.archive())?);
         Ok(data_encoding::HEXLOWER.encode(&sum))
+    }
+
+    /// The member's `binary` that fetches the archive.
+    pub(crate) fn binary(&self) -> Result<String> {
+        Ok(format!(
+            "{{ url = {}, sha256 = {} }}",
+            quoted(&self.url),
+            quoted(&self.sha256()?)
+        ))
     }
 
     fn archive(&self) -> PathBuf {

@@ -66,6 +66,8 @@ mod plain;
 mod plain_faults;
 mod plans;
 mod ports;
+mod power_cuts;
+mod power_trials;
 mod preflight;
 mod query;
 mod refounding;

@@ -9,7 +9,7 @@ if has_unit "$unit"; then
   service_do stop "$unit"
   service_reset "$unit"
 fi
-rm -f "$etc/founding-permit" "$etc/joining-permit" "$etc/restore"
+remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/restore"
 if [ -e "$data/member" ]; then as_user "$user" 60 mv -T "$data/member" "$data/member.before-$stamp"; fi
 (umask 077; mkdir -p "$etc")
-sync
+sync_names "$data/member"

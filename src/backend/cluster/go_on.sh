@@ -1,6 +1,5 @@
 # Starts the survivor with the data that was made for it. Given: etc, unit, data.
-rm -f "$etc/founding-permit" "$etc/joining-permit" "$etc/restore" "$etc/snapshot.yaml"
-sync "$etc" 2>/dev/null || sync
+remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/restore" "$etc/snapshot.yaml"
 service_enable "$unit" 2>/dev/null || true
 service_reset "$unit"
 service_do start "$unit"

@@ -77,8 +77,7 @@ impl Backend for Recovering<'_> {
             .write_file(&root_file(
                 format!("/etc/etcd/{}/token", self.before.name),
                 &wanted.after,
-            ))
-            .line("sync \"$etc\"");
+            ));
         let script = &script;
         let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
             host.run_checked(script).await.map(drop)

@@ -190,18 +190,14 @@ pub(super) async fn prepare(
             .line(include_str!("not_founded.sh"))
             .write_file(&root_file(format!("{directory}/token"), token))
             // A configuration of an earlier founding may name other servers. The member's create writes the one for this permit.
-            .line(
-                "rm -f \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"; sync \"$directory\"",
-            );
+            .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"");
         if let Some(order) = order {
             // Before the permit: a member that is to start with a snapshot's data must never found without.
             script = script.write_file(&root_file(format!("{directory}/restore"), &order.render()));
         }
         // The peer URLs make the cluster's ID: with others this permit is void.
         let permit = format!("{token}\n{}", topology.name_form());
-        script = script
-            .write_file(&root_file(format!("{directory}/founding-permit"), &permit))
-            .line("sync \"$directory\"");
+        script = script.write_file(&root_file(format!("{directory}/founding-permit"), &permit));
     }
     host.run_checked(&script).await.map(drop)
 }

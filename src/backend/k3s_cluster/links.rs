@@ -55,12 +55,13 @@ impl Decoded {
     pub(crate) async fn observe(&self, host: &Host, server: &str) -> Result<Observation, RunError> {
         let mut script = observe::script(&self.cluster);
         if let Some(all) = &self.translation {
-            script = linking::observe_keys(script, &self.topology, all.traffic())
+            script = script
                 .set(
                     "units",
                     linking::units_of(&self.topology, all.traffic(), server).join(" "),
                 )
                 .line(include_str!("../../shared/scripts/stopped.sh"));
+            script = linking::observe_keys(script, &self.topology, all.traffic());
         }
         Ok(observe::observation(&host.run_checked(&script).await?, &self.cluster))
     }

@@ -41,9 +41,8 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, permit
     }
     if permit {
         script = script
-            .line("rm -f \"$etc/founded\"")
-            .write_file(&root_file(format!("{etc}/founding-permit"), cluster.id()))
-            .line("sync \"$etc\" 2>/dev/null || sync");
+            .line("remove_files \"$etc/founded\"")
+            .write_file(&root_file(format!("{etc}/founding-permit"), cluster.id()));
     }
     host.run_checked(&script).await.map(drop)
 }

@@ -12,6 +12,6 @@ fetch_k3s() (
   sum=${sum%% *}
   [ "$sum" = "$2" ] || fail "$(shown_url "$1") has the SHA-256 sum $sum, but $2 was expected"
   chmod 755 "$new"
-  mv -fT "$new" "$3"
+  replace_file "$new" "$3"
   trap - EXIT
 )

@@ -31,7 +31,7 @@ impl<'a> BringUp<'a> {
         // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
         let script = Script::new("taking the permit to found")
             .set("etc", directory(&self.server.cluster.name))
-            .line("if mv -T \"$etc/founding-permit\" \"$etc/founding-permit.taken\" 2>/dev/null; then rm -f \"$etc/founding-permit.taken\"; sync \"$etc\" 2>/dev/null || sync; tell taken yes; fi");
+            .line("if mv -T \"$etc/founding-permit\" \"$etc/founding-permit.taken\" 2>/dev/null; then remove_files \"$etc/founding-permit.taken\"; tell taken yes; fi");
         Ok(host.run_checked(&script).await?.value("taken").is_some())
     }
 
@@ -54,7 +54,7 @@ impl<'a> BringUp<'a> {
         let script = Script::new("noting that k3s was started")
             .set("etc", directory(&self.server.cluster.name))
             .line("ended() { sleep \"$1\"; case $(service_value SubState k3s.service) in auto-restart* | failed) ;; *) return 1 ;; esac; }")
-            .line("if ended 2 && ended 6; then tell ended yes; else rm -f \"$etc/restart-pending\"; fi");
+            .line("if ended 2 && ended 6; then tell ended yes; else remove_files \"$etc/restart-pending\"; fi");
         match host.run_checked(&script).await?.value("ended") {
             // That error has the log.
             Some(_) => self.until_ready(host).await,
@@ -68,7 +68,7 @@ impl<'a> BringUp<'a> {
         // This mark records that the cluster was founded, even if the data is lost later.
         let done = Script::new("noting that k3s runs")
             .set("etc", &etc)
-            .line("rm -f \"$etc/restart-pending\" \"$etc/joining-permit\"")
+            .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .line(PRIVILEGE)
             .write_file(&root_file(format!("{etc}/founded"), self.server.cluster.id()));
         loop {
@@ -132,8 +132,8 @@ impl<'a> BringUp<'a> {
             .set("etc", directory(&self.server.cluster.name))
             .line("service_do stop k3s.service 2>/dev/null || true")
             // It joins by a permit that it is given when it is to.
-            .line("rm -f \"$etc/founding-permit\" \"$etc/joining-permit\"; sync \"$etc\" 2>/dev/null || sync")
-            .line("if [ -d \"$db\" ]; then mv -T \"$db\" \"$aside\"; fi");
+            .line("remove_files \"$etc/founding-permit\" \"$etc/joining-permit\"")
+            .line("if [ -d \"$db\" ]; then mv -T \"$db\" \"$aside\"; sync_names \"$aside\"; fi");
         host.run_checked(&script).await?;
         Ok(())
     }
@@ -145,7 +145,7 @@ impl<'a> BringUp<'a> {
             .set("aside", format!("{DATA}/server/db/etcd.removed-{}", stamp()))
             .line(HAS_LOG)
             .line("has_log \"$etcd\" || service_do stop k3s.service 2>/dev/null || true")
-            .line("if [ -d \"$etcd\" ] && ! has_log \"$etcd\"; then mv -T \"$etcd\" \"$aside\"; fi");
+            .line("if [ -d \"$etcd\" ] && ! has_log \"$etcd\"; then mv -T \"$etcd\" \"$aside\"; sync_names \"$aside\"; fi");
         host.run_checked(&script).await?;
         Ok(())
     }

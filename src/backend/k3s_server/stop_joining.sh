@@ -3,5 +3,5 @@ if [ -f "$etc/joining-permit" ]; then
   if ! has_log "$data" && [ "$(service_value ActiveState k3s.service)" != active ]; then
     service_do stop k3s.service 2>/dev/null || true
   fi
-  rm -f "$etc/joining-permit"
+  remove_files "$etc/joining-permit"
 fi

@@ -41,7 +41,6 @@ if [ -n "$moves" ]; then
     exit 4
   fi
 fi
-sync "$adopting" 2>/dev/null || sync
 # Whichever of the two is started at a boot from now on: never both.
 service_disable "$former"
 service_enable "$unit" 2>/dev/null
@@ -66,3 +65,4 @@ while [ "$above" != / ]; do
   esac
   above=$(dirname "$above")
 done
+sync_names "$from/member" "$data/member"

@@ -236,7 +236,8 @@ pub(super) async fn provide(
 ) -> Result<(), BinaryError> {
     let binary = member.binary.clone().unwrap_or_default();
     // The programs that an archive was unpacked to are changed without its stamp.
-    let again = known.other(&seen.binary_sum);
+    let is_damaged = seen.binary.as_ref().is_some_and(|found| *found != version.to_string());
+    let again = is_damaged || known.other(&seen.binary_sum);
     match binary {
         BinaryModel {
             host_path: Some(path), ..

@@ -362,6 +362,8 @@ pub(crate) fn seen(output: &Output) -> Seen {
         files: output
             .values("file")
             .filter_map(|line| line.split_once(' '))
+            // A damaged key counts as missing, and so is issued again.
+            .filter(|(_, path)| !certificates::is_damaged_key(output, path))
             .map(|(sum, path)| (path.to_owned(), sum.to_owned()))
             .collect(),
         machine: text("machine").unwrap_or_default(),

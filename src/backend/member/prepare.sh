@@ -10,4 +10,4 @@ only_roots "$directory"
 chown root:"$user" "$directory" "$pki"
 chmod 0750 "$directory" "$pki"
 relabel "${directory%/*}" "$directory" "$pki"
-if [ -e "$directory/resting" ]; then rm -f "$directory/resting"; fi
+remove_files "$directory/resting"

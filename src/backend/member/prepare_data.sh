@@ -20,6 +20,7 @@ fi
   chown "$user:$user" .
   chmod 0700 .
 )
+sync_names "$data/member"
 # Debian's package, for one, has /var/lib/etcd for its own user alone.
 if ! as_user "$user" 5 test -w "$data/."; then
   closed='' path=$data

@@ -195,13 +195,16 @@ pub(super) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> S
         .line("stop_copying \"$snapshots_of\"");
     let left = left_over(Some(wanted), layout).into_iter();
     let script = left
-        .fold(script, |script, path| script.set("left", path).line("rm -f \"$left\""))
+        .fold(script, |script, path| {
+            script.set("left", path).line("remove_files \"$left\"")
+        })
         .set("snapshot_directory", &wanted.directory)
         .set("timer", scheduled::timer_name(cluster))
         .line(PRIVILEGE)
         .line("only_roots \"$snapshot_directory\"")
         .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
+        .line("sync_names \"$snapshot_directory\"")
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
         // Enabling makes systemd reload its units. A timer uses a new schedule at once only if it is restarted.
         .line("service_enable \"$timer\" 2>/dev/null")

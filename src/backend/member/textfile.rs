@@ -50,6 +50,6 @@ pub(super) fn put(script: Script, wanted: Option<&WantedFile>, layout: &Layout) 
         Some(file) => file.put(script.line("[ -d \"$metrics\" ] || mkdir -m 0755 \"$metrics\""), layout),
         None => script
             .set("cluster", layout.cluster().as_str())
-            .line("rm -f \"$metrics/$cluster\".*.prom; rmdir \"$metrics\" 2>/dev/null || true"),
+            .line("remove_files \"$metrics/$cluster\".*.prom; rmdir \"$metrics\" 2>/dev/null || true"),
     }
 }

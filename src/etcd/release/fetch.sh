@@ -1,4 +1,4 @@
-# fetch_etcd FOLDER URL SHA256 PROGRAM...: see etcd::release::FETCH. Needs download.
+# fetch_etcd FOLDER URL SHA256 PROGRAM...: see etcd::release::FETCH. Needs download and host/disk.sh.
 fetch_etcd() (
   folder=$1 url=$2 sum=$3
   shift 3
@@ -9,7 +9,7 @@ fetch_etcd() (
   fail() { status=$1; shift; echo "$*" >&2; exit "$status"; }
   # A folder is only ever renamed into place whole, but its programs may have been taken away since.
   complete=yes
-  for program in "$@"; do [ -x "$folder/$program" ] || complete=no; done
+  for program in "$@"; do { [ -x "$folder/$program" ] && [ -s "$folder/$program" ]; } || complete=no; done
   if [ $complete = yes ] && [ -f "$stamp" ]; then
     if [ -n "$sum" ] && [ "$(cat "$stamp")" = "$sum" ]; then echo unchanged; exit 0; fi
     # Published archives don't change.
@@ -25,7 +25,12 @@ fetch_etcd() (
   done
   umask 022
   parent=${folder%/*}
-  mkdir -p "$parent" && work=$(mktemp -d "$parent/.fetch.XXXXXX") || fail 73 "no folder can be made in $parent"
+  # A power cut leaves the folder of a process that is gone.
+  for left in "$parent"/.fetch.*.*; do
+    process=${left%.*}
+    if [ ! -d "/proc/${process##*.}" ]; then rm -rf "$left"; fi
+  done
+  mkdir -p "$parent" && work=$(mktemp -d "$parent/.fetch.$$.XXXXXX") || fail 73 "no folder can be made in $parent"
   # A fetch that fails leaves nothing, not even the empty folder of all versions.
   trap 'rm -rf "$work"; rmdir "$parent" 2>/dev/null || :' EXIT
   trap 'exit 73' HUP INT TERM
@@ -52,9 +57,11 @@ fetch_etcd() (
   done
   chmod 0755 "$work/new"
   printf '%s\n' "$sum" >"$work/new/.archive-sha256" && printf '%s\n' "$source" >"$work/new/.archive-url" || fail 73 "$work/new can't be written"
+  sync_files "$work"/new/* "$work"/new/.archive-* "$work/new" || fail 73 "$work/new can't be written"
   if [ -e "$folder" ]; then
     mv -T "$folder" "$work/old" || fail 73 "$folder can't be replaced"
   fi
   mv -T "$work/new" "$folder" || { [ -e "$work/old" ] && mv -T "$work/old" "$folder"; fail 73 "$folder can't be written"; }
+  sync_names "$folder" || fail 73 "$folder can't be written"
   echo changed
 )

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use sha2::{Digest, Sha256};
 
 use super::*;
+use crate::host::DISK;
 use crate::host::DOWNLOAD;
 
 fn v(text: &str) -> Version {
@@ -246,7 +247,7 @@ fn fetch_trusting(
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let script = format!("{DOWNLOAD}{FETCH}\nfetch_etcd \"$@\"\n");
+    let script = format!("{DISK}{DOWNLOAD}{FETCH}\nfetch_etcd \"$@\"\n");
     child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
     child.wait_with_output().unwrap()
 }
@@ -435,6 +436,7 @@ fn tools_without_fetchers(bin: &Path) {
         "sed",
         "tr",
         "sha256sum",
+        "sync",
         "mktemp",
         "mkdir",
         "mv",

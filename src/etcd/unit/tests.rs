@@ -96,6 +96,84 @@ fn a_start_for_a_snapshot_happens_once() {
 }
 
 #[test]
+fn an_empty_configuration_or_program_is_not_started() {
+    let machine = Machine::new();
+    machine.permit(&machine.layout.founding_permit());
+    fs::write(machine.layout.founding_file(), "").unwrap();
+    assert!(machine.start().unwrap_err().contains("terraform apply"));
+    assert!(machine.has_permit(), "it may still found");
+
+    machine.write_log();
+    fs::write(machine.layout.snapshot_file(), "").unwrap();
+    assert_eq!(machine.start().as_deref(), Ok("existing"));
+    for file in [PathBuf::from(&machine.layout.config_file()), machine.binary()] {
+        let whole = fs::read(&file).unwrap();
+        fs::write(&file, "").unwrap();
+        assert!(machine.start().unwrap_err().contains("terraform apply"));
+        fs::write(&file, whole).unwrap();
+    }
+}
+
+#[test]
+fn a_key_gets_the_certificate_that_a_power_cut_kept_from_it() {
+    let machine = Machine::new();
+    machine.write_log();
+    let pki = PathBuf::from(&machine.layout.pki_dir());
+    fs::create_dir_all(&pki).unwrap();
+    let files = [
+        // Cut between the two renames.
+        ("peer.crt", 1),
+        ("peer.key", 2),
+        ("peer.crt.77.new", 2),
+        // Cut before them.
+        ("server.crt", 1),
+        ("server.key", 1),
+        ("server.key.77.new", 2),
+        ("server.crt.77.new", 2),
+        // Issued once more since.
+        ("operator.crt", 3),
+        ("operator.key", 3),
+        ("operator.crt.77.new", 2),
+    ];
+    for (name, issue) in files {
+        fs::write(pki.join(name), issue.to_string()).unwrap();
+        let written = std::time::UNIX_EPOCH + std::time::Duration::from_secs(issue * 100);
+        fs::File::open(pki.join(name)).unwrap().set_modified(written).unwrap();
+    }
+    machine.start().unwrap();
+    for leaf in ["peer", "server", "operator"] {
+        let read = |ending| fs::read_to_string(pki.join(format!("{leaf}.{ending}"))).unwrap();
+        assert_eq!(read("crt"), read("key"), "{leaf}");
+    }
+}
+
+#[test]
+fn a_hosts_file_that_a_power_cut_caught_half_written_is_completed() {
+    let machine = Machine::new();
+    machine.write_log();
+    let (hosts, whole) = (
+        machine.root.path().join("hosts"),
+        machine.root.path().join("hosts.etcd-new"),
+    );
+    let block = hosts_file::render(machine.layout.cluster(), &["10.0.0.1 a1.main.etcd.internal".to_owned()]);
+    fs::write(format!("{}/hosts", machine.layout.etc_dir()), &block).unwrap();
+    let text = format!("127.0.0.1 localhost\n{block}10.1.1.1 the-users\n");
+    let edited = format!("10.2.2.2 written-since\n{block}");
+    for (left, right) in [
+        ("", &text),
+        (&text[..text.len() - 5], &text),
+        ("\0\0\0", &text),
+        (&edited, &edited),
+    ] {
+        fs::write(&hosts, left).unwrap();
+        fs::write(&whole, &text).unwrap();
+        machine.start().unwrap();
+        assert_eq!(&fs::read_to_string(&hosts).unwrap(), right);
+        assert!(!whole.exists());
+    }
+}
+
+#[test]
 fn a_member_founds_once() {
     let machine = Machine::new();
     machine.permit(&machine.layout.founding_permit());

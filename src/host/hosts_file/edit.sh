@@ -1,4 +1,4 @@
-# edit_hosts FILE BEGIN_MARK END_MARK BLOCK: see topology::hosts_block::script. Needs host/privilege.sh.
+# edit_hosts FILE BEGIN_MARK END_MARK BLOCK: see topology::hosts_block::script. Needs host/privilege.sh and host/disk.sh.
 edit_hosts() (
   LC_ALL=C; export LC_ALL
   hosts_file=$1 begin_mark=$2 end_mark=$3 block=$4
@@ -8,6 +8,15 @@ edit_hosts() (
   [ -f "$hosts_file" ] || fail 74 "$hosts_file is not a file"
   [ -r "$hosts_file" ] || fail 74 "$hosts_file can't be read by $(id -un)"
   alone_on hosts 30 || exit 74
+  # A power cut during an edit in place leaves the start of the new text, or zeros. The whole text lies beside the file for that time.
+  whole=$hosts_file.etcd-new
+  if [ -f "$whole" ]; then
+    size=$(tr -d '\000' <"$hosts_file" | wc -c)
+    if [ "$size" -ne "$(wc -c <"$hosts_file")" ] || [ "$(head -c "$size" "$whole" | sha256sum)" = "$(sha256sum <"$hosts_file")" ]; then
+      { cat "$whole" >"$hosts_file" && sync_files "$hosts_file"; } || fail 74 "$hosts_file is incomplete, and can't be restored from $whole"
+    fi
+    remove_files "$whole"
+  fi
   work=$(mktemp -d) || fail 74 "no temporary folder can be made on this server"
   trap 'rm -rf "$work"' EXIT
   trap 'exit 74' HUP INT TERM
@@ -73,10 +82,13 @@ FOUND
     case ${place##* } in ro | ro,*) why="${place%% *} is mounted read-only" ;; esac
     fail 74 "$hosts_file can't be written: $why"
   fi
+  # In a container the folder may be read-only, and the file not.
+  { cat "$work/new" >"$whole.part" && replace_file "$whole.part" "$whole"; } 2>/dev/null || rm -f "$whole.part" 2>/dev/null || true
   # In place, so that a process that has the file mounted or open sees it; put back if the disk is full half-way.
-  cat "$work/new" >"$hosts_file" && [ "$(sha256sum <"$hosts_file")" = "$(sha256sum <"$work/new")" ] || {
-    cat "$work/old" >"$hosts_file"
+  cat "$work/new" >"$hosts_file" && sync_files "$hosts_file" && [ "$(sha256sum <"$hosts_file")" = "$(sha256sum <"$work/new")" ] || {
+    cat "$work/old" >"$hosts_file" && sync_files "$hosts_file" && remove_files "$whole"
     fail 74 "$hosts_file can't be written (is the disk full?); its old content was put back"
   }
+  remove_files "$whole"
   echo changed
 )

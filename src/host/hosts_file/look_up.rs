@@ -1,6 +1,7 @@
 //! Servers whose public address is a name: each other server looks it up again and again, and keeps its hosts file up to date without Terraform.
 
 use super::{EDIT, LOOK_UP, PATH, RESOLVER, WRITES_HOSTS, copy, view};
+use crate::host::DISK;
 use crate::host::init::sandbox::{Sandbox, Writes};
 use crate::host::init::unit::{MANAGED, Started, Unit, unit_path};
 use crate::host::{FileSpec, PRIVILEGE, Script};
@@ -66,7 +67,7 @@ pub(crate) fn timer(cluster: &ClusterName) -> String {
 pub(super) fn begin(script: Script, cluster: &ClusterName) -> Script {
     let [service, timer] = units(cluster);
     let program = format!(
-        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\n{PRIVILEGE}{EDIT}{LOOK_UP}{}",
+        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\n{DISK}{PRIVILEGE}{EDIT}{LOOK_UP}{}",
         copy(cluster),
         RESOLVER.as_secs(),
         include_str!("look_up/run.sh")

@@ -3,6 +3,7 @@ use std::process::{Command, Stdio};
 use proptest::prelude::*;
 
 use super::*;
+use crate::host::DISK;
 
 fn cluster(name: &str) -> ClusterName {
     ClusterName::parse(name).unwrap()
@@ -148,7 +149,7 @@ fn by_script(shell: &[&str], file: &[u8], cluster: &ClusterName, block: &str) ->
         .unwrap();
     let locks = tempfile::tempdir().unwrap();
     let locks = locks.path().display();
-    let script = format!("locks={locks}\n{}{}\nedit_hosts \"$@\"\n", PRIVILEGE, EDIT);
+    let script = format!("locks={locks}\n{DISK}{PRIVILEGE}{EDIT}\nedit_hosts \"$@\"\n");
     child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
     let new = std::fs::read(&path).unwrap();

@@ -30,7 +30,7 @@ $init_one=$init_off"
   done
   for init_one in /etc/systemd/system/etcd-*.service.d/terraform-sandbox.conf; do
     if [ ! -f "$init_one" ] || { [ -n "$omitted" ] && [ -f "${init_one%.d/*}" ]; }; then continue; fi
-    rm -f "$init_one"
+    remove_files "$init_one"
     rmdir "${init_one%/*}" 2>/dev/null || true
     init_changed=yes
   done

@@ -8,7 +8,8 @@ unit_precedes() { unit_setting Before "$1"; }
 unit_path() { printf '%s\n' "/etc/systemd/system/$1"; }
 has_unit() { [ -f "/etc/systemd/system/$1" ]; }
 has_unit_or_mask() { [ -e "/etc/systemd/system/$1" ]; }
-unit_is_managed() { grep -q 'Managed by Terraform' "/etc/systemd/system/$1"; }
+# A power cut may have emptied the file. An empty one holds nothing of another owner's.
+unit_is_managed() { { has_unit "$1" && [ ! -s "/etc/systemd/system/$1" ]; } || grep -q 'Managed by Terraform' "/etc/systemd/system/$1"; }
 tell_unit() { tell_file "$1" "/etc/systemd/system/$2"; }
 # shellcheck disable=SC2231 # patterns
 units_named() {
@@ -21,6 +22,6 @@ units_named() {
 services_mention() { grep -qs "$1" /etc/systemd/system/etcd-*.service; }
 unit_remove() {
   for init_unit in "$@"; do shift; set -- "$@" "/etc/systemd/system/$init_unit"; done
-  rm -f "$@"
+  remove_files "$@"
 }
 runs_systemd() { [ -d /run/systemd/system ]; }

@@ -1,8 +1,17 @@
-# Starts k3s. Needs wal/has_log.sh and trust.sh. Left to itself k3s founds a cluster where it finds no data; here it does so once, by a permit that is
+# Starts k3s. Needs host/disk.sh, wal/has_log.sh and trust.sh. Left to itself k3s founds a cluster where it finds no data; here it does so once, by a permit that is
 # used up before it starts, and joins by a permit that stands until it has data. Without data and permit it is not started at all. Nor is it with the data
 # of a member that was removed: k3s notes that in a file, puts the data away at its next start, and founds a cluster if it is told of none to join.
 here=/etc/etcd-k3s/@CLUSTER@ start=/etc/rancher/k3s/config.yaml.d/51-etcd-k3s-start.yaml
+# k3s would take empty options for its defaults. The shell would take an empty program for a script, and end with status 0.
+not_empty() {
+  if [ -s "$1" ]; then return 0; fi
+  echo "k3s is not started: $1 is empty or missing, as after a power cut. Its data is untouched. Run terraform apply, which writes it again." >&2
+  exit 78
+}
+not_empty "$here/binary"
 binary=$(cat "$here/binary")
+not_empty "$binary"
+not_empty /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml
 # k3s runs as root. Permits stay as they are.
 loose=$(others_write "$binary")
 if [ -n "$loose" ]; then
@@ -14,16 +23,16 @@ rm -f "$start"
 if [ -f "$here/external" ]; then
   sha256sum 2>/dev/null <"$(datastore_authority)" >"$here/trusts" || true
 elif [ -e "$db/etcd/tombstone" ]; then
-  rm -f "$here/founding-permit" "$here/joining-permit"
-  sync "$here" 2>/dev/null || sync
+  remove_files "$here/founding-permit" "$here/joining-permit"
   echo "The member of this server was removed from its cluster (k3s left $db/etcd/tombstone): k3s would found a cluster of its own. Apply the Terraform configuration of this server: it keeps the data aside and joins again." >&2
   exit 78
 elif has_log "$db/etcd"; then
-  rm -f "$here/founding-permit" "$here/joining-permit"
+  remove_files "$here/founding-permit" "$here/joining-permit"
 elif rm "$here/founding-permit" 2>/dev/null; then
-  sync "$here" 2>/dev/null || sync
+  sync_names "$here/founding-permit"
   (umask 077; echo 'cluster-init: true' >"$start")
 elif [ -f "$here/joining-permit" ]; then
+  not_empty "$here/joining-permit"
   (umask 077; cat "$here/joining-permit" >"$start")
 else
   echo "There is no data of etcd's in /var/lib/rancher/k3s/server/db, and no permit to found a cluster or to join one: k3s would found one by itself. Apply the Terraform configuration of this server." >&2

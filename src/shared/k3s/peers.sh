@@ -1,7 +1,7 @@
 # The version and the tokens of k3s on this server. Changes nothing. Given: cluster, id. Needs program.sh.
 etc=/etc/etcd-k3s/$cluster given=/etc/rancher/k3s/etcd-k3s.token stored=/var/lib/rancher/k3s/server/token
 if [ ! -f "$etc/binary" ] || [ "$(cat "$etc/id")" != "$id" ]; then exit 0; fi
-tell_file given "$given"
+if [ -s "$given" ]; then tell_file given "$given"; fi
 tell_file former "$etc/former-token"
 if [ -s "$stored" ]; then
   tell_file stored "$stored"

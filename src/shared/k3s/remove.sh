@@ -65,13 +65,13 @@ remove_k3s() {
   for link in cni0 flannel.1 flannel-wg flannel-v6.1 flannel-wg-v6 kube-ipvs0; do
     ip link delete "$link" 2>/dev/null || true
   done
-  rm -f /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml /etc/rancher/k3s/config.yaml.d/51-etcd-k3s-start.yaml /etc/rancher/k3s/etcd-k3s.token \
+  remove_files /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml /etc/rancher/k3s/config.yaml.d/51-etcd-k3s-start.yaml /etc/rancher/k3s/etcd-k3s.token \
     /etc/rancher/k3s/k3s.yaml /etc/rancher/node/password
   rmdir /etc/rancher/k3s/config.yaml.d /etc/rancher/k3s /etc/rancher/node /etc/rancher 2>/dev/null || true
   if [ -L /usr/local/bin/k3s ]; then
-    case $(readlink /usr/local/bin/k3s) in /usr/local/lib/etcd-k3s/*) rm -f /usr/local/bin/k3s ;; esac
+    case $(readlink /usr/local/bin/k3s) in /usr/local/lib/etcd-k3s/*) remove_files /usr/local/bin/k3s ;; esac
   fi
-  rm -f /etc/cni/net.d/10-flannel.conflist
+  remove_files /etc/cni/net.d/10-flannel.conflist
   # shellcheck disable=SC2086
   delete_trees $doomed
   if [ "$3" != delete_data ] && [ -d /var/lib/rancher/k3s ]; then
@@ -89,5 +89,6 @@ remove_k3s() {
     fi
   fi
   rmdir /var/lib/rancher 2>/dev/null || true
-  rm -f "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/binary" "$etc/guard" "$etc/external" "$etc/trusts" "$etc/former-token" "$etc/restart-pending" "$etc/resting" "$etc/object"
+  sync_names "/var/lib/rancher/k3s/k3s.removed-$2/."
+  remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/binary" "$etc/guard" "$etc/external" "$etc/trusts" "$etc/former-token" "$etc/restart-pending" "$etc/resting" "$etc/object"
 }

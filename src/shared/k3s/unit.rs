@@ -5,7 +5,7 @@ use crate::etcd::unit::REFUSED_STATUS;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::sandbox::{Sandbox, Writes};
 use crate::host::unit::{FIREWALLS, FOLDER, NETWORK, Restart, Started, Unit, unit_path};
-use crate::host::{FileSpec, PRIVILEGE, by_hand};
+use crate::host::{DISK, FileSpec, PRIVILEGE, by_hand};
 use crate::topology::translation::table_name;
 use crate::topology::{ClusterName, ServerName, Translation};
 
@@ -22,7 +22,7 @@ fn of_cluster(text: &str, cluster: &ClusterName, table: &str) -> String {
 pub fn guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
     format!(
-        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{PRIVILEGE}{HAS_LOG}{TRUST}{guard}"
+        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK}{PRIVILEGE}{HAS_LOG}{TRUST}{guard}"
     )
 }
 

@@ -19,4 +19,4 @@ if [ -n "$revoked" ]; then
     case $spared in *" $process "*) ;; *) kill "$process" 2>/dev/null || true ;; esac
   done
 fi
-rm -f "${keys%/*}/switching"
+remove_files "${keys%/*}/switching"

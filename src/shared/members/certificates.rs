@@ -5,13 +5,18 @@ use std::collections::BTreeMap;
 use crate::host::Output;
 
 /// The shell function `tell_certificates PKI NAME...`.
-pub const SCRIPT: &str = include_str!("certificates.sh");
+pub const SCRIPT: &str = concat!(include_str!("../scripts/whole_key.sh"), include_str!("certificates.sh"));
 
 const NAMES: [&str; 6] = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
 
 /// One certificate in PEM, by its file name without ending.
 pub fn pem<'a>(output: &'a Output, name: &str) -> Option<&'a str> {
     output.text(&format!("certificate.{name}"))
+}
+
+/// Whether the key at this path is empty or cut short.
+pub fn is_damaged_key(output: &Output, path: &str) -> bool {
+    output.values("damaged-key").any(|damaged| damaged == path)
 }
 
 /// All that the script asked for and found, by the same names.

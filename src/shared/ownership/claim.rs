@@ -93,7 +93,7 @@ impl Claim {
             Some(before) => write(host, folder, before).await,
             None => {
                 let script = Script::new("noting that it belongs to no object").set("folder", folder);
-                host.run_checked(&script.line("rm -f \"$folder/object\""))
+                host.run_checked(&script.line("remove_files \"$folder/object\""))
                     .await
                     .map(drop)
             }

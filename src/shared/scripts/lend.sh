@@ -2,7 +2,7 @@
 # one is not there or has ended.
 lend() {
   for lent in operator server; do
-    if [ -f "$1/$lent.crt" ] && [ -f "$1/$lent.key" ]; then
+    if [ -s "$1/$lent.crt" ] && [ -s "$1/$lent.key" ]; then
       tell_file "lent-$lent-certificate" "$1/$lent.crt"
       tell_file "lent-$lent-key" "$1/$lent.key"
     fi

@@ -37,5 +37,6 @@ put_data_aside() {
     (umask 022; mkdir -p /var/lib/etcd)
     if [ -z "$(others_write /var/lib/etcd)" ]; then ln -sT "$kept" "$usual"; fi
   fi
+  sync_names "$kept/." "$usual"
   tell kept "$kept"
 }

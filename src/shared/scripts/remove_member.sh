@@ -58,7 +58,7 @@ data_of() {
 # forget_names CLUSTER: takes away what puts the cluster's block back into /etc/hosts, and the copy of that.
 forget_names() {
   stop_names "$1"
-  rm -f "/etc/etcd/$1/hosts"
+  remove_files "/etc/etcd/$1/hosts"
 }
 # stop_names CLUSTER: the same, and the copy stays for a member that comes.
 stop_names() {
@@ -130,7 +130,9 @@ remove_member() {
   fi
   remove_unused "$binaries"
   rmdir /usr/local/lib/etcd /opt/etcd-releases 2>/dev/null || true
-  rm -f "$etc/etcd.yaml" "$etc/founding.yaml" "$etc/joining.yaml" "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml" "$etc/guard"
+  # The configuration says where the data is, so it goes only after the data has.
+  sync_names "$data" "$binaries"
+  remove_files "$etc/etcd.yaml" "$etc/founding.yaml" "$etc/joining.yaml" "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/snapshot.yaml" "$etc/snapshot-begun.yaml" "$etc/guard"
   delete_trees "$etc/pki" "/var/lib/etcd-restore/$1"
   rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1" "/var/lib/etcd-metrics/$1".*.prom
   rmdir /var/lib/etcd-metrics /var/lib/etcd-restore /var/lib/etcd 2>/dev/null || true

@@ -20,6 +20,8 @@ claim_folder() {
     echo "another server has its snapshots in $2. Give each server a folder of its own in snapshots.directory. If no other server uses it, delete $2/.$1.server, and apply again" >&2
     exit 4
   fi
+  sync_files "$2/.$1.server"
+  sync_names "$2/.$1.server"
 }
 # stop_copying CLUSTER: ends an upload, which has the settings from its start.
 stop_copying() {
@@ -41,7 +43,7 @@ remove_snapshots() {
     services_reload
     service_reset "etcd-snapshot@$1.timer" "etcd-snapshot@$1.service"
   fi
-  rm -f "$taker" "/etc/etcd/$1/s3-copy" "/etc/etcd/$1/s3-secret-key" "/etc/etcd/$1/s3-ca.crt"
+  remove_files "$taker" "/etc/etcd/$1/s3-copy" "/etc/etcd/$1/s3-secret-key" "/etc/etcd/$1/s3-ca.crt"
   timer_forget "etcd-snapshot@$1.timer"
   for place in $places; do
     if ! has_folder "$1" "$place"; then continue; fi
@@ -50,7 +52,8 @@ remove_snapshots() {
     if [ "$2" = delete_data ]; then
       snapshot_files "$1" "$place" | while IFS= read -r taken; do rm -f "$taken"; done
     fi
+    sync_names "$place/."
   done
-  rm -f "/etc/etcd/$1/snapshot-folder"
+  remove_files "/etc/etcd/$1/snapshot-folder"
   rmdir "/var/lib/etcd-snapshots/$1" /var/lib/etcd-snapshots 2>/dev/null || true
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::etcd::program;
 use crate::etcd::restoring;
-use crate::host::{ANSWERS, PRIVILEGE};
+use crate::host::{ANSWERS, DISK, PRIVILEGE};
 
 const OTHER_USER: Option<u32> = Some(65534);
 
@@ -46,7 +46,7 @@ impl Taken {
     fn run(&self, given: &str, script: &str) -> Output {
         let data = self.data();
         let text = format!(
-            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{ANSWERS}{PRIVILEGE}{}{script}",
+            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{ANSWERS}{DISK}{PRIVILEGE}{}{script}",
             self.folder.path().display(),
             data.display(),
             program::SCRIPT

@@ -24,7 +24,7 @@ fn a_folder_belongs_to_one_server() {
             .replace("/etc/etcd", &etc.display().to_string());
         let text = format!(
             "set -eu; service_do() {{ :; }}; timer_forget() {{ :; }}\n{}\n{}{}{functions}{call}",
-            include_str!("../../../host/files.sh"),
+            [crate::host::DISK, include_str!("../../../host/files.sh")].concat(),
             include_str!("../../../host/init/units.sh"),
             crate::etcd::snapshot::name::SCRIPT
         );

@@ -4,7 +4,7 @@ forget_look_up() {
   service_retire "etcd-look-up@$1.timer"
   service_do stop "etcd-look-up@$1.service" 2>/dev/null || true
   unit_remove "etcd-look-up@$1.timer" "etcd-look-up@$1.service"
-  rm -f "/etc/etcd/$1/look-up"
+  remove_files "/etc/etcd/$1/look-up"
   services_reload
   # systemd keeps a lookup that was stopped half-way as a failed one.
   service_reset "etcd-look-up@$1.service"

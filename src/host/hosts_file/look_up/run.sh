@@ -5,7 +5,7 @@ now=$(look_up_names "$before" "$before")
 if [ "$now" = "$before" ]; then exit 0; fi
 # Terraform may have written another block meanwhile.
 if [ "$(cat "$copy")" != "$before" ]; then exit 0; fi
-put_copy() { (umask 077; printf '%s\n' "$1" >"$copy.new") && mv -fT "$copy.new" "$copy"; }
+put_copy() { (umask 077; printf '%s\n' "$1" >"$copy.new") && replace_file "$copy.new" "$copy"; }
 put_copy "$now" || exit 1
 if ! edit_hosts "$hosts_file" "$(printf '%s\n' "$now" | head -n 1)" "$(printf '%s\n' "$now" | tail -n 1)" "$now" >/dev/null; then
   # The next run tries again.

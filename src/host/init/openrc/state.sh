@@ -40,7 +40,7 @@ service_value() {
       ;;
     Result) if [ -e "$rc_states/$2/failed" ]; then echo exit-code; else echo success; fi ;;
     NRestarts) { wc -l <"$rc_states/$2/restarts"; } 2>/dev/null || echo 0 ;;
-    UnitFileState) if [ -e "/etc/runlevels/default/${2%.service}" ] && [ -f "$rc_program" ]; then echo enabled; else echo disabled; fi ;;
+    UnitFileState) if [ -s "/etc/runlevels/default/${2%.service}" ] && [ -s "$rc_program" ]; then echo enabled; else echo disabled; fi ;;
     LoadState) if grep -qs '^# Managed by Terraform' "$rc_units/$2"; then echo loaded; else echo not-found; fi ;;
     *) echo ;;
   esac
