@@ -44,6 +44,7 @@ const CODES: &[&[&str]] = &[
     resource::snapshot::warnings::Warning::VARIANTS,
     shared::refusals::Code::VARIANTS,
     shared::refusals::SharedRefusal::VARIANTS,
+    shared::servers::clock::Code::VARIANTS,
     shared::warnings::Warning::VARIANTS,
     topology::FailureDomainWarning::VARIANTS,
 ];

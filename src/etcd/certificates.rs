@@ -35,7 +35,7 @@ pub const OPERATOR_LIFETIME: Duration = Duration::days(120);
 /// is the name by which the provider talks to members.
 pub const ROOT: &str = "root";
 /// How long before its issue a certificate is valid, for servers whose clock is behind.
-const CLOCK_SKEW: Duration = Duration::hours(1);
+pub const CLOCK_SKEW: Duration = Duration::hours(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {

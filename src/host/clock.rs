@@ -7,6 +7,9 @@ use super::output::Output;
 /// The end of the year 9999.
 const LAST_SECOND: i64 = 253_402_300_799;
 
+/// The line whose answer [`ClockOffset::roughly`] reads.
+pub(super) const TELL_CLOCK: &str = "tell clock \"$(date +%s.%N)\"\n";
+
 /// A machine's clock against ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockOffset {
@@ -32,6 +35,17 @@ impl ClockOffset {
         Some(Self {
             ms: last.saturating_sub(ours.saturating_sub(one_way)),
             uncertainty_ms: one_way + coarse + 1,
+        })
+    }
+
+    /// From a single date, which the script read at some moment while it ran.
+    pub(super) fn roughly(output: &Output, received: SystemTime) -> Option<Self> {
+        let (theirs, _) = output.value("clock").and_then(milliseconds)?;
+        let half = i64::try_from(output.elapsed.as_millis() / 2).ok()?;
+        let ours = i64::try_from(received.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
+        Some(Self {
+            ms: theirs.saturating_sub(ours.saturating_sub(half)),
+            uncertainty_ms: half.saturating_add(1000),
         })
     }
 }

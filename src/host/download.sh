@@ -15,10 +15,12 @@ download() (
   trap '' XFSZ
   ulimit -f $(($3 * 2048))
   failed=
+  longest=${step_seconds:-0}
+  if [ "$longest" -lt 900 ]; then longest=900; fi
   # Every user can read the arguments of a process, and an address may have a password in it.
   if command -v curl >/dev/null 2>&1; then
     printf 'url = "%s"\n' "$(printf %s "$1" | tr -d '\n' | sed 's/[\\"]/\\&/g')" |
-      curl -fsSL --proto "=$over" --proto-redir "=$over" --max-redirs 10 --connect-timeout 20 --retry 3 --max-time 900 -o "$2" --config - 2>"$said" || failed=yes
+      curl -fsSL --proto "=$over" --proto-redir "=$over" --max-redirs 10 --connect-timeout 20 --retry 3 --max-time "$longest" -o "$2" --config - 2>"$said" || failed=yes
   elif command -v wget >/dev/null 2>&1; then
     case $1 in
       # Busybox can't take it so.

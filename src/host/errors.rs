@@ -304,8 +304,16 @@ pub enum RunError {
         excess: String,
     },
     /// No result within the script's time. It may still be running over there.
-    #[error("{server}: \"{title}\" did not end within {}s (it may still be running there)", waited.as_secs())]
+    #[error("{server}: \"{title}\" did not end within {}s (it may still be running there). If the server is only slow, raise `timeouts`, and apply again", waited.as_secs())]
     TimedOut {
+        /// `user@host:port`.
+        server: String,
+        title: String,
+        waited: Duration,
+    },
+    /// The script was not sent.
+    #[error("{server}: \"{title}\" did not begin within {}s, since an earlier step still runs there", waited.as_secs())]
+    Busy {
         /// `user@host:port`.
         server: String,
         title: String,

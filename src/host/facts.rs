@@ -1,7 +1,7 @@
 //! Collects facts about a machine. PURE but for [`Host::facts`].
 
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use super::carried;
 use super::clock::ClockOffset;
@@ -75,7 +75,7 @@ const ADDRESSES: &str = concat!(include_str!("interfaces.sh"), include_str!("add
 /// Answers with what even busybox has. Cloud-init's own files are looked at, since `cloud-init status` starts Python and takes a second.
 /// In a container without namespaces, the trial of the sandbox starts 16 services. On a busy machine that took more than 30 s.
 fn script() -> Script {
-    Script::new("asking the machine about itself").timeout(Duration::from_secs(120)).line(
+    Script::new("asking the machine about itself").line(
         r#"set +e
 tell date_first "$(date +%s.%N)"
 if [ -r /etc/os-release ]; then
@@ -157,7 +157,7 @@ fn architecture(machine: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::UNIX_EPOCH;
+    use std::time::{Duration, UNIX_EPOCH};
 
     fn answer(stdout: &str, elapsed_ms: u64) -> Output {
         let mut output = Output::of_answers(stdout);

@@ -1,5 +1,7 @@
 //! The pool of connections, and what a caller does with a host.
 
+mod running;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
@@ -13,14 +15,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::authentication::{Shown, fits_pin};
 use super::carried;
+use super::clock::ClockOffset;
 use super::connecting::{DIAL, compare_methods, dial, log_in, with_patience};
 use super::errors::{ConnectError, RunError, TunnelError};
 use super::known_hosts::HostKey;
 use super::link::{Fate, Link, Near, Wire};
-use super::output::Output;
 use super::proxy::Proxy;
 use super::root_shell::{RootShell, ShellError};
-use super::script::Script;
 use super::target::{Sudo, Target};
 
 /// A TCP connection that starts on the machine. It outlives the [`Host`] that opened it.
@@ -65,6 +66,8 @@ pub struct Host {
     hosts: Hosts,
     shown: Shown,
     bastion: Option<Shown>,
+    /// When the time of its caller ends.
+    deadline: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -72,6 +75,8 @@ struct Slot {
     connection: tokio::sync::Mutex<Option<Connection>>,
     /// The first host key that the machine showed. It must not change within one run.
     shown: OnceLock<Shown>,
+    /// The first script reads it, so that it costs no round trip.
+    clock: Mutex<Option<ClockOffset>>,
 }
 
 #[derive(Clone)]
@@ -125,6 +130,7 @@ impl Hosts {
             hosts: self.clone(),
             shown,
             bastion,
+            deadline: None,
         })
     }
 
@@ -295,48 +301,6 @@ impl Host {
         shown.flat_map(|shown| shown.unused.iter().map(String::as_str))
     }
 
-    /// Runs a script as root, after those that are queued already, whatever its exit code. It costs one round trip (the first of a connection: two).
-    ///
-    /// # Errors
-    /// [`RunError`], but never [`RunError::Failed`].
-    pub async fn run(&self, script: &Script) -> Result<Output, RunError> {
-        if self.hosts.cancelled.is_cancelled() {
-            return Err(self.explain(script.title(), ShellError::Cancelled));
-        }
-        let connection = self.connection().await?;
-        // One line for each step, so users see which server and step they wait for.
-        tracing::info!(server = %self.target, "{}", script.title());
-        #[cfg(feature = "acceptance")]
-        super::recorded::keep(&self.target, script);
-        let ran = connection.shell.run(script.clone()).boxed();
-        let output = ran.await.map_err(|error| self.explain(script.title(), error))?;
-        match output.fault() {
-            None => Ok(output),
-            Some(fault) => Err(RunError::Answer {
-                server: self.target.to_string(),
-                title: script.title().to_owned(),
-                fault: fault.clone(),
-            }),
-        }
-    }
-
-    /// As [`Self::run`], and the exit code must be 0.
-    ///
-    /// # Errors
-    /// [`RunError`]; [`RunError::Failed`] has the last lines that the script wrote.
-    pub async fn run_checked(&self, script: &Script) -> Result<Output, RunError> {
-        let output = self.run(script).boxed().await?;
-        if output.exit_code == 0 {
-            return Ok(output);
-        }
-        Err(RunError::Failed {
-            server: self.target.to_string(),
-            title: script.title().to_owned(),
-            exit_code: output.exit_code,
-            last_lines: output.last_lines(),
-        })
-    }
-
     /// Opens a TCP connection from the machine to `address` (a name or an IP address there, `127.0.0.1` for itself).
     ///
     /// # Errors
@@ -441,6 +405,7 @@ impl Host {
                 excess: excess.to_string(),
             },
             ShellError::TimedOut { waited } => RunError::TimedOut { server, title, waited },
+            ShellError::Busy { waited } => RunError::Busy { server, title, waited },
             ShellError::Cancelled => RunError::Cancelled { server, title },
         }
     }

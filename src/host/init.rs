@@ -16,6 +16,7 @@
 //! | `service_log UNIT LINES`, `service_output UNIT LINES` | its log, with and without the lines of the init system |
 //! | `service_log_of_start UNIT LINES`, `service_log_since UNIT SECONDS` | parts of its log |
 //! | `service_listen UNIT ADDRESS:PORT SCRIPT ENVIRONMENT_FILE` | answers connections for 45 s, without root |
+//! | `service_renew UNIT` | begins those 45 s anew |
 //! | `unit_user UNIT`, `unit_command UNIT`, `unit_program UNIT` | from its file: the user, the main command, and the last argument of that |
 //! | `unit_schedule TIMER`, `unit_precedes UNIT` | from its file: the calendar expression; the unit that it starts before |
 //! | `has_unit UNIT`, `has_unit_or_mask UNIT` | whether it has a file. The second one also counts a link that masks it |
@@ -159,6 +160,7 @@ impl Init {
         static SYSTEMD: LazyLock<String> = LazyLock::new(|| {
             let functions = without_comments(concat!(
                 include_str!("init/units.sh"),
+                include_str!("init/renewable.sh"),
                 include_str!("init/systemd.sh"),
                 include_str!("init/sandbox.sh")
             ));
@@ -175,8 +177,15 @@ impl Init {
                 "#!/bin/sh\n{MANAGED}\n{}",
                 without_comments(&[PRIVILEGE, shared, include_str!("init/openrc/supervisor.sh")].concat())
             );
-            let functions =
-                without_comments(&[shared, include_str!("init/units.sh"), include_str!("init/openrc.sh")].concat());
+            let functions = without_comments(
+                &[
+                    shared,
+                    include_str!("init/units.sh"),
+                    include_str!("init/renewable.sh"),
+                    include_str!("init/openrc.sh"),
+                ]
+                .concat(),
+            );
             format!("rc_supervisor={}\n{functions}", quote(supervisor.trim_end()))
         });
         match self {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, split};
@@ -26,14 +27,25 @@ const PIECE: usize = 16 * 1024;
 #[derive(Debug)]
 pub(super) enum ShellError {
     Root(RootError),
-    Lost { sent: bool, detail: String },
+    Lost {
+        sent: bool,
+        detail: String,
+    },
     TooMuch(Excess),
-    TimedOut { waited: Duration },
+    TimedOut {
+        waited: Duration,
+    },
+    /// An earlier script still runs. This one was not sent.
+    Busy {
+        waited: Duration,
+    },
     Cancelled,
 }
 
 struct Job {
     script: Script,
+    /// Set by whoever is first: the shell that sends it, or the caller that withdraws it.
+    taken: Arc<AtomicBool>,
     reply: oneshot::Sender<Result<Output, ShellError>>,
 }
 
@@ -57,16 +69,26 @@ impl RootShell {
         Self { jobs }
     }
 
-    /// Runs a script. Once it has been sent it is seen through to its end, also when the returned future is dropped.
-    pub(super) async fn run(&self, script: Script) -> Result<Output, ShellError> {
-        let (reply, answer) = oneshot::channel();
+    /// Runs a script. Once it has been sent it is seen through to its end, also when the returned future is dropped. It is withdrawn if its turn
+    /// does not come within `patience`.
+    pub(super) async fn run(&self, script: Script, patience: Duration) -> Result<Output, ShellError> {
+        let (reply, mut answer) = oneshot::channel();
         let gone = || ShellError::Lost {
             sent: false,
             detail: "the connection has ended".to_owned(),
         };
-        let job = Job { script, reply };
+        let taken = Arc::new(AtomicBool::new(false));
+        let job = Job {
+            script,
+            taken: Arc::clone(&taken),
+            reply,
+        };
         self.jobs.send(job).await.map_err(|_| gone())?;
-        answer.await.map_err(|_| gone())?
+        match timeout(patience, &mut answer).await {
+            Ok(answered) => answered.map_err(|_| gone())?,
+            Err(_) if taken.swap(true, Ordering::Relaxed) => answer.await.map_err(|_| gone())?,
+            Err(_) => Err(ShellError::Busy { waited: patience }),
+        }
     }
 }
 
@@ -76,6 +98,9 @@ async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut qu
     let mut packs = true;
     let mut init = Init::default();
     while let Some(job) = queue.recv().await {
+        if job.taken.swap(true, Ordering::Relaxed) {
+            continue;
+        }
         if cancelled.is_cancelled() {
             // The caller may have gone.
             let _ = job.reply.send(Err(ShellError::Cancelled));

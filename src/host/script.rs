@@ -5,11 +5,12 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::answers;
+use super::clock::TELL_CLOCK;
 use super::files::{FUNCTIONS, FileSpec, put};
 use super::init::Init;
 use super::shell::{is_variable_name, quote, without_comments};
 
-/// How long a script may take unless it says so itself.
+/// A script without a limit of its own may take this long, or until its call of Terraform ends if that is later.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A script for a POSIX shell (dash and busybox too), run by root with `set -eu`, `LC_ALL=C`, `umask 077`, in `/`, with nothing on its standard
@@ -22,6 +23,9 @@ pub struct Script {
     title: String,
     body: String,
     timeout: Duration,
+    /// Whether the limit stays as it is if the caller has more time.
+    is_fixed: bool,
+    tells_time: bool,
     /// Files that are to be written together, as nothing else came in between.
     files: Vec<FileSpec>,
 }
@@ -33,6 +37,8 @@ impl Script {
             title: title.into(),
             body: String::new(),
             timeout: DEFAULT_TIMEOUT,
+            is_fixed: false,
+            tells_time: false,
             files: Vec::new(),
         }
     }
@@ -42,10 +48,25 @@ impl Script {
         &self.title
     }
 
-    /// Lets it take this long, waiting for its turn not counted. The default is two minutes.
+    /// Lets it take this long and no longer, waiting for its turn not counted. For a question that a slow server must not hold up.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        (self.timeout, self.is_fixed) = (timeout, true);
+        self
+    }
+
+    /// Lets it take at least this long, unless [`Self::timeout`] has fixed its limit.
+    #[must_use]
+    pub fn allow(mut self, time: Duration) -> Self {
+        if !self.is_fixed {
+            self.timeout = self.timeout.max(time);
+        }
+        self
+    }
+
+    /// Has it answer `clock` before anything else.
+    pub(super) fn telling_time(mut self) -> Self {
+        self.tells_time = true;
         self
     }
 
@@ -89,7 +110,14 @@ impl Script {
     /// The whole text. It may hold secrets.
     pub(super) fn render(&self, init: Init) -> String {
         static COMMON: LazyLock<String> = LazyLock::new(|| without_comments(&[answers::FUNCTIONS, FUNCTIONS].concat()));
-        format!("set -eu\n{}{}{}", *COMMON, init.functions(), self.own_text())
+        static TIME: LazyLock<String> = LazyLock::new(|| without_comments(include_str!("time_is_up.sh")));
+        let seconds = self.timeout.as_secs();
+        let clock = if self.tells_time { TELL_CLOCK } else { "" };
+        let (functions, own) = (init.functions(), self.own_text());
+        format!(
+            "set -eu\nstep_seconds={seconds}\n{}{}{clock}{functions}{own}",
+            *TIME, *COMMON
+        )
     }
 
     /// The text without the functions that every script has.

@@ -17,7 +17,7 @@ use super::shell::quote;
 
 /// Bytes that are read and sent at once.
 const PIECE: usize = 256 * 1024;
-/// How long the machine may take to accept one piece. A disk that stalls longer has failed.
+/// How long the machine may take to accept one piece. A caller with more time waits longer.
 const STALL: Duration = Duration::from_secs(60);
 
 /// A local file and where it goes.
@@ -90,9 +90,10 @@ impl Host {
             link = { self.further_link().await }.map_err(|error| UploadError::Run(error.into()))?;
             shell = start(&link)?;
         }
-        let stalled = || broken(format!("the server took nothing for {} s", STALL.as_secs()));
+        let stall = STALL.max(self.remaining());
+        let stalled = || broken(format!("the server took nothing for {} s", stall.as_secs()));
         let script = receiving_script(upload);
-        let shell = tokio::time::timeout(STALL, shell.feed(&frame, &script)).await;
+        let shell = tokio::time::timeout(stall, shell.feed(&frame, &script)).await;
         let mut shell = shell
             .map_err(|_| stalled())?
             .map_err(|error| broken(link.fate().reason().map_or_else(|| error.to_string(), str::to_owned)))?;
@@ -108,7 +109,7 @@ impl Host {
                 break;
             }
             digest.update(&piece[..count]);
-            let taking = tokio::time::timeout(STALL, shell.input().write_all(&piece[..count]));
+            let taking = tokio::time::timeout(stall, shell.input().write_all(&piece[..count]));
             let sent = tokio::select! {
                 sent = taking => sent.map_err(|_| stalled())?,
                 () = self.cancelled() => return Err(broken("stopped on request".to_owned())),
@@ -122,10 +123,13 @@ impl Host {
         // Only a whole file carries its checksum, so a cut one is never taken for it.
         let _ = shell.input().shutdown().await;
         let sent = format!("{:x}", digest.finalize());
-        let output = tokio::time::timeout(Duration::from_secs(300), shell.finish(&frame, &link))
-            .await
-            .map_err(|_| broken("no answer after all of it was sent".to_owned()))?
-            .map_err(|error| UploadError::Run(self.explain("receiving a file", error)))?;
+        let output = tokio::time::timeout(
+            self.remaining().max(Duration::from_secs(300)),
+            shell.finish(&frame, &link),
+        )
+        .await
+        .map_err(|_| broken("no answer after all of it was sent".to_owned()))?
+        .map_err(|error| UploadError::Run(self.explain("receiving a file", error)))?;
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::debug!(server = %self.target(), path = upload.to, bytes, millis, exit_code = output.exit_code, "upload");
         match output.exit_code {

@@ -26,8 +26,6 @@ use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key
 /// The script that removes links from a server.
 const FORGET: &str = include_str!("linking/forget.sh");
 const KEYS_DUE: &str = include_str!("linking/keys_due.sh");
-/// How long waiting for links may take, beside the connection to the server.
-const AWAITING: Duration = Duration::from_secs(30);
 
 pub(crate) struct Linking<'a> {
     pub connections: &'a Connections,
@@ -299,7 +297,6 @@ impl Linking<'_> {
             return Ok(BTreeSet::new());
         }
         let script = Script::new("waiting for links")
-            .timeout(AWAITING)
             .set("places", places.join(" "))
             .line(include_str!("linking/await.sh"));
         let output = host.run_checked(&script).await?;

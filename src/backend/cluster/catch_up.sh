@@ -19,12 +19,10 @@ if to_make; then
   service_reset "$unit"
   service_do start "$unit" || true
   process=$(service_value MainPID "$unit")
-  tries=0
   while :; do
     said=$(service_log_of_start "$unit" 1000000 | sed -n 's/.*newRaft [^"]* commit: \([0-9]*\), applied: \([0-9]*\),.*/committed=\1 from=\2/p' | head -n 1)
     if [ -n "$said" ]; then break; fi
-    tries=$((tries + 1))
-    if [ $tries -gt 3000 ] || [ "$process" = 0 ] || [ "$(service_value MainPID "$unit")" != "$process" ]; then
+    if time_is_up || [ "$process" = 0 ] || [ "$(service_value MainPID "$unit")" != "$process" ]; then
       echo "the member did not open its log:" >&2
       service_log_of_start "$unit" 5 >&2
       exit 3

@@ -2,13 +2,14 @@
 //! the listeners, or they time out.
 
 mod reading;
+mod renewing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use super::observation::Observation;
-use crate::host::{Output, PLACES, PRIVILEGE, RunError, Script};
+use crate::host::{Host, Output, PLACES, PRIVILEGE, RunError, Script};
 use crate::membership::preflight::{CHECKS, Findings, Firewall, IS_FREE, Outcome, PORTS, Pair, Server, network};
 use crate::shared::linking::{self, Down};
 use crate::shared::model::cluster::ClusterModel;
@@ -17,13 +18,12 @@ use crate::shared::servers::connections::Connections;
 use crate::shared::servers::dialling::{self, Target};
 use crate::shared::servers::each::{Each, StepError, on_each};
 use crate::topology::{ClusterName, Topology};
+use renewing::Renewing;
 
 /// How long opening a connection may take, in seconds: time for a first packet that was lost to be sent again twice.
 const DIALLING: u64 = 5;
 /// How long the end of what listens may take to reach a server: it ends by itself too.
 const ENDING: Duration = Duration::from_secs(15);
-/// How long everything that is done on one server may take.
-const ON_ONE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Preflight<'a> {
     connections: &'a Connections,
@@ -36,6 +36,7 @@ pub(crate) struct Preflight<'a> {
     /// Those that were asked to listen.
     asked: BTreeSet<String>,
     nonce: String,
+    renewing: Renewing,
 }
 
 impl<'a> Preflight<'a> {
@@ -57,6 +58,7 @@ impl<'a> Preflight<'a> {
             fresh,
             moved,
             nonce,
+            renewing: Renewing::default(),
         }
     }
 
@@ -87,7 +89,7 @@ impl<'a> Preflight<'a> {
                 script = script.line(probe.script).line(call);
             }
         }
-        if self.checks.dials() && self.topology.servers().len() > 1 {
+        if self.listens() {
             let place = place.peer_listener();
             script = script
                 .set("preflight_unit", unit(self.topology.cluster()))
@@ -98,6 +100,17 @@ impl<'a> Preflight<'a> {
                 .line(network::LISTEN);
         }
         script.line("wait")
+    }
+
+    /// Keeps the listener that [`Self::begin`] starts on this server alive, until the pairs have been dialled.
+    pub(super) fn keep_listening(&self, host: &Host, server: &str) {
+        if self.asked.contains(server) && self.listens() {
+            self.renewing.begin(host.clone(), &unit(self.topology.cluster()));
+        }
+    }
+
+    fn listens(&self) -> bool {
+        self.checks.dials() && self.topology.servers().len() > 1
     }
 
     /// Leaves out of what was observed what is not to be looked at.
@@ -164,6 +177,7 @@ impl<'a> Preflight<'a> {
             host.run_checked(script).await.map(Some)
         })
         .await;
+        self.renewing.end();
         for (name, outcome) in outputs {
             match outcome {
                 Ok(Some(output)) => self.read(&name, &output, observed, &mut findings),
@@ -262,7 +276,6 @@ impl<'a> Preflight<'a> {
 
     fn script(&self, probes: &[Target], plain: &[Target]) -> Script {
         let script = Script::new("trying the network")
-            .timeout(ON_ONE)
             .set("probes", dialling::script_argument(probes))
             .set("nonce", &self.nonce)
             .set("seconds", DIALLING.to_string())
@@ -283,6 +296,7 @@ impl<'a> Preflight<'a> {
 
     /// Ends what listens, where nothing else is to be done: also on a server whose observation failed, which may have begun to before.
     pub(super) async fn end(&self, observed: &Each<Observation>, within: Duration) {
+        self.renewing.end();
         let began = |outcome: &Result<Observation, StepError>| match outcome {
             Ok(seen) => seen.listening.is_some(),
             Err(StepError::Run(_)) => true,

@@ -93,7 +93,7 @@ pub(super) async fn remake(
 
 fn survivors(title: &str, cluster: &ClusterModel, wanted: &Wanted) -> Script {
     Script::new(title)
-        .timeout(REMAKE)
+        .allow(REMAKE)
         .set("cluster", &cluster.name)
         .set("token", &wanted.after)
         .line(PRIVILEGE)
@@ -134,14 +134,14 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
                 heard = Instant::now();
             }
             // It may look whether its data is whole before it listens.
-            Err(error) if heard.elapsed() > LEADS => {
+            Err(error) if heard.elapsed() > LEADS.max(recovering.within) => {
                 return Err(format!(
                     "its member was started to read its log, and does not answer: {error}"
                 ));
             }
             Err(_) => {}
         }
-        if began.elapsed() > REMAKE {
+        if began.elapsed() > REMAKE.max(recovering.within) {
             return Err(format!("its member reads its log still: {log}"));
         }
         if !log.is_read() {
@@ -158,7 +158,7 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
 
 /// Waits until the survivor leads the cluster that it is.
 pub(super) async fn leads(recovering: &Recovering<'_>, name: &str) -> Result<(), String> {
-    let deadline = Instant::now() + LEADS;
+    let deadline = Instant::now() + LEADS.max(recovering.within);
     let etcd_client = borrow(
         recovering.connections,
         recovering.before,

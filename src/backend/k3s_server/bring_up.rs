@@ -19,6 +19,7 @@ use crate::shared::members::down::{Down, who_is_down};
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::ownership::claim::Claim;
+use crate::shared::servers::clock::FarOff;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::topology::{Topology, Translation};
 
@@ -96,6 +97,32 @@ impl BringUp<'_> {
             .connections
             .connect(server, self.remaining().min(QUESTION * 6), false)
             .await?)
+    }
+
+    /// Its own server, where steps may take all the time that is left.
+    pub(super) async fn own_host(&self) -> Result<Host, BringUpError> {
+        match self.host(&self.server.server).await {
+            Err(BringUpError::Connections(error)) => Err(BringUpError::Unreached(error)),
+            reached => Ok(reached?.until(self.deadline)),
+        }
+    }
+
+    /// Refuses a server whose clock would have the run wait in vain. k3s issues its own certificates, and older ones may be valid there.
+    pub(super) async fn check_clock(&self, host: &Host, seen: &Installed) -> Result<(), BringUpError> {
+        let name = &self.server.server;
+        let Some(far_off) = FarOff::on(host, name).await else {
+            return Ok(());
+        };
+        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, name).await;
+        let works = match self.etcd_client(tls.as_ref()) {
+            Some(etcd_client) => etcd_client.ask(name, QUESTION).await.is_ok(),
+            None => !self.server.has_etcd() && seen.runs(),
+        };
+        if works {
+            Ok(())
+        } else {
+            Err(BringUpError::Clock(far_off))
+        }
     }
 
     pub(super) fn remaining(&self) -> Duration {

@@ -10,6 +10,7 @@ use crate::reconcile::bring_up::Obstacle;
 use crate::shared::members::down::{Down, not_well};
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::members::turn::TurnError;
+use crate::shared::servers::clock::{Code, FarOff};
 use crate::shared::servers::connections::ConnectionError;
 
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +83,9 @@ pub(crate) enum BringUpError {
         /// The code of the refusal.
         code: &'static str,
     },
+    /// The clock of its server is far off.
+    #[error("k3s was not changed: {0}. Then apply again")]
+    Clock(FarOff),
     /// It was not its turn.
     #[error("server {server} was not changed: {source}. Apply again, or raise timeouts")]
     Turn { server: String, source: TurnError },
@@ -125,6 +129,7 @@ impl BringUpError {
             Self::Version { misstep, .. } | Self::Skew { misstep, .. } => return misstep.into(),
             Self::Token(mismatch) => return mismatch.into(),
             Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
+            Self::Clock(_) => return Code::ServerClockFarOff.into(),
             Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
             Self::Turn {
                 source: TurnError::Late(late),

@@ -330,7 +330,7 @@ pub(super) fn start(
     let cluster = &server.cluster.name;
     let etc = directory(cluster);
     let mut script = Script::new("starting k3s")
-        .timeout(Duration::from_secs(180))
+        .allow(Duration::from_secs(180))
         .set("etc", &etc)
         .set("binary", binary)
         .line(PRIVILEGE)

@@ -42,6 +42,7 @@ struct Reached<'a, 'b> {
     up: &'a BringUp<'b>,
     host: &'a Host,
     program: OnceCell<Program>,
+    clock_checked: OnceCell<()>,
     last: Mutex<Last>,
 }
 
@@ -63,14 +64,12 @@ impl BringUp<'_> {
     pub(crate) async fn run(&self) -> Result<Up, BringUpError> {
         let session = self.session();
         session.announce_coming(&self.server.server);
-        let host = match self.host(&self.server.server).await {
-            Err(BringUpError::Connections(error)) => return Err(BringUpError::Unreached(error)),
-            reached => reached?,
-        };
+        let host = self.own_host().await?;
         let backend = Reached {
             up: self,
             host: &host,
             program: OnceCell::new(),
+            clock_checked: OnceCell::new(),
             last: Mutex::default(),
         };
         let desired = DesiredState {
@@ -207,7 +206,10 @@ impl Backend for Reached<'_, '_> {
     async fn observe(&self) -> Result<Installed, BringUpError> {
         // The checksum of the program is needed only before it may be replaced.
         let program = self.up.left.filter(|_| !self.program.initialized());
-        Ok(install::look(self.host, self.up.server, program.map_or("", |(path, _)| path)).await?)
+        let seen = install::look(self.host, self.up.server, program.map_or("", |(path, _)| path)).await?;
+        let check = || Box::pin(self.up.check_clock(self.host, &seen));
+        self.clock_checked.get_or_try_init(check).await?;
+        Ok(seen)
     }
 
     fn observed(&self, seen: &Installed) -> Observed {

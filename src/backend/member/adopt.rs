@@ -2,7 +2,6 @@
 //! cluster by its name instead of by addresses. One at a time, and never on the way to less than a quorum.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
@@ -57,7 +56,7 @@ impl BringUp<'_> {
     pub(super) async fn adopt(&self, host: &Host, survey: Option<&Survey>, seen: &Seen) -> Result<Seen, BringUpError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let mut script = Script::new("adopting the member from its previous service")
-            .timeout(self.remaining().min(Duration::from_secs(90)))
+            .timeout(self.remaining())
             .set("user", self.layout.user())
             .set("directory", self.layout.etc_dir().as_str())
             .set("pki", self.layout.pki_dir().as_str())

@@ -198,7 +198,7 @@ impl BringUp<'_> {
         };
         let pending = root_file(self.layout.restart_pending().to_string(), "");
         let script = Script::new("having the member write a raft snapshot")
-            .timeout(self.remaining().min(Duration::from_secs(90)))
+            .timeout(self.remaining())
             .set("unit", self.layout.unit_name())
             .set("data", self.layout.data_dir().as_str())
             .set("pending", self.layout.restart_pending().as_str())
@@ -252,7 +252,7 @@ impl BringUp<'_> {
         };
         let unchanged = plan.installed || as_it_is;
         let plan = if unchanged { None } else { Some(self.plan(seen)?) };
-        let mut script = Script::new("installing the member").timeout(self.remaining().min(Duration::from_secs(60)));
+        let mut script = Script::new("installing the member").timeout(self.remaining());
         script = script
             .set("data", self.layout.data_dir().as_str())
             .set("user", self.layout.user())
@@ -333,7 +333,7 @@ impl BringUp<'_> {
             _ => None,
         };
         if let Some(order) = restores {
-            script = self.restoring(script, order, seen)?.timeout(self.remaining());
+            script = self.restoring(script, order, seen)?;
         }
         script = script.line(include_str!("enable.sh"));
         if start == Start::Found {

@@ -9,7 +9,7 @@ use crate::shared::model::cluster::ClusterModel;
 
 pub(crate) async fn restart(host: &Host, cluster: &ClusterModel, within: Duration) -> Result<(), RunError> {
     let script = Script::new("restarting the member")
-        .timeout(within.min(Duration::from_secs(90)))
+        .timeout(within)
         .set("cluster", &cluster.name)
         .set("token", cluster.token())
         .line(CONFIG_VALUE)

@@ -106,7 +106,7 @@ service_listen() {
   if [ "${2##*:}" -lt 1024 ]; then rc_may=+net_bind_service; else rc_may=-all; fi
   mkdir -p "$rc_states/$1"
   (umask 022; write_text "$rc_states.$1" "$3")
-  PREFLIGHT_NONCE=$(cut -d = -f 2 "$4") timeout 45 setpriv --reuid=65534 --regid=65534 --clear-groups --no-new-privs --inh-caps="$rc_may" \
+  PREFLIGHT_NONCE=$(cut -d = -f 2 "$4") sh -c "$init_renewable" sh setpriv --reuid=65534 --regid=65534 --clear-groups --no-new-privs --inh-caps="$rc_may" \
     --ambient-caps="$rc_may" socat "$rc_kind-LISTEN:${2##*:},bind=${2%:*},reuseaddr,fork,max-children=100" "EXEC:/bin/sh $rc_states.$1,nofork" \
     </dev/null >/dev/null 2>&1 6<&- 9>&- &
   rc_note "$1" main $!

@@ -36,7 +36,8 @@ service_listen() {
   # A dynamic user needs a mount namespace.
   if sandbox_omits && [ -n "$omitted" ]; then init_user=User=nobody; else init_user=DynamicUser=yes; fi
   # systemd would expand a dollar sign.
-  systemd-run --quiet --collect --unit="$1" --description='Answers the preflight of an etcd cluster' -p RuntimeMaxSec=45 -p TimeoutStopSec=1 \
+  systemd-run --quiet --collect --unit="$1" --description='Answers the preflight of an etcd cluster' -p TimeoutStopSec=1 \
     -p "$init_user" -p AmbientCapabilities="$init_may" -p TasksMax=500 -p MemoryMax=200M -p StandardError=null -p EnvironmentFile="$4" \
+    /bin/sh -c "$(printf '%s' "$init_renewable" | sed 's/\$/$$/g')" sh \
     systemd-socket-activate --accept --inetd --listen="$2" --setenv=PREFLIGHT_NONCE /bin/sh -c "$(printf '%s' "$3" | sed 's/\$/$$/g')"
 }

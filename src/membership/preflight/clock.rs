@@ -1,6 +1,7 @@
 //! The clocks of the servers agree.
 
 use super::{Check, Findings, Judge, Note, Severity, Verdict};
+use crate::topology::timing::clock_difference;
 
 pub(super) const CHECK: Check = Check {
     name: "clock",
@@ -58,14 +59,14 @@ impl From<Finding<'_>> for Note {
     fn from(finding: Finding<'_>) -> Self {
         match finding {
             Finding::FarOff(name, ms) => {
-                let off = seconds(ms);
+                let off = clock_difference(ms);
                 let text = format!(
                     "{name}: its clock is {off} the others. Let a time service (chrony, systemd-timesyncd) keep it"
                 );
                 Self::new("clock-far-off", Severity::Error, text)
             }
             Finding::Off(name, ms) => {
-                let off = seconds(ms);
+                let off = clock_difference(ms);
                 let text = format!(
                     "The clock of {name} is {off} the others: let a time service (chrony, systemd-timesyncd) keep it"
                 );
@@ -73,10 +74,4 @@ impl From<Finding<'_>> for Note {
             }
         }
     }
-}
-
-fn seconds(ms: i64) -> String {
-    let tenths = ms.unsigned_abs() / 100;
-    let direction = if ms < 0 { "behind" } else { "ahead of" };
-    format!("{}.{} s {direction}", tenths / 10, tenths % 10)
 }

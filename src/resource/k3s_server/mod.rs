@@ -51,6 +51,7 @@ use crate::shared::ownership::claim::{Claim, Owner};
 use crate::shared::ownership::objects::Creating;
 use crate::shared::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::shared::servers::blind::{self, Unseen};
+use crate::shared::servers::clock;
 use crate::shared::servers::connections::Connections;
 use crate::topology::{Topology, Translation};
 use object::MEMBERS;
@@ -221,6 +222,8 @@ impl K3sServerResource {
             ServiceState::TakenOver.set(&mut state);
         }
         diagnostics.append(self.complaints(&mut state, &decoded, &host, &seen).await);
+        let far_off = clock::warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
+        diagnostics.append(far_off.into_iter().collect());
         (state, diagnostics)
     }
 }

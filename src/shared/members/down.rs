@@ -12,6 +12,7 @@ use crate::host::{Script, ServiceState};
 use crate::membership::SeenVoters;
 use crate::membership::damage::{Damage, copied};
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::clock::FarOff;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 
 const QUESTION: Duration = Duration::from_secs(5);
@@ -32,6 +33,8 @@ pub enum Why {
     Service(String),
     /// It runs, and does not answer.
     Unresponsive(String),
+    /// It does not answer, and the clock of its server explains that.
+    Clock(FarOff),
     /// It answers, and knows no leader.
     NoLeader,
     /// It answers as the member of another server, whose data it has.
@@ -42,7 +45,7 @@ impl Down {
     /// Whether a longer wait is of no use. A running member may still recover, and this run brings up the members of `coming`.
     pub fn stays_down(&self, coming: &BTreeSet<String>) -> bool {
         match &self.why {
-            Why::Unreached(_) | Why::Copied(_) => true,
+            Why::Unreached(_) | Why::Copied(_) | Why::Clock(_) => true,
             Why::Service(_) => !coming.contains(&self.server),
             Why::Unresponsive(_) | Why::NoLeader => false,
         }
@@ -57,6 +60,7 @@ impl fmt::Display for Down {
             Why::Service(state) => write!(f, "{server}: its service is {state}"),
             Why::Unresponsive(error) => write!(f, "{server}: its etcd does not answer ({error})"),
             Why::Copied(from) => write!(f, "{server}: it runs as the member of {from}, whose data it has"),
+            Why::Clock(far_off) => write!(f, "{server}: {far_off}"),
             Why::NoLeader => write!(f, "{server}: it runs, and knows no leader"),
         }
     }
@@ -175,6 +179,7 @@ pub(crate) async fn who_is_down(
             Some(Err(EtcdClientError::Connections(error @ ConnectionError::Connect(_)))) => {
                 return down(Why::Unreached(error.to_string()));
             }
+            Some(Err(EtcdClientError::Clock(far_off))) => return down(Why::Clock(far_off)),
             Some(Err(error)) => Some(error.to_string()),
             None => None,
         };
@@ -188,6 +193,13 @@ pub(crate) async fn who_is_down(
             .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\" 2>/dev/null)\"");
         let output = host.run_checked(&script).await.ok();
         let service = output.as_ref().map_or(ServiceState::named(None), ServiceState::of);
+        // A member that rejects its peers' certificates may never begin to serve.
+        if status_error.is_some()
+            && cluster.tls_enabled()
+            && let Some(far_off) = FarOff::on(&host, name).await
+        {
+            return down(Why::Clock(far_off));
+        }
         match (service.name(), status_error) {
             (_, None) if service.is_up() => Part::Runs,
             (_, Some(error)) if service.is_up() => down(Why::Unresponsive(error)),

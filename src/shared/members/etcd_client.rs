@@ -16,6 +16,7 @@ use crate::etcd::certificates::{Ca, parse};
 use crate::etcd::metrics::Metrics;
 use crate::host::{Host, Output, Secret};
 use crate::shared::model::cluster::ClusterModel;
+use crate::shared::servers::clock::FarOff;
 use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::topology::{Topology, Translation, ViewError};
 
@@ -31,6 +32,9 @@ pub enum EtcdClientError {
     /// It did not answer, or refused.
     #[error(transparent)]
     Api(#[from] ApiError),
+    /// TLS failed, and the clock of its server explains that.
+    #[error("{0}")]
+    Clock(FarOff),
     /// There is no such server.
     #[error(transparent)]
     View(#[from] ViewError),
@@ -214,9 +218,26 @@ impl<'a> EtcdClient<'a> {
     }
 
     async fn ask_with(&self, name: &str, patience: Patience) -> Result<(Api, Status), EtcdClientError> {
-        let api = self.to(name, patience.left()).await?;
-        let status = api.status(patience.left()).await?;
-        Ok((api, status))
+        let asked = async {
+            let api = self.to(name, patience.left()).await?;
+            let status = api.status(patience.left()).await?;
+            Ok((api, status))
+        };
+        match asked.await {
+            Err(error @ EtcdClientError::Api(ApiError::Tls { .. })) => {
+                let far_off = timeout(patience.left(), self.far_off(name).boxed()).await;
+                Err(far_off.ok().flatten().map_or(error, EtcdClientError::Clock))
+            }
+            answer => answer,
+        }
+    }
+
+    async fn far_off(&self, name: &str) -> Option<FarOff> {
+        let host = self.host(name, EARLY).await.ok()?;
+        if host.clock().is_none() {
+            host.read_clock().await.ok()?;
+        }
+        FarOff::on(&host, name).await
     }
 
     async fn connect(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {

@@ -228,7 +228,8 @@ impl Backend for Performer<'_> {
                 Err(StepError::Connections(error))
             }
             reached => {
-                self.reached.get_or_init(|| reached);
+                self.reached
+                    .get_or_init(|| reached.map(|host| host.until(self.limits.deadline)));
                 Ok(())
             }
         }

@@ -8,6 +8,9 @@ use crate::host::Secret;
 use crate::shared::schema::member::MEMBER;
 use time::Duration;
 
+/// How long the certificate is valid that the provider shows to members during one run.
+pub const RUN_LIFETIME: Duration = Duration::hours(24);
+
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// Its key or its certificate is wrong.
@@ -42,7 +45,7 @@ impl Keys {
     /// # Errors
     /// If the key is missing or not the certificate's.
     pub fn for_this_run(&self, authorities: &Authorities) -> Result<TlsMaterial, KeyError> {
-        let request = LeafRequest::operator(ROOT).with_lifetime(Duration::hours(24));
+        let request = LeafRequest::operator(ROOT).with_lifetime(RUN_LIFETIME);
         let leaf = self.issue(&authorities.client.certificate, &request)?;
         Ok(TlsMaterial {
             ca_pem: authorities.client.trusted().to_owned(),

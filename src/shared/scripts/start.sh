@@ -20,7 +20,9 @@ while :; do
     if [ "$active" = active ] && has_log "$data"; then break; fi
     again=0
     if [ "$active" = activating ]; then again=$(service_value NRestarts "$unit"); fi
-    if [ "$active" = failed ] || [ "${again:-0}" -ge 5 ] || [ $tries -gt 2000 ]; then
+    # A process that runs may only be slow.
+    case $active in active | activating) tries=$((tries % 25)) ;; esac
+    if [ "$active" = failed ] || [ "${again:-0}" -ge 5 ] || [ $tries -gt 2000 ] || time_is_up; then
       service_log "$unit" 12 >&2 || true
       echo "the service $unit did not start (it is $active)" >&2
       exit 3

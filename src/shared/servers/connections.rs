@@ -163,7 +163,8 @@ impl Connections {
             .ok_or(ConnectionError::NotConfigured)
     }
 
-    /// The server, connected. With `patient` it is waited for as for a machine that is only just being created.
+    /// The server, connected. With `patient` it is waited for as for a machine that is only just being created. Scripts there may take what is
+    /// left of `within`: see [`Host::until`].
     ///
     /// # Errors
     /// If it can't be reached within that time.
@@ -174,6 +175,7 @@ impl Connections {
         patient: bool,
     ) -> Result<Host, ConnectionError> {
         let configured = self.configured()?;
+        let deadline = Instant::now() + within;
         let own = server.ssh.clone().unwrap_or_default();
         let pins = Pins {
             server: server.host_key.as_deref(),
@@ -182,7 +184,7 @@ impl Connections {
         let target = configured.ssh.target(&own, server.ssh_address(), pins)?;
         let known = configured.contact(&target, |contact| contact.host.clone());
         if let Some(host) = known.filter(|host| shows_what_is_pinned(host, &target)) {
-            return Ok(host);
+            return Ok(host.until(deadline));
         }
         let timeout = if patient {
             within
@@ -199,7 +201,7 @@ impl Connections {
         };
         let connected = configured.hosts.connect(&target, options).await;
         configured.contact(&target, |contact| contact.note(&connected));
-        Ok(connected?)
+        Ok(connected?.until(deadline))
     }
 
     /// Why this server, asked in this run, answered and refused us, or is one that we must refuse.

@@ -3,6 +3,7 @@
 pub mod answering;
 pub mod blind;
 pub mod cleared;
+pub mod clock;
 pub mod connections;
 pub mod contact;
 pub mod coordination;

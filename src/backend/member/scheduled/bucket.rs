@@ -33,7 +33,7 @@ impl BucketModel {
     pub async fn try_out(&self, host: &Host, cluster: &str, server: &str) -> Result<Option<String>, RunError> {
         let bucket = self.of_server(server);
         let settings = bucket.settings().into_iter();
-        let script = Script::new("writing to the bucket for snapshots").timeout(TRIAL);
+        let script = Script::new("writing to the bucket for snapshots").allow(TRIAL);
         let script = settings
             .fold(script, |script, (name, value)| script.set(name, value))
             .set("s3_secret_key", self.secret_key.as_ref().map_or("", Secret::expose))

@@ -1,4 +1,4 @@
-# Listens where the member will, until it is ended or three quarters of a minute have passed; leaves no file. Only where nothing of a member is and
+# Listens where the member will, until it is ended or no longer renewed; leaves no file. Only where nothing of a member is and
 # the port is free. Given: preflight_unit, listen (ADDRESS:PORT), port, answer (a script), nonce, is_free.
 # The kernel's lists in /proc are slow to read, and ss asks for what listens alone.
 is_listening() {
@@ -14,7 +14,11 @@ start_preflight() {
   tries=0
   until is_listening; do
     tries=$((tries + 1))
-    if [ $tries -gt 100 ]; then rm -f "$secret"; tell not-listening 'it did not start to listen within a second'; return 0; fi
+    if [ $((tries % 100)) = 0 ] && { ! service_runs "$preflight_unit" || time_is_up; }; then
+      rm -f "$secret"
+      tell not-listening 'it did not start to listen'
+      return 0
+    fi
     sleep 0.01
   done
   rm -f "$secret"

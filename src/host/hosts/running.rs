@@ -1,0 +1,110 @@
+//! Runs scripts on a host, within the time that their caller has.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use tokio::time::Instant;
+
+use super::Host;
+use crate::ambient::clock;
+use crate::host::root_shell::{RootShell, ShellError};
+use crate::host::{ClockOffset, Output, RunError, Script};
+
+/// How long a script waits for earlier ones if its caller has less time. So a step that hangs on one server holds up questions to it for no longer.
+const TURN: Duration = Duration::from_secs(60);
+
+impl Host {
+    /// The same machine for a caller that has time until then. Scripts without a fixed limit may take all of it.
+    #[must_use]
+    pub fn until(mut self, deadline: Instant) -> Self {
+        self.deadline = Some(deadline);
+        self
+    }
+
+    /// What is left of the caller's time.
+    pub(in crate::host) fn remaining(&self) -> Duration {
+        let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
+        self.deadline.map_or(Duration::ZERO, left)
+    }
+
+    /// Its clock against ours, as last read. `None` before the first script.
+    pub fn clock(&self) -> Option<ClockOffset> {
+        *self.slot.clock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads its clock again.
+    ///
+    /// # Errors
+    /// [`RunError`].
+    pub async fn read_clock(&self) -> Result<Option<ClockOffset>, RunError> {
+        self.run(&Script::new("reading the clock").telling_time()).await?;
+        Ok(self.clock())
+    }
+
+    /// Runs a script in a shell of its own, so that it waits for no other. That costs a channel and a run of sudo.
+    ///
+    /// # Errors
+    /// [`RunError`], but never [`RunError::Failed`].
+    pub async fn run_beside(&self, script: &Script) -> Result<Output, RunError> {
+        let run_on = |link| async {
+            let shell = RootShell::new(link, self.target.sudo.clone(), self.hosts.cancelled.clone());
+            shell.run(script.clone(), TURN).await
+        };
+        let ran = match run_on(self.connection().await?.link).await {
+            // Its SSH server may allow one session for each connection.
+            Err(ShellError::Lost { sent: false, .. }) => run_on(self.further_link().await?).await,
+            ran => ran,
+        };
+        ran.map_err(|error| self.explain(script.title(), error))
+    }
+
+    /// Runs a script as root, after those that are queued already, whatever its exit code. It costs one round trip (the first of a connection: two).
+    ///
+    /// # Errors
+    /// [`RunError`], but never [`RunError::Failed`].
+    pub async fn run(&self, script: &Script) -> Result<Output, RunError> {
+        if self.hosts.cancelled.is_cancelled() {
+            return Err(self.explain(script.title(), ShellError::Cancelled));
+        }
+        let connection = self.connection().await?;
+        // One line for each step, so users see which server and step they wait for.
+        tracing::info!(server = %self.target, "{}", script.title());
+        #[cfg(feature = "acceptance")]
+        crate::host::recorded::keep(&self.target, script);
+        let mut sent = script.clone().allow(self.remaining());
+        if self.clock().is_none() {
+            sent = sent.telling_time();
+        }
+        let ran = connection.shell.run(sent, self.remaining().max(TURN)).boxed();
+        let output = ran.await.map_err(|error| self.explain(script.title(), error))?;
+        if let Some(offset) = ClockOffset::roughly(&output, clock::system_time()) {
+            *self.slot.clock.lock().unwrap_or_else(PoisonError::into_inner) = Some(offset);
+        }
+        match output.fault() {
+            None => Ok(output),
+            Some(fault) => Err(RunError::Answer {
+                server: self.target.to_string(),
+                title: script.title().to_owned(),
+                fault: fault.clone(),
+            }),
+        }
+    }
+
+    /// As [`Self::run`], and the exit code must be 0.
+    ///
+    /// # Errors
+    /// [`RunError`]; [`RunError::Failed`] has the last lines that the script wrote.
+    pub async fn run_checked(&self, script: &Script) -> Result<Output, RunError> {
+        let output = self.run(script).boxed().await?;
+        if output.exit_code == 0 {
+            return Ok(output);
+        }
+        Err(RunError::Failed {
+            server: self.target.to_string(),
+            title: script.title().to_owned(),
+            exit_code: output.exit_code,
+            last_lines: output.last_lines(),
+        })
+    }
+}
