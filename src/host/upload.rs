@@ -6,6 +6,7 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::DISK;
 use super::answers;
 use super::errors::UploadError;
 use super::framing::Frame;
@@ -160,7 +161,7 @@ impl Host {
 fn receiving_script(upload: &Upload) -> String {
     format!(
         r#"set -eu
-{answers}path={path}
+{answers}{DISK}path={path}
 expected={expected}
 temporary=$(mktemp "$path.XXXXXX")
 trap 'rm -f "$temporary"' EXIT
@@ -170,7 +171,7 @@ sum=${{sum%% *}}
 tell sha256 "$sum"
 [ "$sum" = "$expected" ] || exit 3
 chmod {mode:o} "$temporary"
-mv -fT "$temporary" "$path"
+replace_file "$temporary" "$path"
 trap - EXIT"#,
         answers = answers::FUNCTIONS,
         path = quote(&upload.to),

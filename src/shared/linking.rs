@@ -26,6 +26,7 @@ use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key
 /// The script that removes links from a server.
 const FORGET: &str = include_str!("linking/forget.sh");
 const KEYS_DUE: &str = include_str!("linking/keys_due.sh");
+const WHOLE_KEY: &str = include_str!("scripts/whole_key.sh");
 
 pub(crate) struct Linking<'a> {
     pub connections: &'a Connections,
@@ -75,12 +76,14 @@ fn name_of(topology: &Topology, traffic: Traffic<'_>) -> String {
     }
 }
 
-/// Has a script answer `link-keys-due`, if this server's keys are to be replaced.
+/// Has a script answer `link-keys-due`, if this server's keys are to be replaced, and `stopped` for each of `$units` that has a damaged file.
 pub(crate) fn observe_keys(script: Script, topology: &Topology, traffic: Traffic<'_>) -> Script {
     let script = script.set("links", format!("{FOLDER}/{}", name_of(topology, traffic)));
     script
         .line(KEYS_DUE)
         .line("if keys_are_due; then tell link-keys-due yes; fi")
+        .line(WHOLE_KEY)
+        .line(include_str!("linking/damaged.sh"))
 }
 
 /// The warnings for a server with stopped services, or with keys that are to be replaced.
@@ -205,6 +208,7 @@ impl Linking<'_> {
             .set("link_port", self.traffic.port().to_string())
             .line(ports::SCRIPT)
             .line(KEYS_DUE)
+            .line(WHOLE_KEY)
             .line(include_str!("linking/keys.sh"));
         let output = host.run_checked(&script).await?;
         let mut known = keys_in(output.text("let-in").unwrap_or_default(), Kind::LetIn);

@@ -162,7 +162,7 @@ impl BringUp<'_> {
     pub(super) async fn end_adoption(&self, host: &Host) -> Result<(), BringUpError> {
         let script = Script::new("noting that the member was adopted")
             .set("adopting", self.layout.adopting().as_str())
-            .line("rm -f \"$adopting\"");
+            .line("remove_files \"$adopting\"");
         Ok(host.run_checked(&script).await.map(drop)?)
     }
 
@@ -273,7 +273,7 @@ fn previous_hosts(survey: &Survey) -> Vec<String> {
 mod tests {
     use std::process::Command;
 
-    use crate::host::{ANSWERS, MOUNTS, PRIVILEGE, shells};
+    use crate::host::{ANSWERS, DISK, MOUNTS, PRIVILEGE, shells};
 
     /// The previous user is `nobody`. Just before the recursive `chown`, it tries to swap an entry of each folder for a link.
     const SERVER: &str = r#"
@@ -311,7 +311,7 @@ mod tests {
             return;
         }
         let (adopt, not_adopted) = (include_str!("adopt.sh"), "find \"$data\" ! -user daemon");
-        let script = [ANSWERS, PRIVILEGE, MOUNTS, SERVER, adopt, not_adopted].concat();
+        let script = [ANSWERS, DISK, PRIVILEGE, MOUNTS, SERVER, adopt, not_adopted].concat();
         for shell in shells() {
             // The data stays, moves into a folder below, or moves elsewhere.
             for data in ["/var/lib/old", "/var/lib/old/main", "/var/lib/etcd/main"] {

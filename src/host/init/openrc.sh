@@ -49,13 +49,17 @@ service_reset() { for rc_unit in "$@"; do rm -f "$rc_states/$rc_unit/failed" "$r
 service_enable() {
   services_reload
   for rc_unit in "$@"; do rc-update --quiet add "${rc_unit%.service}" default >/dev/null || return; done
+  sync_names /etc/runlevels/default/.
 }
 service_enable_new() { service_enable "$@"; }
-service_disable() { for rc_unit in "$@"; do rc-update --quiet del "${rc_unit%.service}" default >/dev/null 2>&1 || true; done; }
+service_disable() {
+  for rc_unit in "$@"; do rc-update --quiet del "${rc_unit%.service}" default >/dev/null 2>&1 || true; done
+  sync_names /etc/runlevels/default/.
+}
 service_retire() { service_disable "$@"; service_do stop "$@" 2>/dev/null || true; }
 services_prepare() { (umask 022; mkdir -p "$rc_units"); }
 # rc_put FILE TEXT
-rc_put() { if [ ! -x "$1" ] || [ "$(cat "$1")" != "$2" ]; then write_text "$1" "$2"; chmod 755 "$1"; fi; }
+rc_put() { if [ ! -x "$1" ] || [ "$(cat "$1")" != "$2" ]; then write_text "$1" "$2" 755; fi; }
 # shellcheck disable=SC2013 # The names of units have no spaces.
 services_reload() {
   rc_any=
@@ -77,9 +81,9 @@ stop_post() { /bin/sh $rc_program end $rc_name; }"
   for rc_file in $(grep -ls "$rc_program" /etc/init.d/etcd-*); do
     rc_name=$(sed -n 's/^unit=//p' "$rc_file")
     if [ -f "$rc_units/$rc_name" ] || rc_is_up "$rc_name"; then rc_any=yes; continue; fi
-    rm -f "$rc_file" "/etc/runlevels/default/${rc_file##*/}" "$rc_logs/$rc_name.last"
+    remove_files "$rc_file" "/etc/runlevels/default/${rc_file##*/}" "$rc_logs/$rc_name.last"
   done
-  if [ -n "$rc_any" ]; then rc_put "$rc_program" "$rc_supervisor"; else rm -f "$rc_program"; fi
+  if [ -n "$rc_any" ]; then rc_put "$rc_program" "$rc_supervisor"; else remove_files "$rc_program"; fi
 }
 # shellcheck disable=SC2086 # a list
 services_stop_soon() { (trap '' HUP; exec </dev/null >/dev/null 2>&1 6<&- 9>&-; sleep 1; service_do stop $1; services_reload; sh -c "$2") & }

@@ -6,10 +6,12 @@ service_do() { init_verb=$1; shift; systemctl "$init_verb" -- "$@"; }
 service_begin() { systemctl "$1" --no-block -- "$2"; }
 service_kill() { systemctl kill --signal=KILL -- "$1" 2>/dev/null || true; }
 service_reset() { systemctl reset-failed -- "$@" 2>/dev/null || true; }
-service_enable() { fit_sandbox; systemctl --quiet enable -- "$@"; }
-service_enable_new() { fit_sandbox; systemctl --quiet --no-reload enable -- "$@"; }
-service_disable() { systemctl --quiet disable -- "$@" 2>/dev/null || true; }
-service_retire() { systemctl --quiet disable --now -- "$@" 2>/dev/null || true; }
+# systemctl syncs none of the links that it makes or removes.
+sync_enabled() { sync_names /etc/systemd/system/*.wants/. /etc/systemd/system/*.requires/.; }
+service_enable() { fit_sandbox; systemctl --quiet enable -- "$@" && sync_enabled; }
+service_enable_new() { fit_sandbox; systemctl --quiet --no-reload enable -- "$@" && sync_enabled; }
+service_disable() { systemctl --quiet disable -- "$@" 2>/dev/null || true; sync_enabled; }
+service_retire() { systemctl --quiet disable --now -- "$@" 2>/dev/null || true; sync_enabled; }
 services_prepare() { :; }
 services_reload() { fit_sandbox; systemctl daemon-reload; }
 services_stop_soon() {

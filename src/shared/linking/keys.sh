@@ -1,6 +1,6 @@
 # The user that keeps links on this server, and its keys. Answers `key` and `host_key` (public), what is let in and believed already, or `lacks` (a
 # program). Given: cluster, link_port, generation (another text has the keys replaced), switch (whether all servers accept the next keys). Needs
-# host/privilege.sh, ports.sh and keys_due.sh.
+# host/privilege.sh, ports.sh, keys_due.sh and whole_key.sh.
 links=/etc/etcd-links/$cluster
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 for program in ssh sshd ssh-keygen; do
@@ -16,18 +16,19 @@ umask 022
 mkdir -p "$links"
 only_roots "$links"
 make_key() {
-  if ! [ -s "$1" ]; then
+  if ! is_whole_key "$1"; then
     rm -f "$1.new" "$1.new.pub"
     (umask 077; ssh-keygen -q -t ed25519 -N '' -C etcd-link -f "$1.new")
     rm -f "$1.new.pub"
-    mv -fT "$1.new" "$1"
+    chown etcd-link: "$1.new"
+    replace_file "$1.new" "$1"
   fi
   chown etcd-link: "$1"
 }
 due=
 if keys_are_due || { [ -e "$links/key" ] && [ "$(cat "$links/generation" 2>/dev/null || echo '()')" != "$generation" ]; }; then due=yes; fi
 # It stays until this server has dropped the former keys of the others.
-if [ -n "$switch" ]; then : >"$links/switching"; fi
+if [ -n "$switch" ]; then write_text "$links/switching" ''; fi
 for kind in key host_key; do
   key=$links/$kind
   # ssh refuses a key beside the public part of a former one.
@@ -36,7 +37,7 @@ for kind in key host_key; do
   if [ -z "$switch" ]; then
     if [ -n "$due" ]; then make_key "$key.next"; fi
   elif [ -e "$key.next" ]; then
-    mv -fT "$key.next" "$key"
+    replace_file "$key.next" "$key"
     if [ $kind = host_key ] && service_runs "etcd-links@$cluster.service"; then service_do reload "etcd-links@$cluster.service"; fi
   fi
   for one in "$key" "$key.next"; do
@@ -47,7 +48,6 @@ write_text "$links/generation" "$generation"
 if ! service_runs "etcd-links@$cluster.service"; then report_ports "$link_port" 0; fi
 tell selinux "$(getenforce 2>/dev/null)"
 ssh_port=$(sshd -T 2>/dev/null | sed -n 's/^port //p' | head -n 1)
-write_text "$links/ssh-port" "${ssh_port:-22}"
-chmod 644 "$links/ssh-port"
+write_text "$links/ssh-port" "${ssh_port:-22}" 644
 tell_file let-in "$links/authorized_keys"
 tell_file believed "$links/known_hosts"

@@ -31,4 +31,4 @@ while :; do
   tries=$((tries + 1))
   sleep 0.02
 done
-if [ $ran = 0 ]; then rm -f "$pending"; fi
+if [ $ran = 0 ]; then remove_files "$pending"; fi
