@@ -35,7 +35,16 @@ struct Metadata {
 }
 
 /// The ID of the member whose log this is, from the first bytes of a segment; `None` if they don't say.
-pub fn member_id(mut head: &[u8]) -> Option<u64> {
+pub fn member_id(head: &[u8]) -> Option<u64> {
+    metadata(head)?.member
+}
+
+/// The ID of its cluster, from the same bytes in hexadecimal.
+pub fn cluster_id_of_hex(text: &str) -> Option<u64> {
+    metadata(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)?.cluster
+}
+
+fn metadata(mut head: &[u8]) -> Option<Metadata> {
     loop {
         let (length, rest) = head.split_first_chunk::<8>()?;
         let field = u64::from_le_bytes(*length);
@@ -50,7 +59,7 @@ pub fn member_id(mut head: &[u8]) -> Option<u64> {
         let next = rest.get(record.len() + padding..);
         let record = Record::decode(record).ok()?;
         if record.kind == Some(METADATA) {
-            return Metadata::decode(record.data?.as_slice()).ok()?.member;
+            return Metadata::decode(record.data?.as_slice()).ok();
         }
         head = next?;
     }

@@ -23,6 +23,7 @@
 //! | `unit_is_managed UNIT`, `services_mention TEXT` | whether the provider wrote its file; whether a service of the provider has this text |
 //! | `unit_path UNIT`, `units_named PATTERN…` | prints the path of its file; the names of the files that match |
 //! | `tell_unit KEY UNIT`, `unit_remove UNIT…` | answers with its file; deletes its file |
+//! | `mount_units` | prints the mount points of the mount units that an administrator has made |
 //! | `timer_forget TIMER` | forgets when it ran last |
 //! | `runs_systemd` | for k3s, which the provider runs only with systemd |
 //! | `schedule_fault EXPRESSION` | prints why a timer can't use it, or nothing |

@@ -34,6 +34,7 @@ pub mod known_hosts;
 mod link;
 pub mod marks;
 pub mod methods;
+pub mod missing_mount;
 mod mounts;
 mod output;
 mod privilege;

@@ -21,10 +21,11 @@ pub enum Seen {
 }
 
 impl Seen {
+    /// `None` if it is not known whether the server has data.
     fn holding(&self) -> Option<&Holding> {
         match self {
-            Seen::Reached(holding) => Some(holding),
-            Seen::Unreached(_) => None,
+            Seen::Reached(holding) if holding.unmounted.is_none() => Some(holding),
+            Seen::Reached(_) | Seen::Unreached(_) => None,
         }
     }
 }
@@ -34,6 +35,8 @@ impl Seen {
 pub struct Holding {
     /// The token that is written down on the server, by an earlier run or by another cluster of this name.
     pub token: Option<String>,
+    /// The file with the token is there, and is empty or cut off.
+    pub token_damaged: bool,
     /// It has a founding permit that was not used yet.
     pub permit: bool,
     /// The data directory that holds an etcd member's data, if one does.
@@ -44,6 +47,8 @@ pub struct Holding {
     pub founded: bool,
     /// Ports that the member needs and some other process has: port and process.
     pub ports_taken: Vec<(u16, String)>,
+    /// A mount point for its data at which nothing is mounted.
+    pub unmounted: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,6 +148,11 @@ fn found_others(
         match seen {
             Seen::Unreached(why) => drop(refused.insert(name.clone(), vec![FoundingRefusal::Unreached(why.clone())])),
             Seen::Reached(holding) if holding.data.is_some() && founders.contains(name) => held.push(name.clone()),
+            Seen::Reached(Holding {
+                unmounted: Some(point), ..
+            }) => {
+                refused.insert(name.clone(), vec![FoundingRefusal::Unmounted(point.clone())]);
+            }
             Seen::Reached(_) => {}
         }
     }
@@ -168,8 +178,7 @@ pub fn is_founded<'a>(founders: &BTreeSet<String>, seen: impl Iterator<Item = (&
 
 /// Whether a server has the mark that the cluster with this token was founded once. It is never founded again, whatever has become of its data.
 fn was_founded(seen: &Seen, token: &str) -> bool {
-    let holding = seen.holding();
-    holding.is_some_and(|holding| holding.founded && holding.token.as_deref() == Some(token))
+    matches!(seen, Seen::Reached(holding) if holding.founded && holding.token.as_ref().is_none_or(|own| own == token))
 }
 
 /// Whether the cluster was founded, as far as its servers tell: `None` if the servers that were not reached could make the difference.
@@ -200,7 +209,7 @@ fn is_founded_by_others<'a>(token: &str, seen: impl Iterator<Item = (&'a String,
 }
 
 fn obstacles(token: &str, holding: &Holding) -> Vec<FoundingRefusal> {
-    let mut reasons = Vec::new();
+    let mut reasons = Vec::from_iter(holding.unmounted.clone().map(FoundingRefusal::Unmounted));
     // A token without data is what an interrupted run leaves behind, and harmless; with data it is a cluster.
     match (&holding.token, &holding.data) {
         (Some(other), Some(_)) if other != token => reasons.push(FoundingRefusal::OtherCluster(other.clone())),
@@ -398,6 +407,7 @@ mod tests {
                 } else {
                     Vec::new()
                 },
+                ..Holding::default()
             })
         });
         prop_oneof![1 => Just(Seen::Unreached("gone".to_owned())), 6 => holding]

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::quorum;
+use super::{quorum, unmounted};
 
+pub mod own_data;
 pub mod shared;
 pub mod step;
 pub mod tokens;
@@ -44,6 +45,8 @@ pub struct Holding {
     pub foreign: Option<String>,
     /// A missing requirement for translating addresses.
     pub lacks: Option<String>,
+    /// A mount point for its data at which nothing is mounted.
+    pub unmounted: Option<String>,
 }
 
 /// A server, as far as it was seen.
@@ -65,6 +68,9 @@ pub enum K3sRefusal {
     /// It holds data of etcd's, and no cluster of this provider's.
     #[strum(serialize = "unmanaged-data")]
     Data,
+    /// Nothing is mounted at this mount point, which is for its data.
+    #[strum(serialize = "disk-not-mounted")]
+    Unmounted(String),
     /// It holds data of another datastore.
     #[strum(serialize = "other-datastore")]
     OtherData(String),
@@ -92,10 +98,12 @@ impl fmt::Display for K3sRefusal {
                 "belongs to the k3s cluster {name} with the ID {id}. If that is another cluster, use another server"
             ),
             Self::Data => f.write_str(
-                "holds data of etcd's in /var/lib/rancher/k3s/server/db, and nothing there says of which cluster. Run there as root:\n  \
+                "holds data of etcd's in /var/lib/rancher/k3s/server/db, and nothing there says of which cluster. If it is this server's own \
+                 volume, shut its previous machine down, bring the other servers back, and apply again. If not, run there as root:\n  \
                  mv /var/lib/rancher/k3s /var/lib/rancher/k3s.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf you need the data, continue with \"Back from \
                  data that was set aside\" in the guide on k3s. If not, apply again",
             ),
+            Self::Unmounted(point) => write!(f, "can't run k3s: {}", unmounted::advice(point)),
             Self::OtherData(path) => write!(
                 f,
                 "holds data of another k3s in {path}, which would be taken into the new cluster. Move it away if it is not needed"
@@ -150,7 +158,8 @@ pub fn found(id: &str, servers: &BTreeMap<String, Seen>) -> Result<String, BTree
 /// The servers that a cluster can't have. If it `is_new`, all servers have to be reached.
 pub fn misfits(id: &str, servers: &BTreeMap<String, Seen>, is_new: bool) -> BTreeMap<String, K3sRefusal> {
     let refusal = |seen: &Seen| match seen {
-        Seen::Reached(holding) => misfit(id, holding),
+        // A missing disk keeps only its own server from starting, unless the cluster is to be founded.
+        Seen::Reached(holding) => misfit(id, holding).filter(|why| is_new || !matches!(why, K3sRefusal::Unmounted(_))),
         Seen::Unreached(why) => is_new.then(|| K3sRefusal::Unreached(why.clone())),
     };
     servers
@@ -162,6 +171,7 @@ pub fn misfits(id: &str, servers: &BTreeMap<String, Seen>, is_new: bool) -> BTre
 /// Whether an unfounded cluster lost its permit: all servers answered, and none runs or has data or a permit.
 pub fn is_stranded(servers: &BTreeMap<String, Seen>) -> bool {
     servers.values().all(|seen| match seen {
+        Seen::Reached(holding) if holding.unmounted.is_some() => false,
         Seen::Reached(holding) => holding.data == Data::Empty && !holding.permit && !holding.runs && !holding.founded,
         Seen::Unreached(_) => false,
     })
@@ -180,7 +190,7 @@ pub fn known(servers: &BTreeMap<String, Seen>) -> Option<bool> {
     if is_founded(servers) || servers.values().any(marked) {
         return Some(true);
     }
-    let reached = |seen: &Seen| matches!(seen, Seen::Reached(_));
+    let reached = |seen: &Seen| matches!(seen, Seen::Reached(holding) if holding.unmounted.is_none());
     servers.values().all(reached).then_some(false)
 }
 
@@ -201,7 +211,8 @@ fn misfit(id: &str, holding: &Holding) -> Option<K3sRefusal> {
     if holding.id.is_none() && matches!(holding.data, Data::Etcd | Data::Removed) {
         return Some(K3sRefusal::Data);
     }
-    holding.lacks.clone().map(K3sRefusal::Lacks)
+    let unmounted = holding.unmounted.clone().map(K3sRefusal::Unmounted);
+    holding.lacks.clone().map(K3sRefusal::Lacks).or(unmounted)
 }
 
 /// How a server is to be started.

@@ -5,12 +5,14 @@
 
 mod adoption;
 mod memory;
+mod own_data;
 mod peer_url;
 mod refusal;
 mod step;
 
 pub use adoption::Adoption;
 pub use memory::Memory;
+pub use own_data::{Ids, Inquiry, is_damaged_token};
 pub use peer_url::PeerUrl;
 pub use refusal::MemberRefusal;
 pub use step::{Operation, Start, Step};
@@ -45,6 +47,12 @@ pub struct Observed {
     pub permit_fits: bool,
     /// The token that is written down on the server.
     pub token: Option<String>,
+    /// Whether its file is there, and is empty or cut off. `token` is `None` then.
+    pub token_damaged: bool,
+    /// The IDs in its data, if they were read.
+    pub ids: Option<Ids>,
+    /// A mount point for its data at which nothing is mounted.
+    pub unmounted: Option<String>,
     /// Whether no member was ever installed there: a token, and perhaps a permit, is all that an interrupted create of a cluster leaves.
     pub bare: bool,
     pub data: Data,
@@ -78,6 +86,9 @@ impl Observed {
             permit: None,
             permit_fits: false,
             token: Some(token.to_owned()),
+            token_damaged: false,
+            ids: None,
+            unmounted: None,
             bare: false,
             data: Data::Member,
             elsewhere: None,
@@ -166,6 +177,8 @@ pub struct Desired {
     pub peers_moved: bool,
     /// Whether the member list may have another peer URL of it than the wanted one.
     pub peer_url_differs: bool,
+    /// The IDs that the state has of it, or else those that it has as a founder.
+    pub ids: Option<Ids>,
 }
 
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
@@ -176,6 +189,12 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
     if let Some(adoption) = observed.adoption {
         return adoption::adopt(adoption, memory, desired);
     }
+    // The data may be on that disk. A member that runs without it would not find its data after a restart.
+    if let Some(point) = &observed.unmounted
+        && (observed.service != Service::Running || observed.restart_needed)
+    {
+        return Step::Refuse(MemberRefusal::Unmounted(point.clone()));
+    }
     if let Some(path) = &observed.elsewhere {
         return Step::Refuse(MemberRefusal::DataElsewhere(path.clone()));
     }
@@ -183,9 +202,13 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
     let permitted = observed.permit.as_deref() == Some(desired.token.as_str());
     match observed.data {
         Data::Other | Data::Removed => return Step::Refuse(MemberRefusal::ForeignData),
-        Data::Member if observed.token.is_none() && !permitted => return Step::Refuse(MemberRefusal::TokenGone),
-        Data::Member if (permitted && !observed.restored) || !ours => return Step::Refuse(MemberRefusal::ForeignData),
+        Data::Member if permitted && !observed.restored => return Step::Refuse(MemberRefusal::ForeignData),
+        Data::Member if observed.token.is_some() && !ours => return Step::Refuse(MemberRefusal::ForeignData),
+        Data::Member if memory.stale => return own_data::replace_stale(memory),
         Data::Member | Data::Empty => {}
+    }
+    if let Some(step) = own_data::recognise(observed, memory, desired) {
+        return step;
     }
     if observed.service == Service::Running && observed.restart_needed {
         // It needs no restart and no other member, and without it the others can't be asked.

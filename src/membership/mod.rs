@@ -35,6 +35,7 @@ pub mod recovery;
 pub mod refounding;
 pub mod snapshot;
 pub mod sockets;
+pub mod unmounted;
 pub mod upkeep;
 pub mod vacating;
 pub mod whereabouts;

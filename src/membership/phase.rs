@@ -52,7 +52,7 @@ impl Phase {
             .then_some(true)
             .or_else(|| founding::known(token, founders, servers));
         let again = founding::found_again(token, founders, servers, &BTreeMap::new(), false);
-        let empty = |seen: &founding::Seen| matches!(seen, founding::Seen::Reached(one) if one.data.is_none());
+        let empty = |seen: &founding::Seen| matches!(seen, founding::Seen::Reached(one) if one.data.is_none() && one.unmounted.is_none());
         self.next(
             founded,
             matches!(again, Founding::Permit(_)),
@@ -67,7 +67,7 @@ impl Phase {
         let blank = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.id.as_deref() != Some(id));
         let forgotten = self == Self::Prepared && stranded && servers.values().any(blank);
         let founded = forgotten.then_some(true).or_else(|| k3s::known(servers));
-        let empty = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.data == k3s::Data::Empty);
+        let empty = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.data == k3s::Data::Empty && one.unmounted.is_none());
         self.next(founded, stranded, servers.values().all(empty))
     }
 
@@ -96,7 +96,7 @@ pub fn may_have_had_quorum<'a>(
     let may_have_voted = servers.filter(|(name, seen)| match seen {
         founding::Seen::Reached(one) if founders.contains(*name) => {
             // An empty token is a damaged file, which a new machine does not have.
-            let remembers = one.token.as_deref().is_some_and(|own| own == token || own.is_empty());
+            let remembers = one.token.as_deref() == Some(token) || one.token_damaged;
             one.data.is_some() || !(remembers || one.permit)
         }
         _ => false,

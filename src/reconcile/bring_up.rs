@@ -209,19 +209,23 @@ impl<B: Backend> Run<'_, B> {
                 Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
                 Step::LookAtCluster => self.look().await?,
                 Step::LetOthersFirst => self.let_others_first().await?,
-                Step::AwaitHealth => self.await_health().await?,
+                Step::AwaitHealth => {
+                    let answered = self.await_health().await;
+                    self.unless_stale(answered).await?;
+                }
                 Step::Perform(operation) => kind.perform(self, operation).await?,
                 Step::Install(start) => {
                     // It changes no list, and others that are to make the quorum may wait for their turn.
                     if matches!(start, Start::Resume | Start::AsItIs) {
                         self.end_turn().await;
                     }
-                    self.install(start).await?;
+                    let started = self.install(start).await;
+                    self.unless_stale(started).await?;
                 }
                 Step::SetAside => {
                     backend.set_aside().await?;
                     self.seen = backend.observe().await?;
-                    self.memory.cluster = None;
+                    (self.memory.cluster, self.memory.returned, self.memory.stale) = (None, false, false);
                 }
                 Step::MoveLeader => {
                     if let Some(survey) = self.use_survey() {
@@ -237,6 +241,16 @@ impl<B: Backend> Run<'_, B> {
                 }
             }
         }
+    }
+
+    /// Only the leader knows how much of the log a member has acknowledged. If data from another machine has less, etcd ends at the leader's
+    /// first heartbeat. That is no failure of the run: the member joins again.
+    async fn unless_stale(&mut self, outcome: Result<(), Obstacle<B::Error>>) -> Result<(), Obstacle<B::Error>> {
+        if !matches!(outcome, Err(Obstacle::Step(_))) || !self.memory.returned || !self.backend.was_set_back().await {
+            return outcome;
+        }
+        (self.memory.cluster, self.memory.stale) = (None, true);
+        Ok(())
     }
 
     /// The survey for one change. The next change needs a new one.

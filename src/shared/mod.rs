@@ -16,6 +16,9 @@ pub mod servers;
 pub mod snapshot;
 pub(crate) mod warnings;
 
+/// The shell functions `whole_line FILE` and `names_another FILE TOKEN`.
+pub const TOKEN: &str = include_str!("scripts/token.sh");
+
 /// The shell function `remove_member`, with the functions that it calls. Needs `host::PRIVILEGE` and `host::MOUNTS`.
 pub const REMOVE_MEMBER: &str = concat!(
     include_str!("scripts/binaries.sh"),
@@ -32,7 +35,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::{ANSWERS, MOUNTS, PRIVILEGE};
+    use crate::host::{ANSWERS, DISK, MOUNTS, PRIVILEGE};
 
     /// A process of the member's user waits until root has reached the first file. Then it swaps the folder for a link to `/var/lib/other`.
     const ATTACK: &str = r#"
@@ -60,7 +63,7 @@ mod tests {
             eprintln!("NOT CHECKED: this needs root and busybox");
             return;
         }
-        let script = format!("{ANSWERS}{PRIVILEGE}{MOUNTS}{REMOVE_MEMBER}{ATTACK}");
+        let script = format!("{ANSWERS}{DISK}{PRIVILEGE}{MOUNTS}{REMOVE_MEMBER}{ATTACK}");
         for (step, left) in [
             ("delete_data /var/lib/above/data nobody", ""),
             ("put_data_aside main /var/lib/above/data nobody 1", "data.removed-1\n"),

@@ -28,6 +28,7 @@ pub(crate) enum Code {
     ImportMemberUnusable,
     ImportUnreached,
     KubeconfigMissing,
+    ServerDiskNotMounted,
     ServerHasMounts,
     ServerUnreached,
     SnapshotNoRoom,

@@ -120,16 +120,21 @@ fn of_refusals_about_a_members_data() -> Result<()> {
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;
 
-    // The token is gone: it is written again.
-    on(&lab, "b1", "systemctl stop etcd-main; rm /etc/etcd/main/token")?;
+    // The token is gone, and the IDs in the data can't be read: it is written again by hand.
+    let unreadable = "systemctl stop etcd-main; rm /etc/etcd/main/token; chmod 0 /var/lib/etcd/main/member/wal";
+    on(&lab, "b1", unreadable)?;
     let (_, said) = night.refused(&usual, &["the file `token` is gone", "`terraform state show`"])?;
     let file = path(&said, "The file is ")?;
     let token = night.terraform.shell(TOKEN)?.ok()?;
-    on(&lab, "b1", &format!("echo {} >{file}", token.trim()))?;
+    on(
+        &lab,
+        "b1",
+        &format!("echo {} >{file}; chmod 700 /var/lib/etcd/main/member/wal", token.trim()),
+    )?;
     night.leads_out(&usual, &THREE).context("the token is written again")?;
 
     // The same with data that is not needed.
-    on(&lab, "b1", "systemctl stop etcd-main; rm /etc/etcd/main/token")?;
+    on(&lab, "b1", unreadable)?;
     let (_, said) = night.refused(&usual, &["move it to another place"])?;
     let data = path(&said, "The data directory is ")?;
     on(&lab, "b1", &format!("mv {data} /root/moved"))?;

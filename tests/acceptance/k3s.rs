@@ -24,6 +24,7 @@ mod guide;
 mod lost;
 mod names;
 mod objects;
+mod own_data;
 mod program;
 mod refusals;
 mod removed;

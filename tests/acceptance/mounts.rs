@@ -1,5 +1,7 @@
 //! Mounts in a member's data directory, and a data directory that is a disk of its own.
 
+pub(crate) mod own_data;
+
 use anyhow::{Context, Result, ensure};
 use etcd_lab::Builder;
 

@@ -2,11 +2,13 @@
 # server (whose name leaves), stamp, members (`refuse`: a member that runs or holds data is left as it is; `refuse-running`: one that runs, or that was stopped by other means than its delete).
 # Data is kept aside, unless the member that rests there was to leave none. Files of another cluster of the same name stay.
 etc=/etc/etcd/$cluster
-if [ -f "$etc/token" ] && [ "$(cat "$etc/token")" != "$token" ]; then
-  tell other "$(cat "$etc/token")"
+if names_another "$etc/token" "$token"; then
+  tell other "$line"
   exit 0
 fi
 if is_anothers "$cluster" "$server"; then exit 0; fi
+read_data_dir "$etc"
+if [ -n "$configured" ] && ! has_log "$configured"; then need_mounts "$configured/member"; fi
 if [ "$members" = refuse-running ]; then rest_left "$cluster"; fi
 if [ "$members" != take ] && service_runs "etcd-$cluster.service"; then
   tell runs yes

@@ -3,14 +3,16 @@ tell date_first "$(date +%s.%N)"
 etc=/etc/etcd/$cluster
 locate_data "$cluster"
 await_start "etcd-$cluster.service" "$etc" "$data"
-tell_first_line token "$etc/token"
+# An empty or truncated file names no cluster. The mark of the founding has the token too, and counts even if it is damaged.
+if [ -f "$etc/token" ] && ! whole_line "$etc/token"; then tell token-damaged yes; fi
+if whole_line "$etc/token" || whole_line "$etc/founded"; then tell token "$line"; else line=; fi
 tell_permit "$etc"
-if [ -f "$etc/founded" ] && [ -f "$etc/token" ] && [ "$(cat "$etc/founded")" = "$(cat "$etc/token")" ]; then tell founded yes; fi
+if [ -f "$etc/founded" ] && { [ -z "$line" ] || ! names_another "$etc/founded" "$line"; }; then tell founded yes; fi
 if [ -f "$etc/founding.yaml" ]; then
   tell founding "$(config_value initial-cluster "$etc/founding.yaml")"
 fi
 held=
-if has_log "$data"; then tell data "$data"; held=yes; fi
+if has_log "$data"; then tell data "$data"; held=yes; else tell_missing_mount "$data/member"; fi
 # A warning advises to delete these folders, and other users can make such names. So only root's links are followed.
 # With a line break in a name, the first line could name another user's link.
 find_aside() { find "$@" ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | sort | head -n 20; }

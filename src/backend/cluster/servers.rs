@@ -11,16 +11,16 @@ use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::restoring::Order;
 use crate::etcd::wal::HAS_LOG;
 use crate::host::hosts_file::{self, look_up};
-use crate::host::{ClockOffset, Host, MOUNTS, Output, RunError, Script, ServiceState, said};
+use crate::host::{ClockOffset, Host, MOUNTS, Output, RunError, Script, ServiceState, missing_mount, said};
 use crate::membership::founding::{Holding, Seen};
 use crate::membership::preflight::{checked, network};
 use crate::reconcile::clear::{Cleared, Members};
 use crate::reconcile::establish::Permit;
-use crate::shared::REMOVE_MEMBER;
 use crate::shared::linking;
 use crate::shared::members::etcd_client::Lent;
 use crate::shared::servers::each::{Each, root_file, stamp};
 use crate::shared::servers::{cleared, ports, whereabouts};
+use crate::shared::{REMOVE_MEMBER, TOKEN};
 use crate::topology::links::Traffic;
 use crate::topology::{ClusterName, Topology};
 
@@ -65,6 +65,8 @@ pub(super) async fn observe_and_borrow(
         .line(include_str!("../../shared/scripts/await_start.sh"))
         .line(include_str!("../../shared/scripts/permit.sh"))
         .line(CONFIG_VALUE)
+        .line(TOKEN)
+        .line(missing_mount::SCRIPT)
         .line(include_str!("observe.sh"))
         .line(hosts_file::TELL)
         .line(whereabouts::SCRIPT);
@@ -120,6 +122,8 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         founders: output.value("founding").map(names_in),
         founded: output.value("founded").is_some(),
         ports_taken: ports::read(output),
+        unmounted: missing_mount::read(output),
+        token_damaged: output.value("token-damaged").is_some(),
     };
     let machine = whereabouts::machine(output, |name| Some(said::name(name)));
     let runs = ServiceState::of(output).process().is_some();
@@ -233,6 +237,9 @@ pub(crate) async fn clear(
         .line(MOUNTS)
         .line(REMOVE_MEMBER)
         .line(hosts_file::REMOVE)
+        .line(HAS_LOG)
+        .line(TOKEN)
+        .line(missing_mount::SCRIPT)
         .line(include_str!("clear.sh"));
     Ok(cleared::read(&host.run_checked(&script).await?))
 }
@@ -267,6 +274,8 @@ mod tests {
         locate_data() { data=$(pwd -P)/data; }
         await_start() { :; }
         tell_permit() { :; }
+        whole_line() { false; }
+        tell_missing_mount() { :; }
         has_log() { false; }
         service_value() { :; }
         report_ports() { :; }

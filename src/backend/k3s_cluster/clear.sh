@@ -2,11 +2,12 @@
 # stamp, data (`refuse`: a server that holds data of etcd's is left as it is, `aside`: it is kept aside). One that runs is left as it is, unless
 # data is `take`: the cluster no longer lists its member, so it is stopped and its data kept aside.
 etc=/etc/etcd-k3s/$cluster
-if [ -f "$etc/id" ] && [ "$(cat "$etc/id")" != "$id" ]; then
-  tell other "$(cat "$etc/id")"
+if names_another "$etc/id" "$id"; then
+  tell other "$line"
   exit 0
 fi
 [ -d "$etc" ] || exit 0
+if [ -f "$etc/binary" ] && ! has_log /var/lib/rancher/k3s/server/db/etcd; then need_mounts /var/lib/rancher/k3s/server/db; fi
 if [ "$data" = aside ]; then rest_left "$cluster"; fi
 if [ "$data" != take ] && [ -f "$etc/binary" ] && service_runs k3s.service; then
   tell runs yes

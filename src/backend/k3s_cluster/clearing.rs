@@ -7,10 +7,12 @@ use async_trait::async_trait;
 
 use super::{Decoded, READ};
 use crate::etcd::wal::HAS_LOG;
+use crate::host::missing_mount;
 use crate::host::{MOUNTS, Script, ServiceState};
 use crate::membership::k3s::{Data, known};
 use crate::membership::whereabouts::{Machine, Server};
 use crate::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::shared::TOKEN;
 use crate::shared::k3s::etcd_client;
 use crate::shared::k3s::model::K3sClusterModel;
 use crate::shared::k3s::observe::{self, Observation};
@@ -147,6 +149,8 @@ impl Clear for Clearing<'_> {
             .set("data", data)
             .line(MOUNTS)
             .line(HAS_LOG)
+            .line(TOKEN)
+            .line(missing_mount::SCRIPT)
             .line(include_str!("../../shared/k3s/remove.sh"))
             .line(include_str!("clear.sh"));
         let mut servers = self.cluster.servers.clone();

@@ -147,7 +147,8 @@ impl Backend for Establishing<'_> {
 
     async fn observe(&self, _: &BTreeSet<String>) -> Look {
         let leaving = self.leaving();
-        let (staying, leaving) = tokio::join!(self.observe_all(&self.decoded.cluster), self.observe_all(&leaving));
+        let (mut staying, leaving) = tokio::join!(self.observe_all(&self.decoded.cluster), self.observe_all(&leaving));
+        self.recognise(&mut staying).await;
         Look { staying, leaving }
     }
 

@@ -4,6 +4,7 @@ mod answering;
 pub(crate) mod clearing;
 pub(crate) mod establishing;
 mod links;
+mod own_data;
 mod prepare;
 
 use std::time::Duration;

@@ -59,16 +59,20 @@ impl Steps for Leave<'_> {
         let seen = observe::observe(host, &self.server.cluster).await?;
         // Without data of its own, one counts once it is ready.
         let ready = self.translation.is_some() || seen.holding.founded;
-        let holds = (seen.holding.runs && ready) || (seen.holding.data != Data::Empty && !seen.resting);
+        let has_data = seen.holding.data != Data::Empty || seen.holding.unmounted.is_some();
+        let holds = (seen.holding.runs && ready) || (has_data && !seen.resting);
         Ok(Occupant {
             needed: holds && !seen.left_running,
             resting: seen.resting,
         })
     }
 
-    /// Removal of the member deletes nothing on the server, and k3s' folders may well have volumes mounted below while it runs.
-    async fn check_removable(&self, _: &Host) -> Result<(), StepError> {
-        Ok(())
+    /// Mounts below k3s' folders are no obstacle yet: its pods have volumes there while it runs.
+    async fn check_removable(&self, host: &Host) -> Result<(), StepError> {
+        // The member of a broken server has to leave all the same.
+        let seen = observe::observe(host, &self.server.cluster).await.ok();
+        let unmounted = seen.and_then(|seen| seen.holding.unmounted);
+        unmounted.map_or(Ok(()), |point| Err(StepError::Unmounted(point)))
     }
 
     async fn disconnect_member(&self, survey: &Survey) {

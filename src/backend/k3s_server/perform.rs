@@ -284,7 +284,12 @@ impl Backend for Reached<'_, '_> {
             .not_now("its files differ again each time that they are written".to_owned())
     }
 
-    async fn install(&self, _: &Installed, start: Start, survey: Option<&Survey>) -> Result<Installed, BringUpError> {
+    async fn install(
+        &self,
+        seen: &Installed,
+        start: Start,
+        survey: Option<&Survey>,
+    ) -> Result<Installed, BringUpError> {
         let program = self.program().await?;
         let (token, permit) = match (start, survey) {
             (Start::Found, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Found),
@@ -293,6 +298,8 @@ impl Backend for Reached<'_, '_> {
                 let (url, token) = self.up.way_in(survey).await?;
                 (Some(token), Permit::Join(url))
             }
+            // A new machine has the old data volume.
+            (Start::Resume, _) if seen.is_nothing() => (self.up.token.cloned(), Permit::None),
             _ => (None, Permit::None),
         };
         self.up.begin(self.host, &program.path, token.as_ref(), &permit).await?;

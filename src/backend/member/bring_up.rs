@@ -10,6 +10,7 @@ use super::binary::Known;
 use super::errors::BringUpError;
 use super::model::MemberModel;
 use super::moved::Moved;
+use super::own_data::Previous;
 use super::wanted::WantedError;
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
@@ -32,6 +33,7 @@ pub(crate) struct BringUp<'a> {
     pub verify: bool,
     /// Whether the state has it already.
     pub existed: bool,
+    pub previous: Previous,
     /// Whether the state remembers it as one of a quorum of this cluster.
     pub had_quorum: bool,
     /// Whether the last refresh saw that its data is another server's member's.

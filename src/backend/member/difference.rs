@@ -33,6 +33,10 @@ pub(crate) enum Kind {
     Stopped,
     /// The data directory has no data of a member.
     NoData,
+    /// Nothing is mounted at a mount point for the data.
+    NotMounted,
+    /// The server has a member's data and no token, as a new machine with the volume of an old one.
+    TokenMissing,
     /// The cluster's member list does not have the member.
     Removed,
     /// The cluster's member list has another peer URL of the member.
@@ -50,7 +54,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 21] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::Missing,
         Self::Differs,
         Self::NotWanted,
@@ -65,6 +69,8 @@ impl Kind {
         Self::NotEnabled,
         Self::Stopped,
         Self::NoData,
+        Self::NotMounted,
+        Self::TokenMissing,
         Self::Removed,
         Self::OtherPeerUrl,
         Self::Copied,
@@ -91,6 +97,8 @@ impl Kind {
             Self::NotEnabled => "not-enabled",
             Self::Stopped => "stopped",
             Self::NoData => "no-data",
+            Self::NotMounted => "not-mounted",
+            Self::TokenMissing => "token-missing",
             Self::Removed => "removed",
             Self::OtherPeerUrl => "other-peer-url",
             Self::Copied => "copied",
@@ -107,6 +115,8 @@ impl Kind {
             Self::ProgramWritable => "another user than root can change it",
             Self::NotEnabled => "does not start at boot",
             Self::NoData => "holds no data of a member",
+            Self::NotMounted => "the disk for the member's data is not mounted",
+            Self::TokenMissing => "is written again if the data is this member's",
             Self::Removed => "the cluster does not have this member any more",
             Self::OtherObject => "another object has taken it over: a run was killed, or two states have it",
             Self::Unreached => "does not have the last changes yet",

@@ -83,8 +83,16 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
     ) {
         found.extend(scheduled::differences(wanted.as_ref(), &decoded.layout, seen));
     }
-    if seen.data != Data::Member {
+    let token_file = format!("{}/token", decoded.layout.etc_dir());
+    if let Some(point) = &seen.unmounted {
+        found.note(point, Kind::NotMounted);
+    } else if seen.data != Data::Member {
         found.note(decoded.layout.data_dir().as_str(), Kind::NoData);
+    } else if seen.token.is_none() {
+        found.note(&token_file, Kind::TokenMissing);
+    }
+    if seen.has_damaged(decoded.member.cluster.token()) {
+        found.note(token_file, Kind::Differs);
     }
     if !seen.enabled {
         found.note(BOOT, Kind::NotEnabled);

@@ -260,6 +260,7 @@ impl BringUp<'_> {
             .set("pki", self.layout.pki_dir().as_str())
             .set("unit", self.layout.unit_name())
             .line(PRIVILEGE)
+            .line(MOUNTS)
             .line(include_str!("prepare.sh"))
             .line(include_str!("prepare_data.sh"));
         // Cut off between the files and the start, the next run knows that it is still to come; and so it does where the server started it

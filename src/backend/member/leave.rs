@@ -8,7 +8,8 @@ use super::model::MemberModel;
 use super::observe::{self, Look, Seen};
 use super::thing;
 use crate::etcd::layout::Layout;
-use crate::host::{Host, MOUNTS, PRIVILEGE, RunError, Script};
+use crate::etcd::wal::HAS_LOG;
+use crate::host::{Host, MOUNTS, PRIVILEGE, RunError, Script, missing_mount};
 use crate::membership::leaving::Leaving;
 use crate::membership::member::{Data, Service};
 use crate::shared::REMOVE_MEMBER;
@@ -64,7 +65,8 @@ impl Steps for Leave<'_> {
     async fn occupant(&self, host: &Host) -> Result<Occupant, RunError> {
         let seen = self.observe(host, false).await?;
         // One that is stopped has its vote still.
-        let holds = seen.service == Service::Running || (seen.data == Data::Member && !seen.resting);
+        let has_data = seen.data == Data::Member || seen.unmounted.is_some();
+        let holds = seen.service == Service::Running || (has_data && !seen.resting);
         Ok(Occupant {
             needed: holds && !seen.left_running,
             resting: seen.resting,
@@ -73,7 +75,16 @@ impl Steps for Leave<'_> {
 
     async fn check_removable(&self, host: &Host) -> Result<(), StepError> {
         let script = self.removing().line("nothing_mounted_in \"$cluster\" \"$mode\" || :");
-        let mounted = mounted::read(&host.run_checked(&script).await?);
+        let script = script
+            .set("data", self.layout.data_dir().as_str())
+            .line(HAS_LOG)
+            .line(missing_mount::SCRIPT)
+            .line("has_log \"$data\" || tell_missing_mount \"$data/member\"");
+        let output = host.run_checked(&script).await?;
+        if let Some(point) = missing_mount::read(&output) {
+            return Err(StepError::Unmounted(point));
+        }
+        let mounted = mounted::read(&output);
         let state = "Nothing was changed. The member is still in its cluster.";
         mounted::refusal(&self.member.server, &mounted, state).map_or(Ok(()), |detail| Err(StepError::Mounted(detail)))
     }

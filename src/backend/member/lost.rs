@@ -3,22 +3,23 @@
 use super::bring_up::BringUp;
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::wal::HAS_LOG;
-use crate::host::Script;
+use crate::host::{Script, missing_mount};
 use crate::shared::members::survey::QUESTION;
 use crate::shared::servers::each::on_each;
 
 /// A server without a configuration may have a volume with data at the place that this member has for its own.
 const LOOK: &str = r#"locate_data "$cluster"
-if has_log "$data" || has_log "$own"; then tell data yes; fi"#;
+if has_log "$data" || has_log "$own" || [ -n "$(missing_mount "$data/member")$(missing_mount "$own/member")" ]; then tell data yes; fi"#;
 
 impl BringUp<'_> {
-    /// Whether all servers of the cluster answer, and none has a member's data.
+    /// Whether all servers of the cluster answer, and none has a member's data or lacks its disk.
     pub(super) async fn is_all_data_gone(&self) -> bool {
         let script = &Script::new("looking for the cluster's data")
             .set("cluster", &self.member.cluster.name)
             .set("own", self.layout.data_dir().as_str())
             .line(HAS_LOG)
             .line(CONFIG_VALUE)
+            .line(missing_mount::SCRIPT)
             .line(LOOK);
         let servers = &self.member.cluster.servers;
         let seen = on_each(self.connections, servers, QUESTION, false, |_, host| async move {

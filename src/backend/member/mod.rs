@@ -17,6 +17,7 @@ pub(crate) mod model;
 pub(crate) mod moved;
 pub(crate) mod observe;
 pub(crate) mod outcome;
+pub(crate) mod own_data;
 mod perform;
 mod redial;
 pub(crate) mod restart;

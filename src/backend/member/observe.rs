@@ -12,9 +12,10 @@ use crate::etcd::restoring::Order;
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_LOG};
 use crate::etcd::{restoring, scheduled};
-use crate::host::{Host, Output, PLACES, PRIVILEGE, RunError, Script, ServiceState};
+use crate::host::{Host, Output, PLACES, PRIVILEGE, RunError, Script, ServiceState, missing_mount};
 use crate::membership::incarnation::Incarnation;
-use crate::membership::member::{Data, Service};
+use crate::membership::member::{Data, Ids, Service, is_damaged_token};
+use crate::shared::TOKEN;
 use crate::shared::members::certificates;
 use crate::shared::members::etcd_client::Lent;
 use crate::shared::members::leaving::was_left_running;
@@ -34,6 +35,12 @@ pub(crate) struct Seen {
     pub restored: Option<String>,
     /// The token that is written down.
     pub token: Option<String>,
+    /// Whether its file has a whole line.
+    pub token_is_whole: bool,
+    /// The IDs in its data, where [`Self::data_id`] was read.
+    pub ids: Option<Ids>,
+    /// A mount point for its data at which nothing is mounted.
+    pub unmounted: Option<String>,
     /// The object of Terraform's that it belongs to.
     pub object: Option<Incarnation>,
     pub data: Data,
@@ -152,7 +159,18 @@ impl Seen {
     /// Whether nothing of the member is there.
     pub(crate) fn is_nothing(&self) -> bool {
         let taken_over = self.token.is_some() || !self.foreign_runs();
-        self.data == Data::Empty && self.configuration.is_none() && self.service == Service::Stopped && taken_over
+        let no_data = self.data == Data::Empty && self.unmounted.is_none();
+        no_data && self.configuration.is_none() && self.service == Service::Stopped && taken_over
+    }
+
+    /// Whether the file with the token is empty, or has only the start of this one.
+    pub(crate) fn has_damaged(&self, token: &str) -> bool {
+        { self.token.as_deref() }.is_some_and(|text| is_damaged_token(text, self.token_is_whole, token))
+    }
+
+    /// Whether it has a member's data and no token, as a new machine with the volume of an old one.
+    pub(super) fn is_returned(&self) -> bool {
+        self.token.is_none() && self.data == Data::Member && self.service != Service::Running
     }
 
     /// The minor version of etcd that a member which does not run ran last.
@@ -238,6 +256,8 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .line(ports::SCRIPT)
         .line(HAS_LOG)
         .line(wal::TELL_HEAD)
+        .line(missing_mount::SCRIPT)
+        .line(TOKEN)
         .line(restoring::MADE_FOR)
         .line(include_str!("../../shared/scripts/await_start.sh"))
         .line(include_str!("../../shared/scripts/permit.sh"))
@@ -332,6 +352,14 @@ pub(crate) fn seen(output: &Output) -> Seen {
         restore: Order::read(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),
         restored: restoring::made_for(output).map(str::to_owned),
         token: text("token"),
+        token_is_whole: output.value("token-incomplete").is_none(),
+        ids: output.value("log-head").and_then(|head| {
+            Some(Ids {
+                cluster: wal::cluster_id_of_hex(head)?,
+                member: wal::member_id_of_hex(head)?,
+            })
+        }),
+        unmounted: missing_mount::read(output),
         object: output.value("object").and_then(Incarnation::parse),
         data: match output.value("data") {
             Some("member") => Data::Member,

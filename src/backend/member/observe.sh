@@ -5,6 +5,7 @@
 etc=/etc/etcd/$cluster
 await_start "$unit" "$etc" "$data"
 tell_first_line token "$etc/token"
+if ! whole_line "$etc/token"; then tell token-incomplete yes; read_log=yes; fi
 tell_first_line object "$etc/object"
 tell_permit "$etc"
 if [ -f "$etc/restore" ]; then tell_pairs restore. <"$etc/restore"; fi
@@ -53,8 +54,17 @@ if [ "$main" = 0 ] && [ $content = member ] && [ ! -f "$etc/restart-pending" ]; 
 fi
 # The start of the log names the member that this data belongs to.
 if { [ "$main" = 0 ] || [ -n "$read_log" ]; } && [ $content = member ]; then
-  tell_log_head "$data" as_user "$user" 20
+  # Data from another machine has the IDs that the user had there. Root reads it only if no other user decides what it is.
+  owner=$(stat -c %u:%g "$data/member")
+  if [ "${owner%:*}" != 0 ]; then
+    tell_log_head "$data" without_root "${owner%:*}" "${owner#*:}" '' 20
+  elif [ -z "$(others_write "$(log_of "$data")")" ]; then
+    tell_log_head "$data"
+  else
+    tell_log_head "$data" as_user "$user" 20
+  fi
 fi
+if [ "$main" = 0 ] || [ -n "$obstacles" ]; then tell_missing_mount "$data/member"; fi
 report_ports "$ports" "$main"
 # The sha256sum of uutils 0.0.30 ends at the first missing file.
 set --

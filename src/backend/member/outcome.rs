@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use time::OffsetDateTime;
 
 use super::bring_up::BringUp;
+use super::own_data::Accepted;
 use super::verify::Verified;
 use crate::etcd::api::Status;
 use crate::etcd::release::Arch;
@@ -30,6 +31,8 @@ pub(crate) struct Up {
     pub verified: Verified,
     /// Messages about the moved peers that it could not connect to again.
     pub left: Vec<String>,
+    /// The data that it runs with, if this run accepted that by its IDs.
+    pub accepted: Option<Accepted>,
 }
 
 impl BringUp<'_> {

@@ -14,6 +14,7 @@ use super::errors::BringUpError;
 use super::install::Plan;
 use super::observe::{self, Look, Seen};
 use super::outcome::Up;
+use super::own_data::Accepted;
 use super::verify::{Lacks, Missing, Verified};
 use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
@@ -22,13 +23,14 @@ use crate::host::Host;
 use crate::membership::damage::Damage;
 use crate::membership::identity::{ClusterId, MemberId};
 use crate::membership::incarnation::Incarnation;
-use crate::membership::member::{Answer, Desired, MemberRefusal, Observed, PeerUrl, Start};
+use crate::membership::member::{Answer, Desired, Inquiry, MemberRefusal, Observed, PeerUrl, Start};
 use crate::membership::member_list::MemberList;
 use crate::reconcile::bring_up::{self, Backend, DesiredState, Links, Obstacle};
 use crate::reconcile::limits::Limits;
 use crate::reconcile::ports::{Admin, Fleet, RemoveMember};
 use crate::shared::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::shared::members::leaving::try_to_hand_over;
+use crate::shared::members::log;
 use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::members::turn::{TurnError, take_lock};
 
@@ -43,6 +45,7 @@ struct Reached<'a, 'b> {
     host: &'a Host,
     /// Warnings about moved peers that the member did not connect to.
     left: Mutex<Vec<String>>,
+    accepted: Mutex<Option<Accepted>>,
 }
 
 impl BringUp<'_> {
@@ -59,6 +62,7 @@ impl BringUp<'_> {
             member: self,
             host: &host,
             left: Mutex::default(),
+            accepted: Mutex::default(),
         };
         let desired = DesiredState {
             server: self.member.server.clone(),
@@ -76,7 +80,8 @@ impl BringUp<'_> {
         match outcome {
             Ok(up) => {
                 let left = backend.left.into_inner().unwrap_or_else(PoisonError::into_inner);
-                Ok(self.up(up, left))
+                let accepted = *backend.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+                Ok(self.up(up, left, accepted))
             }
             Err(obstacle) => Err(self.explain(obstacle).await),
         }
@@ -91,6 +96,7 @@ impl BringUp<'_> {
             minor: self.version.number().1,
             peers_moved: !self.moved.is_nothing(),
             peer_url_differs: self.moved.peer_url,
+            ids: self.expected_ids(),
         }
     }
 
@@ -135,11 +141,12 @@ impl BringUp<'_> {
     }
 
     /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
-    fn up(&self, up: bring_up::Up<Reached<'_, '_>>, left: Vec<String>) -> Up {
+    fn up(&self, up: bring_up::Up<Reached<'_, '_>>, left: Vec<String>, accepted: Option<Accepted>) -> Up {
         let answered = up.status.is_some();
-        let (member_id, cluster_id) = match up.status {
-            Some(status) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
-            None => self.founding_ids(),
+        let (member_id, cluster_id) = match (up.status, accepted) {
+            (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
+            (None, Some(Accepted { ids, .. })) => (Some(MemberId(ids.member)), Some(ClusterId(ids.cluster))),
+            (None, None) => self.founding_ids(),
         };
         let Sight { seen, plan } = up.seen;
         Up {
@@ -153,6 +160,7 @@ impl BringUp<'_> {
             certificates: plan.certificates.leaves,
             verified: up.verified.unwrap_or_default(),
             left,
+            accepted,
         }
     }
 }
@@ -238,6 +246,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     fn observed(&self, Sight { seen, plan }: &Sight) -> Observed {
+        let token_damaged = seen.has_damaged(self.member.member.cluster.token());
         Observed {
             permit: seen.permit.clone(),
             permit_fits: match &seen.permit_peers {
@@ -247,7 +256,10 @@ impl Backend for Reached<'_, '_> {
                 // An earlier version of the provider issued it.
                 None => self.member.member.has_its_founders(),
             },
-            token: seen.token.clone(),
+            token: seen.token.clone().filter(|_| !token_damaged),
+            token_damaged,
+            ids: seen.ids,
+            unmounted: seen.unmounted.clone(),
             bare: seen.is_nothing(),
             data: seen.data,
             restored: seen.restored.as_deref() == Some(self.member.member.cluster.token()),
@@ -320,6 +332,7 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn set_aside(&self) -> Result<(), BringUpError> {
+        *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = None;
         Ok(self.member.set_aside(self.host).await?)
     }
 
@@ -344,6 +357,10 @@ impl Backend for Reached<'_, '_> {
 
     async fn runs(&self) -> Result<bool, BringUpError> {
         self.member.runs(self.host).await
+    }
+
+    async fn was_set_back(&self) -> bool {
+        log::read(self.host, &self.member.layout.unit_name()).await.damage == Some(Damage::SetBack)
     }
 
     async fn exited_error(&self) -> BringUpError {
@@ -392,6 +409,16 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
 
     async fn has_old_entries(&self, sight: &Sight) -> Result<bool, BringUpError> {
         self.member.has_old_entries(self.host, &sight.seen).await
+    }
+
+    async fn inquire(&self, sight: &Sight, survey: Option<&Survey>) -> Result<Inquiry, BringUpError> {
+        self.member.inquire(&sight.seen, survey).await
+    }
+
+    async fn write_token(&self, sight: &Sight, has_quorum: bool) -> Result<(), BringUpError> {
+        let accepted = self.member.write_token(self.host, &sight.seen, has_quorum).await?;
+        *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = accepted;
+        Ok(())
     }
 
     async fn renew(&self, sight: &Sight) -> Result<Sight, BringUpError> {

@@ -1,4 +1,4 @@
-# The member's data directory. Given: user, data. Needs host/privilege.sh.
+# The member's data directory. Given: user, data. Needs host/privilege.sh and host/mounts.sh.
 if [ ! -d "${data%/*}/" ]; then (umask 022; mkdir -p "${data%/*}/"); fi
 if [ ! -d "$data" ]; then
   # Debian's package leaves this folder to its own user, and closed to all others.
@@ -19,6 +19,15 @@ fi
   fi
   chown "$user:$user" .
   chmod 0700 .
+  # Data from another machine belongs to the IDs that the user had there. Its folder is the last to change, so that this can be repeated.
+  if [ -d member ] && [ ! -L member ] && [ "$(stat -c %u member)" != "$(id -u "$user")" ]; then
+    here=$(pwd -P)
+    cd -P member
+    if [ "$(pwd -P)" != "$here/member" ]; then echo "$data/member was replaced by a link. Nothing was changed there" >&2; exit 4; fi
+    close_folders .
+    chown -hR "$user:$user" .
+    relabel -R "$here"
+  fi
 )
 sync_names "$data/member"
 # Debian's package, for one, has /var/lib/etcd for its own user alone.

@@ -24,4 +24,5 @@ unit_remove() {
   for init_unit in "$@"; do shift; set -- "$@" "/etc/systemd/system/$init_unit"; done
   remove_files "$@"
 }
+mount_units() { sed -n 's/^Where *= *//p' /etc/systemd/system/*.mount /run/systemd/system/*.mount 2>/dev/null || true; }
 runs_systemd() { [ -d /run/systemd/system ]; }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::membership::k3s::K3sRefusal;
-use crate::membership::quorum;
+use crate::membership::{quorum, unmounted};
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "founding-")]
@@ -14,6 +14,9 @@ pub enum FoundingRefusal {
     HoldsData(String),
     /// It holds data, and nothing on it says of which cluster.
     HoldsUnknownData(String),
+    /// Nothing is mounted at this mount point, which is for its data.
+    #[strum(serialize = "disk-not-mounted")]
+    Unmounted(String),
     /// It belongs to a cluster of this name with another token.
     OtherCluster(String),
     /// Another process has a port of the member.
@@ -61,6 +64,7 @@ impl fmt::Display for FoundingRefusal {
                  {directory}/member {directory}/member.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf you need the data, \
                  continue with \"Back from data that was set aside\" in the guide on disaster recovery. If not, apply again"
             ),
+            FoundingRefusal::Unmounted(point) => write!(f, "can't found the cluster: {}", unmounted::advice(point)),
             FoundingRefusal::OtherCluster(token) => write!(
                 f,
                 "belongs to a cluster of the same name with the token {token:?}. If it is the same cluster, import it. \

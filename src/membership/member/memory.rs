@@ -1,6 +1,6 @@
 //! A run's memory of one member. It begins empty, and ends with the run: the next one observes again.
 
-use super::{Answer, Cluster};
+use super::{Answer, Cluster, Inquiry};
 use crate::membership::damage::Damage;
 
 /// The answers and completed operations of this run.
@@ -29,4 +29,10 @@ pub struct Memory {
     pub added_url: bool,
     /// It has connected again to the peers that moved.
     pub redialled: bool,
+    /// The answers about data without a token. They count as long as `cluster` does.
+    pub inquiry: Option<Inquiry>,
+    /// The run accepted data that came from another machine. It may be a copy from an earlier time.
+    pub returned: bool,
+    /// The leader has shown that this data is such a copy.
+    pub stale: bool,
 }

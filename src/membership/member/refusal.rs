@@ -13,7 +13,15 @@ pub enum MemberRefusal {
     K3s(NotNow),
     /// The data directory holds files that are not this member's.
     ForeignData,
-    /// There is a member's data, and the file with its cluster's token is gone.
+    /// Nothing is mounted at this mount point, which is for its data.
+    #[strum(serialize = "disk-not-mounted")]
+    Unmounted(String),
+    /// There is data without a token. Its IDs are not the expected ones, and no quorum can say whose they are.
+    #[strum(serialize = "data-unrecognised")]
+    Unrecognised,
+    /// The server has the member's data, and another machine runs the member.
+    RunsElsewhere,
+    /// There is a member's data whose IDs can't be read, and the file with its cluster's token is gone or damaged.
     #[strum(serialize = "token-missing")]
     TokenGone,
     /// Its data is in another directory. With an empty one, or older data, it would not go on from that.
@@ -96,6 +104,8 @@ impl MemberRefusal {
             Self::Restart { .. }
                 | Self::NoQuorum
                 | Self::NoCluster
+                | Self::Unrecognised
+                | Self::RunsElsewhere
                 | Self::ClusterLost
                 | Self::StartedOnly
                 | Self::Unsettled
@@ -113,9 +123,25 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::ForeignData => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move them to another place, and apply again",
             ),
+            MemberRefusal::Unmounted(point) => write!(
+                f,
+                "{}. Nothing was changed on this server or in the member list",
+                crate::membership::unmounted::advice(point)
+            ),
+            MemberRefusal::Unrecognised => f.write_str(
+                "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data are not those that \
+                 the state has for this member, and no quorum answers that could confirm them. Nothing was changed on this server. Check that it \
+                 has the right volume, bring the other members back, and apply again. If you know that the data is this member's, write the \
+                 cluster's `token` into that file, and apply. `terraform state show` of the etcd_cluster prints it",
+            ),
+            MemberRefusal::RunsElsewhere => f.write_str(
+                "it has the data of its member, and another machine still runs that member. Two processes with one ID can vote twice. Nothing was \
+                 changed on this server. Shut the previous machine down for good, and apply again. If this server has a copy of that machine's \
+                 volume, give it the volume itself, which is newer",
+            ),
             MemberRefusal::TokenGone => f.write_str(
-                "the data directory holds the data of a member. Nothing on the server says of which cluster: the file `token` is gone. If the data \
-                 is this member's, write the cluster's `token` into that file again, and apply. `terraform state show` of the etcd_cluster prints \
+                "the data directory holds the data of a member. Nothing on the server says of which cluster: the file `token` is gone or damaged, \
+                 and the IDs in the data can't be read. If the data is this member's, write the cluster's `token` into that file again, and apply. `terraform state show` of the etcd_cluster prints \
                  it. If the data is not this member's, move it to another place, and apply",
             ),
             MemberRefusal::DataElsewhere(path) => write!(

@@ -75,4 +75,8 @@ pub enum Operation {
     /// Dial the peers that moved at their new addresses.
     Redial,
     CountFounders,
+    /// Look at the cluster, and ask whether the member whose data the server has runs on another machine.
+    Inquire,
+    /// Write the cluster's token, and give the data to the member's user. The server has no data, or the member's own.
+    WriteToken,
 }

@@ -51,6 +51,7 @@ impl Case {
             adoption: self.adoption,
             elsewhere: None,
             other_peer_url: self.other_peer_url,
+            ..Observed::to_be_restarted("t")
         }
     }
 
@@ -121,6 +122,7 @@ fn desired() -> Desired {
         minor: 6,
         peers_moved: false,
         peer_url_differs: false,
+        ids: None,
     }
 }
 

@@ -76,6 +76,10 @@ pub trait Backend: RemoveMember + Fleet {
     /// Whether it answers as another server's member.
     async fn answers_as_another(&self, status: &Self::Status) -> Option<Damage>;
     async fn runs(&self) -> Result<bool, Self::Error>;
+    /// Whether the member's process has ended because its log lacks entries that it had acknowledged. Asked only about data from another machine.
+    async fn was_set_back(&self) -> bool {
+        false
+    }
     /// The member's process has ended while the run waited for it.
     async fn exited_error(&self) -> Self::Error;
     /// The member did not answer for so long.

@@ -6,7 +6,8 @@ use async_trait::async_trait;
 
 use super::{DesiredState, Kind, Obstacle, Run, Up};
 use crate::membership::member::{
-    Adoption, Cluster, MemberRefusal, Memory, Observed, Operation, Service, Step, goes_on_out_of_turn, next_step,
+    Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, goes_on_out_of_turn,
+    next_step,
 };
 use crate::membership::quorum;
 use crate::reconcile::limits::Limits;
@@ -19,6 +20,10 @@ pub trait Backend: super::Backend {
     async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
     /// Whether the member's log holds entries that the wanted version can't read.
     async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
+    /// Asks other machines about the member whose data the server has.
+    async fn inquire(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Inquiry, Self::Error>;
+    /// Gives the data to the member's user, and writes the cluster's token. `has_quorum`: a quorum has confirmed the data's IDs.
+    async fn write_token(&self, seen: &Self::Seen, has_quorum: bool) -> Result<(), Self::Error>;
     async fn renew(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
     /// Stops the member, and leaves everything of it where it is.
     async fn stop(&self) -> Result<(), Self::Error>;
@@ -75,6 +80,11 @@ impl<B: Backend> Kind<B> for Etcd {
         let backend = run.backend;
         match operation {
             Operation::Renew => run.seen = backend.renew(&run.seen).await?,
+            Operation::Inquire => {
+                run.look().await?;
+                run.memory.inquiry = Some(backend.inquire(&run.seen, run.survey.as_ref()).await?);
+            }
+            Operation::WriteToken => run.write_token().await?,
             Operation::Stop => {
                 backend.stop().await?;
                 run.seen = backend.observe().await?;
@@ -113,7 +123,7 @@ impl<B: Backend> Kind<B> for Etcd {
                 run.memory.founders_started = Some(started);
                 // A member that came back may be in a cluster that has few of its founders left.
                 if started < quorum(run.desired.member.founders)
-                    && let Ok(status) = backend.ask(false).await?
+                    && let Ok(status) = backend.ask(run.memory.returned).await?
                 {
                     run.answered(status).await;
                 }
@@ -144,6 +154,25 @@ impl<B: Backend> Run<'_, B> {
             self.memory.old_entries = Some(self.backend.has_old_entries(&self.seen).await?);
         }
         Ok(observed)
+    }
+
+    async fn write_token(&mut self) -> Result<(), Obstacle<B::Error>> {
+        let (backend, has_quorum) = (self.backend, matches!(self.memory.cluster, Some(Cluster::Lives(_))));
+        // It changes no list, and others that are to make the quorum may wait for their turn.
+        self.end_turn().await;
+        let before = backend.observed(&self.seen);
+        if let Some(seen) = backend.bring_program(&self.seen).await? {
+            self.seen = seen;
+        }
+        backend.write_token(&self.seen, has_quorum).await?;
+        self.seen = backend.observe().await?;
+        if backend.observed(&self.seen).token.is_none() {
+            return Err(backend.still_differs_error(&self.seen).into());
+        }
+        self.memory.returned =
+            before.data == Data::Member && before.service != Service::Running && !before.token_damaged;
+        self.memory.has_cluster |= has_quorum;
+        Ok(())
     }
 
     /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.

@@ -45,6 +45,7 @@ impl<B: Backend> Run<'_, B> {
         self.scope = survey.map(|survey| self.backend.list(survey).answering());
         self.memory.copied = self.backend.copied(&self.seen, survey);
         self.memory.cluster = Some(self.cluster(survey));
+        self.memory.inquiry = None;
     }
 
     pub(super) async fn end_turn(&mut self) {
@@ -113,7 +114,7 @@ impl<B: Backend> Run<'_, B> {
         let (backend, began) = (self.backend, Instant::now());
         let mut waited = Waited::from_now();
         loop {
-            let last = match backend.ask(self.restarted).await? {
+            let last = match backend.ask(self.restarted || self.memory.returned).await? {
                 Ok(status) => {
                     self.answered(status).await;
                     return Ok(());

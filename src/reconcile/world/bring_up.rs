@@ -79,7 +79,10 @@ impl BringUp {
         };
         let desired = DesiredState {
             server: name(self.server),
-            member: self.desired(token),
+            member: Desired {
+                ids: world.lock().recorded.get(&self.server).copied(),
+                ..self.desired(token)
+            },
         };
         let before = (!self.existed).then(|| process.note_newest(self.server, Some(self.object.clone())));
         let done = match member.k3s {
@@ -111,6 +114,7 @@ impl BringUp {
             minor: self.wanted.minor,
             peers_moved: self.peers_moved,
             peer_url_differs: self.peer_url_differs,
+            ids: None,
         }
     }
 }
@@ -211,6 +215,9 @@ impl Backend for Member<'_> {
             permit: machine.permit.map(|token| token.to_string()),
             permit_fits: machine.permit_peers == self.plan.ports,
             token: machine.token.map(|token| token.to_string()),
+            token_damaged: machine.has_damaged_token(),
+            ids: self.log_head(machine).map(|log| log.ids()),
+            unmounted: machine.missing_mount(),
             bare: machine.files.is_none() && machine.log.is_none() && machine.process == Runs::Stopped,
             data: match machine.log {
                 Some(_) if machine.tombstone => Data::Removed,
@@ -408,6 +415,11 @@ impl Backend for Member<'_> {
         let world = self.world.lock();
         let machine = &world.machines[self.plan.server];
         Ok(!machine.up || machine.runs() || (self.k3s && machine.process == Runs::Crashed))
+    }
+
+    async fn was_set_back(&self) -> bool {
+        let machine = &self.world.lock().machines[self.plan.server];
+        machine.up && machine.is_set_back() && machine.process == Runs::Failed
     }
 
     async fn exited_error(&self) -> Why {

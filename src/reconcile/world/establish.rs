@@ -106,6 +106,8 @@ fn holding(machine: &Machine, ports: &Ports) -> Holding {
             .filter(|founders: &BTreeSet<_>| !founders.is_empty()),
         founded: machine.founded,
         ports_taken: Vec::new(),
+        token_damaged: machine.has_damaged_token(),
+        unmounted: machine.missing_mount(),
     }
 }
 

@@ -12,6 +12,7 @@ use super::chance::Chance;
 use super::history::{History, Id, List, founding_id, url, voters};
 use super::machine::{Log, Machine, Process, Server, Wanted};
 use crate::membership::incarnation::Incarnation;
+use crate::membership::member::Ids;
 use crate::membership::quorum;
 
 pub(super) type Violation = String;
@@ -32,6 +33,8 @@ pub(super) struct World {
     pub owners: BTreeMap<(usize, Id, Server), Incarnation>,
     /// The tokens of the clusters whose quorum a run has seen.
     pub had_quorum: BTreeSet<u32>,
+    /// The IDs that Terraform's state had of members when their servers lost the token.
+    pub recorded: BTreeMap<Server, Ids>,
     /// Options that no etcd starts with.
     pub unfit: BTreeSet<u32>,
     /// Whether the cluster is to be founded from a snapshot.
@@ -80,6 +83,7 @@ impl World {
             left: BTreeSet::new(),
             owners: BTreeMap::new(),
             had_quorum: BTreeSet::new(),
+            recorded: BTreeMap::new(),
             unfit: BTreeSet::new(),
             restores: false,
             k3s: false,

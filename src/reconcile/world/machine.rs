@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::{Id, List};
 use crate::membership::incarnation::Incarnation;
+use crate::membership::member::Ids;
 
 /// A server, by its number.
 pub(super) type Server = usize;
@@ -38,6 +39,15 @@ pub(super) struct Log {
     pub old_entries: bool,
 }
 
+impl Log {
+    pub(super) fn ids(&self) -> Ids {
+        Ids {
+            cluster: self.history as u64,
+            member: self.id.into(),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Process {
     Stopped,
@@ -66,6 +76,8 @@ pub(super) struct Machine {
     pub restores: bool,
     /// The files in `/etc/etcd/<cluster>`.
     pub token: Option<u32>,
+    /// The file of the token was emptied. It counts as long as there is no token.
+    pub token_damaged: bool,
     /// The object of Terraform's that its member belongs to.
     pub object: Option<Incarnation>,
     pub permit: Option<u32>,
@@ -94,6 +106,12 @@ pub(super) struct Machine {
     /// Servers whose connections with its etcd are stale: they lead to previous addresses.
     pub stale: Servers,
     pub log: Option<Log>,
+    /// The log on a disk that is not mounted.
+    pub unmounted: Option<Log>,
+    /// The member whose log lacks entries here that it has acknowledged.
+    pub set_back: Option<Id>,
+    /// The machine that it has replaced still runs the member.
+    pub runs_elsewhere: bool,
     /// k3s has noted that its member was removed.
     pub tombstone: bool,
     /// Its etcd is under a service that the provider did not make.
@@ -116,6 +134,7 @@ impl Machine {
             snapshot: false,
             restores: false,
             token: None,
+            token_damaged: false,
             object: None,
             permit: None,
             permit_peers: Ports::new(),
@@ -133,6 +152,9 @@ impl Machine {
             view: Addresses::new(),
             stale: Servers::new(),
             log: None,
+            unmounted: None,
+            set_back: None,
+            runs_elsewhere: false,
             tombstone: false,
             foreign: false,
             adopting: false,
@@ -144,6 +166,19 @@ impl Machine {
     /// Whether it has nothing of a member.
     pub(super) fn is_empty(&self) -> bool {
         self.log.is_none() && self.files.is_none() && self.process == Process::Stopped
+    }
+
+    pub(super) fn is_set_back(&self) -> bool {
+        self.log.is_some_and(|log| Some(log.id) == self.set_back)
+    }
+
+    pub(super) fn has_damaged_token(&self) -> bool {
+        self.token_damaged && self.token.is_none()
+    }
+
+    /// `host/missing_mount.sh`.
+    pub(super) fn missing_mount(&self) -> Option<String> {
+        self.unmounted.map(|_| "/data".to_owned())
     }
 
     pub(super) fn runs(&self) -> bool {
@@ -214,7 +249,7 @@ impl Machine {
     /// `backend/cluster/clear.sh`: that, and everything else of the cluster.
     pub(super) fn clear(&mut self) {
         self.remove_member();
-        self.token = None;
+        (self.token, self.token_damaged) = (None, false);
         (self.snapshot, self.restores) = (false, false);
         self.view.clear();
     }

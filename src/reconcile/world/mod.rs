@@ -36,7 +36,7 @@ use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestEr
 use crate::membership::member::MemberRefusal;
 use call::Why;
 use etcd::Violation;
-use story::{Act, End, Event, Fault, Stage, Story, any_action, any_story};
+use story::{Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_mishap, any_story};
 
 fn stories() -> u32 {
     let given = std::env::var("WORLD_STORIES").ok();
@@ -154,6 +154,42 @@ fn no_story_ends_badly() {
 #[test]
 fn no_action_ends_badly() {
     play(&any_action(), stories() / 5);
+}
+
+#[test]
+fn no_mishap_costs_a_member_its_place() {
+    play(&any_mishap(), stories() / 5);
+}
+
+/// One server, a quorum or all.
+#[test]
+fn members_go_on_with_their_own_data() {
+    use Mishap::{ClonedVolume, PowerCut, StaleVolume, Unmounted, Volume};
+    let applies = Act {
+        parallelism: 3,
+        ..Act::default()
+    };
+    for (mishap, note) in [
+        (Volume, "reinstalled with its volume"),
+        (ClonedVolume, "reinstalled with its volume"),
+        (StaleVolume, "reinstalled with its volume"),
+        (PowerCut, "files lost in a power cut"),
+        (Unmounted, "disk not mounted"),
+    ] {
+        for (seed, mask) in (0..12).zip([0b001, 0b011, 0b111].into_iter().cycle()) {
+            let happens = Act {
+                event: Some(Event::Mishap(mishap, mask)),
+                ..applies.clone()
+            };
+            let story = Story {
+                k3s: seed % 2 == 0,
+                ..story(seed, 3, vec![applies.clone(), happens])
+            };
+            let mut stage = Stage::new(&story);
+            assert_eq!(stage.play(&story), Ok(End::Converged), "{}", Stage::told(&story));
+            assert!(stage.world.lock().seen.contains_key(note), "{story:?}");
+        }
+    }
 }
 
 fn play(any: &impl Strategy<Value = Story>, cases: u32) -> Tally {

@@ -4,6 +4,7 @@ mod any;
 mod ending;
 mod events;
 mod machines;
+mod volumes;
 
 use std::cell::RefCell;
 use std::sync::MutexGuard;
@@ -20,9 +21,10 @@ use super::shared::{Shared, at};
 use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::membership::quorum;
 
-pub(super) use any::{any_action, any_story};
+pub(super) use any::{any_action, any_mishap, any_story};
 pub(super) use events::Event;
 use machines::{boot, reinstall, wipe};
+pub(super) use volumes::Mishap;
 
 /// A failure, or the end of one, that the story injects.
 #[derive(Clone, Copy, Debug)]

@@ -44,7 +44,9 @@ pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError)
         BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => MEMBER.config().to_path(),
         BringUpError::Wanted(_) => MEMBER.cluster().certificate_authorities().to_path(),
         BringUpError::Refused { refusal, .. } => match refusal {
-            MemberRefusal::ForeignData | MemberRefusal::DataElsewhere(_) => MEMBER.data_dir().to_path(),
+            MemberRefusal::ForeignData | MemberRefusal::DataElsewhere(_) | MemberRefusal::Unmounted(_) => {
+                MEMBER.data_dir().to_path()
+            }
             MemberRefusal::Skew { .. } | MemberRefusal::JoinsApart { .. } | MemberRefusal::Version { .. } => {
                 MEMBER.version().to_path()
             }
@@ -71,7 +73,9 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
     let (cluster, data) = (&member.cluster.name, member.data_dir());
     match refusal {
         MemberRefusal::ForeignData => format!(" The data directory is {data}."),
-        MemberRefusal::TokenGone => format!(" The file is /etc/etcd/{cluster}/token. The data directory is {data}."),
+        MemberRefusal::TokenGone | MemberRefusal::Unrecognised => {
+            format!(" The file is /etc/etcd/{cluster}/token. The data directory is {data}.")
+        }
         MemberRefusal::DataElsewhere(_) if existed => {
             " Before that, remove this member from the state (`terraform state rm`), which has another directory too."
                 .to_owned()

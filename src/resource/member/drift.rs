@@ -67,9 +67,9 @@ pub(super) fn is_copied(state: &Value) -> bool {
     has(state, &[Kind::Copied])
 }
 
-/// Whether an apply that ends the drift of `state` makes the member another one of the cluster's.
+/// Whether an apply that ends the drift of `state` may make the member another one of the cluster's.
 pub(super) fn joins_again(state: &Value) -> bool {
-    has(state, &[Kind::Removed, Kind::NoData])
+    has(state, &[Kind::Removed, Kind::NoData, Kind::TokenMissing])
 }
 
 /// Whether the member list has another peer URL of the member.

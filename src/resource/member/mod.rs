@@ -10,6 +10,7 @@ mod metrics;
 pub mod model;
 mod moved;
 mod object;
+mod own_data;
 mod plan;
 mod program;
 mod refresh;
@@ -121,6 +122,7 @@ impl MemberResource {
             keys: &keys,
             verify,
             existed: !prior.is_null(),
+            previous: own_data::previous(&prior, &decoded.member),
             had_quorum,
             suspect: drift::is_copied(&prior),
             program: program::known(&prior, &request.planned),
@@ -144,6 +146,7 @@ impl MemberResource {
                     unverified(&decoded.member.server, &up.verified.outside),
                     of_remarks(&decoded.member.server, &up.verified.remarks),
                     not_dialled(&decoded.member, &up.left),
+                    own_data::unconfirmed(&decoded.member.server, up.accepted),
                     { up.arch.filter(|arch| *arch != Arch::Amd64) }
                         .and_then(|arch| plan::unknown_release(&prior, &request.planned, arch))
                         .map_or_else(Diagnostics::new, Diagnostics::from),

@@ -38,6 +38,10 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         advice: String,
     },
+    MemberDataUnconfirmed {
+        server: &'a str,
+        revision: Option<i64>,
+    },
     MemberNotVerified {
         server: &'a str,
         error: String,
@@ -128,6 +132,20 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::MemberNotItself { server, advice } => {
                 let summary = format!("The member on server {server} is not itself");
                 Diagnostic::warning(code, summary, advice).at(MEMBER.server())
+            }
+            Warning::MemberDataUnconfirmed { server, revision } => {
+                let at = match revision {
+                    Some(revision) => format!("The data is at revision {revision}."),
+                    None => "Its revision could not be read: `etcdctl endpoint status -w json` prints the cluster's."
+                        .to_owned(),
+                };
+                let detail = format!(
+                    "The server had the member's data and nothing else of it, as a new machine with the old volume has. No quorum answered that \
+                     could say whether the data is up to date. {at} If the volume is a copy from an earlier time, later writes may be lost, and \
+                     clients that have seen a higher revision have to be restarted."
+                );
+                let summary = format!("The member on server {server} goes on with data that no quorum has confirmed");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.data_dir())
             }
             Warning::MemberNotVerified { server, error } => {
                 Diagnostic::warning(code, format!("Member {server} is not verified"), error)

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use super::PROBES;
 use super::model::K3sClusterModel;
 use crate::etcd::wal::HAS_LOG;
-use crate::host::{Host, Output, RunError, Script, ServiceState, said};
+use crate::host::{Host, Output, RunError, Script, ServiceState, missing_mount, said};
 use crate::membership::k3s::{Data, Holding, Seen};
 use crate::membership::whereabouts::Machine;
+use crate::shared::TOKEN;
 use crate::shared::members::leaving::was_left_running;
 use crate::shared::servers::each::Each;
 use crate::shared::servers::whereabouts;
@@ -43,6 +44,8 @@ pub fn script(cluster: &K3sClusterModel) -> Script {
         .set("table", table.unwrap_or_default())
         .line(HAS_LOG)
         .line(PROBES)
+        .line(TOKEN)
+        .line(missing_mount::SCRIPT)
         .line(include_str!("observe.sh"))
         .line(whereabouts::SCRIPT)
 }
@@ -64,12 +67,16 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         (false, Some(other)) => Data::Other(other.to_owned()),
     };
     let rules = output.text("rules").filter(|_| output.value("in-force").is_some());
+    // The update that writes the rules writes the ID too.
+    let rules = rules.filter(|_| output.value("id").is_some());
     Observation {
         holding: Holding {
             id: output.value("id").map(str::to_owned),
             name: said::name(output.value("name").unwrap_or_default()),
             permit: output.value("permit").is_some(),
-            founded: output.value("founded").is_some_and(|id| id == cluster.id()),
+            founded: output.value("founded").is_some_and(|id| id == cluster.id())
+                || output.value("founded-damaged").is_some(),
+            unmounted: missing_mount::read(output).filter(|_| cluster.datastore.is_none()),
             data,
             runs: !ServiceState::of(output).is_stopped(),
             foreign: output.value("foreign").map(str::to_owned),

@@ -1,9 +1,9 @@
-# Observes a server for k3s. Needs wal/has_log.sh and probes.sh. Given: cluster, table.
+# Observes a server for k3s. Needs wal/has_log.sh, token.sh, missing_mount.sh and probes.sh. Given: cluster, table.
 etc=/etc/etcd-k3s/$cluster
 id=
 for file in /etc/etcd-k3s/*/id; do
-  [ -f "$file" ] || continue
-  if [ "$file" = "$etc/id" ] || [ ! -f "$etc/id" ]; then id=$(cat "$file") of=${file%/id}; fi
+  whole_line "$file" || continue
+  if [ "$file" = "$etc/id" ] || [ ! -f "$etc/id" ]; then id=$line of=${file%/id}; fi
 done
 if [ -n "$id" ]; then
   tell id "$id"
@@ -14,12 +14,12 @@ tell_file peer-authority /var/lib/rancher/k3s/server/tls/etcd/peer-ca.crt
 if [ -f "$etc/founding-permit" ]; then tell permit yes; fi
 if [ -f "$etc/resting" ]; then tell resting yes; fi
 tell_first_line object "$etc/object"
-if [ -f "$etc/founded" ]; then tell founded "$(cat "$etc/founded")"; fi
+if whole_line "$etc/founded"; then tell founded "$line"; elif [ -f "$etc/founded" ]; then tell founded-damaged yes; fi
 data=
 if [ -f /var/lib/rancher/k3s/server/db/state.db ]; then data=/var/lib/rancher/k3s/server/db/state.db; fi
 if has_log /var/lib/rancher/k3s/server/db/etcd; then data=etcd; fi
 if was_removed; then data=removed; fi
-if [ -n "$data" ]; then tell data "$data"; fi
+if [ -n "$data" ]; then tell data "$data"; else tell_missing_mount /var/lib/rancher/k3s/server/db; fi
 for aside in /var/lib/rancher/k3s.removed-* /var/lib/rancher/k3s/k3s.removed-*; do
   if [ -d "$aside" ]; then tell_each aside "$aside"; fi
 done

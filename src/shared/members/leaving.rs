@@ -10,6 +10,7 @@ use crate::etcd::api::ApiError;
 use crate::host::{Output, RunError};
 use crate::membership::incarnation::Incarnation;
 use crate::membership::leaving::Leaving;
+use crate::membership::unmounted;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::reconcile::leave::Obstacle;
 use crate::reconcile::session::Session;
@@ -28,6 +29,8 @@ pub enum StepError {
     Turn(TurnError),
     /// Something is mounted in a folder that would be deleted; the text says which.
     Mounted(String),
+    /// Nothing is mounted at this mount point, which is for the member's data.
+    Unmounted(String),
     /// The member list does not show the change.
     Unlisted(Unlisted),
     /// The cluster does not say to which object the member belongs.
@@ -124,6 +127,7 @@ pub fn failed(kind: Kind, server: &str, detail: String) -> Diagnostic {
 pub fn code(obstacle: &Obstacle<StepError>) -> &'static str {
     match obstacle {
         Obstacle::Step(StepError::Mounted(_)) => Code::ServerHasMounts.into(),
+        Obstacle::Step(StepError::Unmounted(_)) => Code::ServerDiskNotMounted.into(),
         other => other.code(),
     }
 }
@@ -140,6 +144,7 @@ pub fn explain(obstacle: &Obstacle<StepError>) -> String {
         Obstacle::Step(StepError::Turn(error)) => turn(error),
         Obstacle::Step(StepError::Connections(error)) => error.to_string(),
         Obstacle::Step(StepError::Mounted(detail)) => detail.clone(),
+        Obstacle::Step(StepError::Unmounted(point)) => format!("Nothing was changed: {}.", unmounted::advice(point)),
         Obstacle::Step(StepError::Unlisted(unlisted)) => unlisted.of_removal(),
         Obstacle::Step(StepError::Owner(error)) => {
             format!("Nothing was changed. The cluster did not say which resource object has it ({error}). Apply again.")

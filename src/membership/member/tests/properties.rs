@@ -210,6 +210,9 @@ impl World {
                 let voter = self.listed != Listed::Learner;
                 observed.answers = Some(if voter { Answer::Voter } else { Answer::Learner });
             }
+            Step::Perform(Operation::Inquire | Operation::WriteToken) => {
+                prop_assert!(false, "no IDs are read here, and no token is damaged");
+            }
             Step::Leave | Step::Verify | Step::Done | Step::Refuse(_) => {}
         }
         Ok(())
@@ -349,7 +352,7 @@ proptest! {
         peer_url_differs in any::<bool>(),
         interruptions in prop::collection::vec(1usize..4, 0..6)
     ) {
-        let desired = Desired { token: "t".into(), founders, founder, verify, minor: 6, peers_moved: false, peer_url_differs };
+        let desired = Desired { founders, founder, verify, peer_url_differs, ..desired() };
         let mut interruptions = interruptions.into_iter();
         let mut left = interruptions.next();
         for _ in 0..64 {
@@ -391,7 +394,7 @@ proptest! {
     /// A member with another server's data is never started, restarted, used for a change, or reported as healthy.
     #[test]
     fn a_copy_never_runs_by_our_doing(mut world in any_world(), founder in any::<bool>(), verify in any::<bool>(), peer_url_differs in any::<bool>()) {
-        let desired = Desired { token: "t".into(), founders: 3, founder, verify, minor: 6, peers_moved: false, peer_url_differs };
+        let desired = Desired { founder, verify, peer_url_differs, ..desired() };
         world.observed.data = Data::Member;
         world.observed.permit = None;
         for _ in 0..16 {
@@ -410,7 +413,7 @@ proptest! {
 
     #[test]
     fn foreign_data_is_never_touched(world in any_world(), founder in any::<bool>()) {
-        let desired = Desired { token: "t".into(), founders: 3, founder, verify: true, minor: 6, peers_moved: false, peer_url_differs: false };
+        let desired = Desired { founder, ..desired() };
         let observed = Case { adoption: None, ..world.observed };
         if observed.data == Data::Other || (observed.data == Data::Member && observed.token.as_deref() != Some("t")) {
             prop_assert!(matches!(next_step(&observed, &desired), Step::Refuse(_)));

@@ -1,6 +1,7 @@
 //! The operations of etcd as a service of its own, on simulated servers.
 
 use super::*;
+use crate::membership::member::Inquiry;
 
 #[async_trait]
 impl bring_up::etcd::Backend for Member<'_> {
@@ -17,6 +18,32 @@ impl bring_up::etcd::Backend for Member<'_> {
         let looks = self.plan.wanted.minor >= 7 && runs == Some(6);
         let old = |world: &mut World| Ok(world.machines[self.plan.server].log.is_some_and(|log| log.old_entries));
         Ok(looks && self.script(old).await?)
+    }
+
+    async fn inquire(&self, seen: &Machine, survey: Option<&Survey>) -> Result<Inquiry, Why> {
+        self.world.moment().await;
+        Ok(Inquiry {
+            cluster_id: survey.map(|survey| survey.history as u64),
+            runs_elsewhere: seen.runs_elsewhere,
+        })
+    }
+
+    async fn write_token(&self, _: &Machine, has_quorum: bool) -> Result<(), Why> {
+        let server = self.plan.server;
+        self.script(|world| {
+            world.survives(server)?;
+            if world.machines[server]
+                .log
+                .is_some_and(|log| world.histories[log.history].token != self.token)
+            {
+                world.violated(format!("s{server} gets the token, and has the data of another cluster"));
+            }
+            world.note("token written again");
+            let machine = &mut world.machines[server];
+            (machine.token, machine.founded) = (Some(self.token), machine.founded || has_quorum);
+            Ok(())
+        })
+        .await
     }
 
     async fn renew(&self, _: &Machine) -> Result<Machine, Why> {

@@ -5,7 +5,8 @@ use super::*;
 impl Member<'_> {
     /// The log, if the observation reads its start.
     pub(super) fn log_head(&self, seen: &Machine) -> Option<Log> {
-        seen.log.filter(|_| !seen.runs() || self.plan.suspect)
+        seen.log
+            .filter(|_| !seen.runs() || self.plan.suspect || (seen.token.is_none() && !seen.foreign))
     }
 
     /// Runs a script on the member's server.

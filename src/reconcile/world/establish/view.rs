@@ -7,6 +7,7 @@ use async_trait::async_trait;
 
 use super::{Cluster, Places, address, holding, names, went_down};
 use crate::membership::k3s::Seen;
+use crate::membership::k3s::own_data::recognised;
 use crate::membership::member_list::MemberList;
 use crate::membership::preflight::{self, Findings};
 use crate::membership::whereabouts::{self, Misplaced};
@@ -63,6 +64,23 @@ impl Admin for View<'_> {
     }
 }
 
+/// `backend/k3s_cluster/own_data.rs`. Each cluster has an authority of its own.
+fn recognise(world: &World, token: u32, servers: &mut BTreeMap<String, Seen>) {
+    let authorities: BTreeMap<String, String> = { world.machines.iter().enumerate() }
+        .filter_map(|(server, machine)| Some((name(server), machine.log?.history.to_string())))
+        .collect();
+    let reached = servers.iter().filter_map(|(name, seen)| match seen {
+        Seen::Reached(holding) => Some((name.as_str(), (holding, authorities.get(name).map(String::as_str)))),
+        Seen::Unreached(_) => None,
+    });
+    let own = recognised(&token.to_string(), servers.len(), &reached.collect());
+    for name in own.into_iter().map(str::to_owned).collect::<Vec<_>>() {
+        if let Some(Seen::Reached(holding)) = servers.get_mut(&name) {
+            holding.id = Some(token.to_string());
+        }
+    }
+}
+
 #[async_trait]
 impl Backend for View<'_> {
     type Look = ObservedFleet;
@@ -101,6 +119,9 @@ impl Backend for View<'_> {
         let mut k3s = self.cluster.world.lock().k3s_on_all(self.servers);
         for (name, _) in staying.iter().filter(|(_, seen)| seen.is_err()) {
             k3s.insert(name.clone(), Seen::Unreached("down".to_owned()));
+        }
+        if self.cluster.previous.is_some() {
+            recognise(&self.cluster.world.lock(), self.cluster.token, &mut k3s);
         }
         let lends = { staying.values().chain(leaving.values()).flatten() }.any(|seen| seen.machine.member.is_some());
         self.borrowed.store(lends, Ordering::Relaxed);

@@ -82,6 +82,7 @@ impl World {
             id: machine.token.map(|token| token.to_string()),
             permit: machine.permit.is_some(),
             founded: machine.founded,
+            unmounted: machine.missing_mount(),
             data: match machine.log {
                 Some(_) if machine.tombstone => Data::Removed,
                 Some(_) => Data::Etcd,

@@ -31,6 +31,15 @@ impl World {
             }
         }
         let machine = &mut self.machines[server];
+        if machine.runs_elsewhere {
+            return Err(format!(
+                "s{server} starts, and its previous machine runs the same member"
+            ));
+        }
+        if machine.is_set_back() {
+            machine.end(Process::Failed);
+            return Ok(());
+        }
         // The joining permit of k3s stays until a start with data.
         (machine.permit, machine.joining) = (None, machine.joining.take().filter(|_| joins));
         let Some(log) = &mut machine.log else {

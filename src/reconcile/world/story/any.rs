@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::{Act, Event, Fault, SERVERS, Story};
+use super::{Act, Event, Fault, Mishap, SERVERS, Story};
 
 fn any_fault() -> impl Strategy<Value = Fault> {
     let server = 0..SERVERS;
@@ -109,6 +109,22 @@ pub(crate) fn any_action() -> impl Strategy<Value = Story> {
             ..story.acts.swap_remove(0)
         };
         story.acts = vec![founds, invokes];
+        story
+    })
+}
+
+/// A cluster that has been through one change, and a mishap of one, some or all of its servers that meets faults.
+pub(crate) fn any_mishap() -> impl Strategy<Value = Story> {
+    use Mishap::{ClonedVolume, PowerCut, StaleVolume, Unmounted, Volume};
+    let mishap = prop::sample::select(&[Volume, ClonedVolume, StaleVolume, PowerCut, Unmounted][..]);
+    let servers = prop_oneof![3 => some_servers(), 1 => Just(u16::MAX)];
+    (any_story(), mishap, servers, any_act()).prop_map(|(mut story, mishap, servers, act)| {
+        let founds = Act {
+            parallelism: 10,
+            ..Act::default()
+        };
+        let event = Some(Event::Mishap(mishap, servers));
+        story.acts = vec![founds, story.acts.swap_remove(0), Act { event, ..act }];
         story
     })
 }

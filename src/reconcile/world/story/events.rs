@@ -20,6 +20,8 @@ pub(crate) enum Event {
     Disaster(u16),
     /// Between two runs the servers of these bits get a new system, without their data volumes. It may come at any stage of the cluster.
     Reinstall(u16),
+    /// The servers of these bits keep their data, and something else happens to them.
+    Mishap(Mishap, u16),
     /// Two calls of `etcd_restart` run at the same time.
     Restart,
     /// `etcd_defragment` runs beside `etcd_restart`.
@@ -55,6 +57,10 @@ impl Stage {
         match event {
             Event::Adoption => self.adopt(history, &act).await,
             Event::Disaster(lost) => self.recover(history, &bits(lost) & &self.config.servers, &act).await,
+            Event::Mishap(mishap, mask) => {
+                self.mishap(history, (mishap, &bits(mask) & &self.config.servers), &act)
+                    .await
+            }
             Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
             Event::Reinstall(_) => Ok(()),
         }

@@ -42,6 +42,7 @@ impl State {
             state.drift = machine.log.is_none() || !machine.enabled || machine.files != Some(state.wanted);
             state.drift |= machine.peers != state.ports || machine.foreign || machine.adopting;
             state.drift |= world.k3s && machine.restart_pending;
+            state.drift |= !world.k3s && machine.token.is_none();
             state.drift |= is_superseded(Some(&state.object), machine.object.as_ref());
             state.other_url = false;
             state.runs = machine.runs();
@@ -82,7 +83,8 @@ impl State {
             .iter()
             .map(|server| &world.machines[*server])
             .filter(|machine| machine.up);
-        cluster.views_differ |= { reached }.any(|machine| machine.view != cluster.addresses);
+        cluster.views_differ |=
+            { reached }.any(|machine| machine.view != cluster.addresses || (world.k3s && machine.token.is_none()));
         cluster.phase = refreshed(world, cluster.phase, cluster.token, &cluster.founders, &cluster.ports);
     }
 }

@@ -1,0 +1,67 @@
+//! Finds a disk that is to be mounted and is not. An empty mount point says nothing about the data on its disk. PURE.
+
+use super::{Output, said};
+
+/// Shell functions: `missing_mount FOLDER`, `need_mounts FOLDER`, and `tell_missing_mount FOLDER`, whose answer [`read`] decodes.
+pub const SCRIPT: &str = include_str!("missing_mount.sh");
+
+/// The mount point at which nothing is mounted.
+pub fn read(output: &Output) -> Option<String> {
+    output.value("unmounted").map(said::one_line)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::host::shells;
+
+    /// What `missing_mount` prints for `/data/member` in a folder of the test, with these mount points in fstab and in units.
+    fn missing(prepare: &str, fstab: &str, unit: &str) -> String {
+        let said = shells().map(|shell| {
+            let folder = tempfile::tempdir().expect("a folder");
+            let root = folder.path().canonicalize().expect("it is there").display().to_string();
+            std::fs::write(format!("{root}/fstab"), fstab.replace('@', &root)).expect("a file");
+            let functions = SCRIPT.replace("/etc/fstab", "fstab");
+            let script =
+                format!("{functions}mount_units() {{ echo '{unit}'; }}\n{prepare}\nmissing_mount @/data/member");
+            let script = script.replace('@', &root);
+            let mut command = Command::new(shell[0]);
+            let output = command
+                .args(&shell[1..])
+                .args(["-euc", &script])
+                .current_dir(&root)
+                .output();
+            let output = output.expect("it runs");
+            assert!(output.status.success(), "{shell:?}: {output:?}");
+            String::from_utf8_lossy(&output.stdout).trim().replace(&root, "@")
+        });
+        let said: Vec<String> = said.collect();
+        assert!(said.iter().all(|one| *one == said[0]), "{said:?}");
+        said[0].clone()
+    }
+
+    #[test]
+    fn a_mount_point_above_or_below_the_folder_is_missed() {
+        assert_eq!(missing("mkdir data", "LABEL=x @/data/ xfs nofail 0 2\n", ""), "@/data");
+        assert_eq!(missing("", "LABEL=x\t@/data\txfs\tnoauto\n", ""), "@/data");
+        assert_eq!(missing("", "", "@/data/member/wal"), "@/data/member/wal");
+    }
+
+    #[test]
+    fn a_link_leads_to_the_mount_point_without_its_disk() {
+        let fstab = "LABEL=x @/a\\040disk xfs nofail\n";
+        assert_eq!(missing("ln -s 'a disk/etcd/main' data", fstab, ""), "@/a disk");
+        assert_eq!(missing("ln -s data data", fstab, ""), "");
+    }
+
+    #[test]
+    fn other_lines_of_fstab_are_no_obstacle() {
+        let fstab = "LABEL=r / ext4 defaults\n#LABEL=x @/data xfs\nLABEL=s none swap sw\n\nLABEL=y @/dat xfs\nLABEL=z @/data/backup xfs\n";
+        assert_eq!(missing("mkdir data", fstab, ""), "");
+        if cfg!(target_os = "linux") {
+            assert_eq!(missing("ln -s /proc/etcd data", "proc /proc proc defaults\n", ""), "");
+        }
+    }
+}
