@@ -25,7 +25,8 @@ pub(crate) fn reinstall(lab: &Lab, host: &str, key: HostKey) -> Result<()> {
     lab.power_on(host)?;
     if key == HostKey::Kept {
         for (file, text) in files.iter().zip(texts) {
-            lab.write_file(host, file, text.as_bytes())?;
+            // The lab trims what it reads, and sshd takes no key without its last line end.
+            lab.write_file(host, file, format!("{text}\n").as_bytes())?;
         }
         on(lab, host, "systemctl restart ssh")?;
     }
