@@ -27,6 +27,8 @@ locals {
     home    = { network = "home", private_address = var.home.address, public_address = null, peer_port = 2390, outbound_only = true, user = var.home.user }
   }
 
+  instance_ids = { hetzner = hcloud_server.etcd.id, ocean = digitalocean_droplet.etcd.id }
+
   # The connections that the firewalls have to let in. Their keys are known before any machine exists.
   flows = merge(
     provider::etcd::peer_flows(local.servers),
@@ -47,6 +49,11 @@ resource "hcloud_server" "etcd" {
   image       = "debian-12"
   location    = "fsn1"
   ssh_keys    = [hcloud_ssh_key.admin.id]
+
+  # Each of these would replace the machine, without a look at the quorum.
+  lifecycle {
+    ignore_changes = [image, ssh_keys]
+  }
 }
 
 resource "digitalocean_ssh_key" "admin" {
@@ -60,6 +67,11 @@ resource "digitalocean_droplet" "etcd" {
   image    = "debian-12-x64"
   region   = "fra1"
   ssh_keys = [digitalocean_ssh_key.admin.fingerprint]
+
+  # Each of these would replace the machine, without a look at the quorum.
+  lifecycle {
+    ignore_changes = [image, ssh_keys]
+  }
 }
 
 # The firewalls.
@@ -118,6 +130,7 @@ resource "etcd_server" "this" {
   peer_port       = each.value.peer_port
   outbound_only   = each.value.outbound_only
   ssh             = { user = each.value.user }
+  instance_id     = lookup(local.instance_ids, each.key, null)
 
   # Terraform connects as soon as the firewalls let it in.
   depends_on = [hcloud_firewall.etcd, digitalocean_firewall.etcd]
@@ -126,6 +139,9 @@ resource "etcd_server" "this" {
 resource "etcd_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
+
+  # Refuses a destroy, and a plan that replaces too many machines. Set it to false, and apply, before a destroy.
+  deletion_protection = true
 }
 
 resource "etcd_member" "this" {

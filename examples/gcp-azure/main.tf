@@ -15,6 +15,11 @@ locals {
     } },
   )
 
+  instance_ids = merge(
+    { for region, machine in google_compute_instance.etcd : region => machine.instance_id },
+    { azure = azurerm_linux_virtual_machine.etcd.virtual_machine_id },
+  )
+
   flows = merge(
     provider::etcd::peer_flows(local.servers),
     provider::etcd::access_flows(local.servers, { ssh = { admin = var.admin_range } }),
@@ -40,6 +45,7 @@ resource "etcd_server" "this" {
   network         = each.value.network
   private_address = each.value.private_address
   public_address  = each.value.public_address
+  instance_id     = local.instance_ids[each.key]
   ssh             = { user = "ubuntu", host_key = trimspace(tls_private_key.host[each.key].public_key_openssh) }
 
   depends_on = [google_compute_firewall.flow, azurerm_subnet_network_security_group_association.etcd]
@@ -48,6 +54,9 @@ resource "etcd_server" "this" {
 resource "etcd_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
+
+  # Refuses a destroy, and a plan that replaces too many machines. Set it to false, and apply, before a destroy.
+  deletion_protection = true
 }
 
 resource "etcd_member" "this" {

@@ -28,6 +28,8 @@ locals {
     }
   }
 
+  instance_ids = { aws = aws_instance.etcd.id, hetzner = hcloud_server.etcd.id }
+
   # The plan knows the keys of this map before any machine exists.
   flows = merge(
     provider::etcd::peer_flows(local.servers),
@@ -57,6 +59,7 @@ resource "etcd_server" "this" {
   peer_port       = each.value.peer_port
   outbound_only   = each.value.outbound_only
   ssh             = each.value.ssh
+  instance_id     = lookup(local.instance_ids, each.key, null)
 
   # A destroy needs these until the members are gone.
   depends_on = [
@@ -70,6 +73,9 @@ resource "etcd_server" "this" {
 resource "etcd_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
+
+  # Refuses a destroy, and a plan that replaces too many machines. Set it to false, and apply, before a destroy.
+  deletion_protection = true
 }
 
 resource "etcd_member" "this" {

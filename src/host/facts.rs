@@ -3,6 +3,9 @@
 use std::net::IpAddr;
 use std::time::SystemTime;
 
+use data_encoding::HEXLOWER;
+use sha2::{Digest as _, Sha256};
+
 use super::carried;
 use super::clock::ClockOffset;
 use super::errors::RunError;
@@ -32,6 +35,10 @@ pub struct Facts {
     /// Whether [`Host::tcp`] works there.
     pub has_tunnels: bool,
     pub hostname: String,
+    /// A digest of its machine ID and of its hardware's UUID, as far as it has these. It outlives a reboot, and changes with the machine.
+    pub identity: String,
+    /// Whether it has files of a cluster of this provider's.
+    pub has_clusters: bool,
     /// Addresses of all interfaces, loopback included.
     pub addresses: Vec<IpAddr>,
     /// Those of them that come and go: of the loopback interface, of containers and services, and temporary ones.
@@ -84,6 +91,11 @@ fi
 tell machine "$(uname -m)"
 read -r kernel </proc/sys/kernel/osrelease && tell kernel "$kernel"
 read -r hostname </proc/sys/kernel/hostname && tell hostname "$hostname"
+tell_first_line machine_id /etc/machine-id
+tell_first_line product_uuid /sys/class/dmi/id/product_uuid
+for file in /etc/etcd/*/token /etc/etcd-k3s/*/id; do
+  if [ -f "$file" ]; then tell has_clusters yes; break; fi
+done
 "#,
     )
     .line(init::DETECT)
@@ -132,6 +144,9 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
             .map(|all| all.split_whitespace().take(50).map(said::name).collect()),
         has_tunnels: true,
         hostname: text("hostname"),
+        // machine-id(5) asks to keep the ID itself confidential.
+        identity: HEXLOWER.encode(&Sha256::digest(text("machine_id") + " " + &text("product_uuid"))[..16]),
+        has_clusters: output.value("has_clusters").is_some(),
         addresses: interface_addresses(output),
         passing: addresses(output, "passing"),
         clock_offset_ms: clock.ms,

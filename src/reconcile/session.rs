@@ -10,6 +10,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use crate::membership::k3s::shared::Shared;
 use crate::membership::leaving::ClusterPlan;
 use crate::membership::member_list::MemberList;
+use crate::membership::refounding::replacing::Absent;
 
 /// How long the plan of the cluster may come after that of a member.
 const PLANS: Duration = Duration::from_secs(2);
@@ -49,6 +50,7 @@ struct Facts {
     /// Whether it was seen to be founded. A cluster that is founded stays so.
     founded: Option<bool>,
     all_data_gone: bool,
+    absent: Absent,
     /// The first member that was not changed because others were missing.
     refused: Option<String>,
     said: BTreeSet<String>,
@@ -72,7 +74,7 @@ impl Session {
         facts.planned = Default::default();
         facts.ending = None;
         facts.refreshes = false;
-        facts.all_data_gone = false;
+        (facts.all_data_gone, facts.absent) = (false, Absent::default());
         facts.founded = facts.founded.filter(|founded| *founded);
         (facts.failed, facts.refused) = (None, None);
         facts.said.clear();
@@ -255,6 +257,15 @@ impl Session {
     /// Whether the cluster was founded, as far as this run has seen its servers.
     pub fn is_founded(&self) -> Option<bool> {
         self.facts().founded
+    }
+
+    pub fn note_absent(&self, absent: Absent) {
+        self.facts().absent = absent;
+    }
+
+    /// The servers that this run's refresh found without data, or did not reach.
+    pub fn absent(&self) -> Absent {
+        self.facts().absent.clone()
     }
 
     pub fn note_all_data_gone(&self, gone: bool) {

@@ -43,6 +43,7 @@ mod guide;
 mod half_open;
 mod hosts_file;
 mod installing;
+mod instances;
 mod interruption;
 mod k3s;
 mod kubernetes;

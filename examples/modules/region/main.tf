@@ -7,6 +7,7 @@ resource "etcd_server" "this" {
   network         = var.network
   private_address = each.value.private_address
   public_address  = each.value.public_address
+  instance_id     = each.value.instance_id
   peer_port       = var.peer_port
   client_port     = var.client_port
 

@@ -8,6 +8,7 @@ variable "servers" {
   type = map(object({
     private_address = string
     public_address  = optional(string)
+    instance_id     = optional(string)
     ssh_host        = optional(string)
     ssh_port        = optional(number)
     ssh_host_key    = optional(string)

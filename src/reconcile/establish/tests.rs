@@ -400,6 +400,13 @@ async fn a_founding_that_was_begun_is_found_again() {
         ..Scripted::default()
     };
     let again = change(&ALL, Some(&ALL));
+    // These machines have forgotten the cluster, and may have had its data.
+    assert!(backend.establish(&again).await.founded);
+    assert_eq!(backend.calls(), ["observe", "write views"]);
+    backend.calls.lock().unwrap().clear();
+    for seen in backend.fleet.staying.values_mut().flatten() {
+        seen.holding.token = Some("t".to_owned());
+    }
     let done = backend.establish(&again).await;
     assert_eq!(backend.calls(), ["observe", "read snapshot", "bring", "write permits"]);
     assert!(done.restored.is_some());

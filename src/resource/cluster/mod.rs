@@ -55,6 +55,7 @@ use crate::shared::model::{timeouts, unfinished};
 use crate::shared::ownership::founded::{as_known, is_lost, note_refresh};
 use crate::shared::ownership::random::random_text;
 use crate::shared::ownership::refounding;
+use crate::shared::ownership::replacing::{self, Holds};
 use crate::shared::schema::cluster::{AUTHORITIES, CLUSTER, VIEW};
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::connections::{AuthorityKeys, Connections};
@@ -278,6 +279,15 @@ impl ClusterResource {
         let refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
         let session = self.connections.session(cluster.token());
         diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));
+        let machines = observed.iter().map(|(name, seen)| {
+            let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
+                holding if holding.data.is_some() => Holds::Data,
+                holding if holding.token.is_some() || !seen.addresses.is_empty() => Holds::Files,
+                _ => Holds::Nothing,
+            });
+            (name.as_str(), holds)
+        });
+        diagnostics.append(replacing::note_machines(&session, &state, unwritten, machines));
         rotation::refresh(&self.connections, cluster, &mut state).await;
         (state, diagnostics)
     }
@@ -348,6 +358,10 @@ impl Resource for ClusterResource {
         if founded != Some(false) {
             let lost = is_lost(&self.connections, &request.prior, CLUSTER.token());
             diagnostics.append(plan::refuse_refounding(&request.prior, &planned, lost));
+            let session = self
+                .connections
+                .session(request.prior.known(CLUSTER.token()).unwrap_or_default());
+            diagnostics.append(replacing::judge_plan(&session, &request.prior, &planned));
         }
         diagnostics.append(self.refuse_token_of_lost(&request.prior, &planned));
         diagnostics.append(restoring::refine(&self.connections.stores(), &known, &mut planned).await);

@@ -43,7 +43,7 @@ use crate::shared::model::private_state::ClusterPrivateState;
 use crate::shared::model::{timeouts, unfinished};
 use crate::shared::ownership::founded::{as_known, by_state};
 use crate::shared::ownership::random::random_text;
-use crate::shared::ownership::refounding;
+use crate::shared::ownership::{refounding, replacing};
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
@@ -326,7 +326,11 @@ impl Resource for K3sClusterResource {
                 .collect(),
         );
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
-            self.connections.session(id).keep_cluster();
+            let session = self.connections.session(id);
+            session.keep_cluster();
+            if founded && model::has_etcd(&prior) == Some(true) {
+                diagnostics.append(replacing::judge_plan(&session, &prior, &planned));
+            }
         }
         // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.
         if now == Some(true) && founding != Some(FOUNDED) && is_at_stake(&prior, &planned) {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{K3sClusterResource, READ, decoded, rules};
+use crate::membership::k3s::Data;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::k3s::observe;
@@ -10,6 +11,7 @@ use crate::shared::linking;
 use crate::shared::members::kind::Kind;
 use crate::shared::model::founding::phase;
 use crate::shared::ownership::founded::note_refresh;
+use crate::shared::ownership::replacing::{self, Holds};
 use crate::shared::schema::k3s::K3S_CLUSTER;
 use crate::shared::servers::blind::{self, Unseen};
 use crate::shared::servers::each::on_each;
@@ -67,6 +69,17 @@ impl K3sClusterResource {
         refreshed.lost &= decoded.translation.is_some();
         let session = self.connections.session(cluster.id());
         diagnostics.append(note_refresh(&session, Kind::K3s, &mut state, refreshed));
+        let machines = observed.iter().map(|(name, seen)| {
+            let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
+                holding if holding.data == Data::Etcd => Holds::Data,
+                holding if holding.id.is_some() => Holds::Files,
+                _ => Holds::Nothing,
+            });
+            (name.as_str(), holds)
+        });
+        if decoded.translation.is_some() {
+            diagnostics.append(replacing::note_machines(&session, &state, unwritten, machines));
+        }
         (state, diagnostics)
     }
 }

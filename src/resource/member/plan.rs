@@ -72,6 +72,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
         let adopts = drift::is_to_be_adopted(prior);
         let secured = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
         if adopts
+            || elsewhere
             || drift::issues_certificates(prior)
             || other_certificates(prior, &planned)
             || expires_soon(prior, &planned)

@@ -2,11 +2,14 @@
 
 mod checks;
 mod import;
+mod machine;
+mod plan;
 pub(crate) mod refusals;
 pub(crate) mod warnings;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -24,6 +27,8 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server as model;
 use crate::shared::model::server::ServerModel;
 use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
+use crate::shared::ownership::other_aliases;
+use crate::shared::ownership::random::random_text;
 use crate::shared::refusals::{Code, SharedRefusal};
 use crate::shared::schema::server::{SERVER, arguments};
 use crate::shared::servers::blind::Unseen;
@@ -31,6 +36,7 @@ use crate::shared::servers::connections::{ConnectionError, Connections};
 use crate::shared::servers::contact::Denied;
 use crate::shared::servers::ssh_settings::ShownKeys;
 use checks::{check, refuse_lockout};
+use machine::Machine;
 use refusals::ServerRefusal;
 use warnings::Warning;
 
@@ -51,6 +57,9 @@ attributes! {
         /// The host key of its bastion, pinned from the first connection on. It has the bastion's name as in a known_hosts file. Null without a
         /// bastion.
         bastion_host_key: String [computed, use_state],
+        /// A text that changes when an apply finds a new machine at this server. That makes Terraform update the cluster and the member in the
+        /// same apply. Null if the machine already had the files of a cluster when the server came into the state.
+        machine_revision: String [computed, use_state],
         /// The operating system.
         os: String [computed, use_state],
         /// The processor architecture by Go's name, such as `amd64`.
@@ -70,12 +79,28 @@ attributes! {
 
 pub struct ServerResource {
     connections: Arc<Connections>,
+    /// The servers that this process has refreshed and not planned yet, each by its name and place.
+    refreshed: Mutex<BTreeSet<String>>,
 }
 
 impl ServerResource {
     /// The block, with the provider's connections to the servers.
     pub fn new(connections: Arc<Connections>) -> Self {
-        Self { connections }
+        Self {
+            connections,
+            refreshed: Mutex::default(),
+        }
+    }
+
+    fn note_refreshed(&self, state: &Value) {
+        let mut refreshed = self.refreshed.lock().unwrap_or_else(PoisonError::into_inner);
+        refreshed.insert(label(state));
+    }
+
+    /// Whether a refresh came before this plan. None comes before the plan that Terraform makes during an apply.
+    fn take_refreshed(&self, state: &Value) -> bool {
+        let mut refreshed = self.refreshed.lock().unwrap_or_else(PoisonError::into_inner);
+        refreshed.remove(&label(state))
     }
 
     /// Connects and learns the facts, with the checks that need the machine. `patient` waits for a machine that is
@@ -145,63 +170,90 @@ impl ServerResource {
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let mut diagnostics = Diagnostics::new();
-        let patience = timeouts::get(&request.planned, FACTS.timeouts().create(), CREATE);
-        // A machine that was there is not being created.
-        let stays = !request.prior.is_null() && !model::is_elsewhere(&request.prior, &request.planned);
-        let patience = if stays { patience.min(KNOWN) } else { patience };
-        let state = match from_value::<ServerModel>(&request.planned.unknown_as_null()) {
-            Err(error) => {
-                diagnostics.push(Diagnostic::error(
-                    "The plan of the server can't be read",
-                    error.to_string(),
-                ));
-                request.prior
-            }
-            Ok(mut server) => {
-                // It is right for a bastion of this name alone, so it may stay where the server is another machine.
-                if server.bastion_host_key.is_none() {
-                    server.bastion_host_key = request.prior.known(FACTS.bastion_host_key()).map(str::to_owned);
-                }
-                // The key that an earlier apply pinned is planned again, unless it may be another machine.
-                let before = request.prior.known(FACTS.host_key());
-                let observed = match self.same_or_other(server.clone(), before, patience).await {
-                    Ok(server) => self.observe(&server, Some(patience)).await,
-                    Err(diagnostic) => Err(diagnostic),
-                };
-                match observed {
-                    Ok(observed) => {
-                        diagnostics.append(check(&server, &observed.facts));
-                        // Nothing was touched: a server that fails its checks is as if it had not been tried.
-                        if diagnostics.has_errors() {
-                            request.prior
-                        } else {
-                            diagnostics.append(observed.unused_lines(&server));
-                            if !stays {
-                                diagnostics.append(observed.weaker_sandbox(&server).into_iter().collect());
-                            }
-                            let promised = [FACTS.bastion_host_key().any(), FACTS.sandbox_omits().any()]
-                                .map(|name| (name, request.planned.get(name).clone()));
-                            let mut state = observed.into_state(request.planned, &server);
-                            // If they have changed since the plan, the next refresh notes that.
-                            for (name, value) in promised.into_iter().filter(|(_, value)| !value.is_unknown()) {
-                                state.set(name, value);
-                            }
-                            state
-                        }
-                    }
-                    Err(diagnostic) => {
-                        diagnostics.push(diagnostic);
-                        request.prior
-                    }
-                }
+        let (state, private) = match self.change(&request, &mut diagnostics).await {
+            Ok(Some((state, machine))) => (state, machine.write()),
+            outcome => {
+                diagnostics.append(outcome.err().into_iter().collect());
+                (request.prior, request.private)
             }
         };
         ApplyResponse {
             state,
-            private: Vec::new(),
+            private,
             diagnostics,
         }
     }
+
+    /// The new state. `None` if the server stays as it was: nothing is touched, so one that fails its checks is as if it had not been tried.
+    async fn change(
+        &self,
+        request: &ApplyRequest,
+        diagnostics: &mut Diagnostics,
+    ) -> Result<Option<(Value, Machine)>, Diagnostic> {
+        let ApplyRequest { prior, planned, .. } = request;
+        let mut server = from_value::<ServerModel>(&planned.unknown_as_null())
+            .map_err(|error| Diagnostic::error("The plan of the server can't be read", error.to_string()))?;
+        // It is right for a bastion of this name alone, so it may stay where the server is another machine.
+        if server.bastion_host_key.is_none() {
+            server.bastion_host_key = prior.known(FACTS.bastion_host_key()).map(str::to_owned);
+        }
+        let may_be_new = planned.get(FACTS.machine_revision()).is_unknown();
+        let is_same = |name: &str| prior.entry(name) == planned.entry(name);
+        let only_looks = !prior.is_null() && arguments().iter().all(|argument| is_same(argument.name));
+        let patience = match (may_be_new, only_looks && other_aliases::skips_refresh()) {
+            (true, false) => timeouts::get(planned, FACTS.timeouts().create(), CREATE),
+            // A plan with `-refresh=false` can't tell a dead server from one that boots.
+            (true, true) => timeouts::get(planned, FACTS.timeouts().create(), KNOWN),
+            // A machine that was there is not being created.
+            (false, _) => timeouts::get(planned, FACTS.timeouts().create(), CREATE).min(KNOWN),
+        };
+        // The key that an earlier apply pinned is planned again, unless it may be another machine.
+        let pinned = self.same_or_other(server.clone(), prior.known(FACTS.host_key()), patience);
+        let observed = match self.observe(&pinned.await?, Some(patience)).await {
+            Err(error) if only_looks && may_be_new && self.connections.is_unreached(&server) => {
+                let (name, error) = (&server.name, error.detail);
+                diagnostics.push(Warning::MachineNotChecked { name, error }.into());
+                return Ok(None);
+            }
+            observed => observed?,
+        };
+        diagnostics.append(check(&server, &observed.facts));
+        if diagnostics.has_errors() {
+            return Ok(None);
+        }
+        diagnostics.append(observed.unused_lines(&server));
+        let machine = Machine::of(&observed.facts);
+        let before = Machine::read(&request.private).filter(|_| !prior.is_null());
+        let is_new = machine.is_new(before.as_ref()) || model::has_another_instance_id(prior, planned);
+        if is_new || prior.is_null() {
+            diagnostics.append(observed.weaker_sandbox(&server).into_iter().collect());
+        }
+        if is_new && before.is_some() && !may_be_new {
+            diagnostics.push(Warning::MachineReplaced { name: &server.name }.into());
+        }
+        let mut state = observed.into_state(planned.clone(), &server);
+        match is_new {
+            true => state.set(FACTS.machine_revision(), &random_text()?[..12]),
+            false => state.set(FACTS.machine_revision(), prior.get(FACTS.machine_revision()).clone()),
+        }
+        // If they have changed since the plan, the next refresh notes that.
+        for name in [
+            FACTS.bastion_host_key().any(),
+            FACTS.sandbox_omits().any(),
+            FACTS.machine_revision().any(),
+        ] {
+            if !planned.get(name).is_unknown() {
+                state.set(name, planned.get(name).clone());
+            }
+        }
+        Ok(Some((state, machine)))
+    }
+}
+
+/// Sets a server apart from the others of a configuration.
+fn label(state: &Value) -> String {
+    let parts = [SERVER.name(), SERVER.network(), SERVER.private_address()];
+    parts.map(|part| state.known(part).unwrap_or_default()).join(" ")
 }
 
 struct Observed {
@@ -326,27 +378,7 @@ impl Resource for ServerResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let mut planned = request.planned;
-        if model::is_elsewhere(&request.prior, &planned) {
-            // It may be another machine, with another key. Whether that one is right known_hosts says, as for a new server.
-            for fact in [
-                FACTS.host_key().any(),
-                FACTS.bastion_host_key().any(),
-                FACTS.os().any(),
-                FACTS.arch().any(),
-                FACTS.init_system().any(),
-                FACTS.sandbox_omits().any(),
-                FACTS.addresses().any(),
-            ] {
-                planned.set(fact, Value::Unknown);
-            }
-        } else if !request.prior.is_null() {
-            planned.set(FACTS.sandbox_omits(), request.prior.get(FACTS.sandbox_omits()).clone());
-            planned.set(
-                FACTS.bastion_host_key(),
-                model::planned_bastion_key(&request.prior, &planned),
-            );
-        }
+        let planned = self.refine(&request).await;
         PlanResponse {
             diagnostics: refuse_lockout(&request.prior, &planned).into_iter().collect(),
             planned,
@@ -356,7 +388,8 @@ impl Resource for ServerResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let mut diagnostics = Diagnostics::new();
+        self.note_refreshed(&request.state);
+        let (mut diagnostics, mut private) = (Diagnostics::new(), request.private);
         let state = match from_value::<ServerModel>(&request.state) {
             Ok(server) => match self.look(&server).await {
                 Ok(observed) => {
@@ -368,6 +401,7 @@ impl Resource for ServerResource {
                             diagnostics.push(Warning::NoTunnels(error).into());
                         }
                     }
+                    private = Machine::of(&observed.facts).write();
                     observed.into_state(request.state, &server)
                 }
                 Err(found) => {
@@ -385,7 +419,7 @@ impl Resource for ServerResource {
         };
         ReadResponse {
             state,
-            private: request.private,
+            private,
             diagnostics,
         }
     }

@@ -10,6 +10,8 @@ pub(crate) enum Warning<'a> {
     NoTunnels(Diagnostic),
     HostKeyNotChecked { name: &'a str, lines: Vec<&'a str> },
     WeakerSandbox { name: &'a str, cause: String },
+    MachineNotChecked { name: &'a str, error: String },
+    MachineReplaced { name: &'a str },
 }
 
 impl From<Warning<'_>> for Diagnostic {
@@ -25,6 +27,19 @@ impl From<Warning<'_>> for Diagnostic {
                     lines.join("\n")
                 );
                 Diagnostic::warning(code, summary, detail).at(SERVER.ssh().host_key())
+            }
+            Warning::MachineNotChecked { name, error } => {
+                let detail = format!(
+                    "It did not answer, so the provider can't tell whether it is a new machine, which would have no \
+                     member. Nothing was changed on it. Run `terraform apply` again when it answers, and replace no \
+                     further machine until then. {error}"
+                );
+                Diagnostic::warning(code, format!("Server {name} may be a new machine"), detail).at(SERVER.ssh())
+            }
+            Warning::MachineReplaced { name } => {
+                let detail = "The plan did not foresee that, so this apply may not bring its member back. Run `terraform \
+                     apply` again, and replace no further machine until then. With `instance_id` one apply is enough.";
+                Diagnostic::warning(code, format!("Server {name} is a new machine"), detail)
             }
             Warning::WeakerSandbox { name, cause } => {
                 let detail = format!(

@@ -30,18 +30,30 @@ pub fn field(field: ServerField) -> Field {
     }
 }
 
-/// Whether a server is to be at another place than it was, by its addresses or the way to it, or to show another key. Then it may be
-/// another machine.
-pub fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
-    let places = [
+/// The attributes that say where a server is, and which key it shows.
+pub fn places() -> [Field; 6] {
+    [
         SERVER.private_address().any(),
         SERVER.public_address().any(),
         SERVER.ssh().host().any(),
         SERVER.ssh().port().any(),
         SERVER.ssh().bastion().host().any(),
         SERVER.ssh().host_key().any(),
-    ];
-    !prior.is_null() && places.iter().any(|place| prior.get(place) != planned.get(place))
+    ]
+}
+
+/// Whether a server is to be at another place than it was, by its addresses or the way to it, or to show another key. Then it may be
+/// another machine. The same if its instance or its revision changes.
+pub fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
+    let differs = |name: &Field| prior.get(name) != planned.get(name);
+    let moved = places().iter().any(differs) || differs(&SERVER.machine_revision().any());
+    !prior.is_null() && (moved || has_another_instance_id(prior, planned))
+}
+
+/// Whether the user says that the machine is new. An ID that is only added or taken away says nothing.
+pub fn has_another_instance_id(prior: &Value, planned: &Value) -> bool {
+    let (before, after) = (prior.get(SERVER.instance_id()), planned.get(SERVER.instance_id()));
+    !before.is_null() && !after.is_null() && before != after
 }
 
 /// Whether its member is to be reached in another way from other networks: by a link, or no longer by one.

@@ -8,3 +8,4 @@ pub mod other_aliases;
 pub mod previous;
 pub mod random;
 pub mod refounding;
+pub mod replacing;

@@ -35,12 +35,17 @@ attributes! {
         pub peer_port: u16 [default(PEER_PORT)],
         /// The port for clients. Default: 2379.
         pub client_port: u16 [default(CLIENT_PORT)],
+        /// The ID of its instance or boot disk, such as `aws_instance.this.id`. Another ID says that the machine is new: the same apply pins its
+        /// host key and brings its member back. `deletion_protection` of a cluster refuses a plan that changes too many of these at once.
+        instance_id: String,
         /// Settings for this server that differ from the provider's `ssh`.
         pub ssh: Option<SshOverrides>,
         /// The host key that `etcd_server` pinned.
         pub host_key: Option<String>,
         /// The host key of its bastion that `etcd_server` pinned.
         pub bastion_host_key: Option<String>,
+        /// The text by which `etcd_server` tells a new machine from the one before it.
+        machine_revision: String,
     }
 
     /// A server's settings for its own connection.
@@ -72,7 +77,8 @@ attributes! {
     }
 }
 
-/// The arguments of `etcd_server`. It computes the host keys.
+/// The arguments of `etcd_server`. It computes the host keys and the machine's revision.
 pub fn arguments() -> Vec<Attribute> {
-    SERVER.attributes_without(&[SERVER.host_key().any(), SERVER.bastion_host_key().any()])
+    let computed = [SERVER.host_key(), SERVER.bastion_host_key(), SERVER.machine_revision()];
+    SERVER.attributes_without(&computed.map(|name| name.any()))
 }

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{K3s, becomes_one_cluster, give_program, lab};
+use crate::instances::{from_instances, replace, with_cloud, write_instances};
 use crate::reinstall::{HostKey, reinstall};
 use crate::terraform::Terraform;
 
@@ -23,4 +24,27 @@ fn new_machines_do_not_found_the_k3s_cluster_again() -> Result<()> {
     becomes_one_cluster(&lab, &["a1"])?;
     ensure!(terraform.attributes("etcd_k3s_cluster.main")?["id"] != id);
     terraform.nothing_to_do()
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_replaced_instance_gets_its_k3s_in_the_same_apply() -> Result<()> {
+    let hosts = ["a1", "b1", "c1"];
+    let lab = lab("k3s-instance", &hosts)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let mut k3s = K3s::new(&lab, &hosts)?;
+    k3s.base = from_instances(&lab, k3s.base);
+    write_instances(&lab, &terraform, "one", "")?;
+    terraform.configure(&k3s.render())?;
+    terraform.apply()?;
+    let install = |host: &str| reinstall(&lab, host, HostKey::Kept).and_then(|()| give_program(&lab, host));
+    with_cloud(&lab, &terraform, install, || {
+        terraform.coded("apply", &[&replace("b1")])
+    })?
+    .ok()?;
+    super::one_cluster(&lab, &hosts)?;
+    terraform.nothing_to_do()?;
+    write_instances(&lab, &terraform, "two", "")?;
+    let plan = terraform.coded("plan", &[])?;
+    plan.warned("machines-may-be-replaced", &[]).map(drop)
 }

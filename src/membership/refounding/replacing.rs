@@ -1,0 +1,98 @@
+//! Whether a plan that replaces machines leaves a quorum. Terraform destroys instances without asking the provider, so only the plan can tell.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::membership::quorum;
+
+/// What a plan says about the machine of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Machine {
+    Stays,
+    /// The server leaves the cluster, which the provider guards by itself.
+    Leaves,
+    /// Values that go with a machine are not known yet. That has harmless causes too.
+    MayBeReplaced,
+    /// Its `instance_id` changes.
+    Replaced,
+}
+
+/// What a refresh has found missing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Absent {
+    pub without_data: BTreeSet<String>,
+    pub unreached: BTreeSet<String>,
+}
+
+/// A plan after which too few members may be left.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Risk {
+    /// The servers whose machines are, or may be, replaced.
+    pub replaced: Vec<String>,
+    /// The other servers that can't be counted on.
+    pub absent: Vec<String>,
+    pub servers: usize,
+    /// Whether changed instance IDs and missing data alone leave no quorum.
+    pub evident: bool,
+}
+
+/// `machines` has all servers of the state.
+pub fn risk(machines: &BTreeMap<String, Machine>, absent: &Absent) -> Option<Risk> {
+    let (mut replaced, mut others, mut certain) = (Vec::new(), Vec::new(), 0);
+    for (name, machine) in machines {
+        let empty = absent.without_data.contains(name);
+        certain += usize::from(empty || *machine == Machine::Replaced);
+        match machine {
+            // A machine without data takes no vote with it.
+            Machine::Replaced | Machine::MayBeReplaced if !empty => replaced.push(name.clone()),
+            Machine::Stays if !empty && !absent.unreached.contains(name) => {}
+            _ => others.push(name.clone()),
+        }
+    }
+    let spare = machines.len().saturating_sub(quorum(machines.len()));
+    let named = replaced.iter().any(|name| machines[name] == Machine::Replaced);
+    (!replaced.is_empty() && replaced.len() + others.len() > spare).then_some(Risk {
+        replaced,
+        absent: others,
+        servers: machines.len(),
+        evident: named && certain > spare,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Machine::{Leaves, MayBeReplaced, Replaced, Stays};
+    use super::*;
+
+    fn evident(machines: [Machine; 3], without_data: &[&str], unreached: &[&str]) -> Option<bool> {
+        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let absent = Absent {
+            without_data: names(without_data),
+            unreached: names(unreached),
+        };
+        let machines = ["a", "b", "c"].map(str::to_owned).into_iter().zip(machines).collect();
+        risk(&machines, &absent).map(|risk| risk.evident)
+    }
+
+    #[test]
+    fn one_of_three_may_go_while_the_others_are_there() {
+        assert_eq!(evident([Replaced, Stays, Stays], &[], &[]), None);
+        assert_eq!(evident([Replaced, Stays, Stays], &["a"], &[]), None);
+        assert_eq!(evident([Replaced, Stays, Stays], &[], &["a"]), None);
+        assert_eq!(evident([Replaced, Stays, Stays], &["b"], &[]), Some(true));
+        assert_eq!(evident([Replaced, Stays, Stays], &[], &["b"]), Some(false));
+        assert_eq!(evident([Replaced, Leaves, Stays], &[], &[]), Some(false));
+    }
+
+    #[test]
+    fn only_instance_ids_are_evidence() {
+        assert_eq!(evident([MayBeReplaced; 3], &[], &[]), Some(false));
+        assert_eq!(evident([Replaced, MayBeReplaced, Stays], &[], &[]), Some(false));
+        assert_eq!(evident([Replaced, Replaced, Stays], &[], &[]), Some(true));
+    }
+
+    #[test]
+    fn a_plan_that_takes_no_data_away_is_no_risk() {
+        assert_eq!(evident([Stays; 3], &["a", "b"], &[]), None);
+        assert_eq!(evident([Replaced; 3], &["a", "b", "c"], &[]), None);
+    }
+}
