@@ -33,6 +33,7 @@ pub mod phase;
 pub mod preflight;
 pub mod recovery;
 pub mod refounding;
+pub mod replacing;
 pub mod snapshot;
 pub mod sockets;
 pub mod unmounted;

@@ -1,8 +1,6 @@
 //! A plan that takes a founded cluster away and makes one in its place: the data would lie aside, and the new cluster would be empty. Terraform
 //! plans so if a resource got another address without a `moved` block, and if a cluster got another name.
 
-pub mod replacing;
-
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use crate::membership::k3s::shared::Shared;
 use crate::membership::leaving::ClusterPlan;
 use crate::membership::member_list::MemberList;
-use crate::membership::refounding::replacing::Absent;
+use crate::membership::replacing::Absent;
 
 /// How long the plan of the cluster may come after that of a member.
 const PLANS: Duration = Duration::from_secs(2);

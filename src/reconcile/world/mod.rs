@@ -78,7 +78,6 @@ const WANTED: &[&str] = &[
     "left to rest",
     "left running",
     "started out of turn",
-    "started at its former port",
     "another port",
     "another address",
     "connected again",
@@ -264,6 +263,25 @@ fn a_cluster_that_had_a_quorum_is_never_founded_again() {
         assert_eq!(end == End::Converged, mask == 0b001, "{story:?}: {end:?}");
         assert_eq!(stage.world.lock().histories.len(), 1, "{story:?}");
     }
+}
+
+/// All members are stopped when their ports are to change, so no quorum can learn of the new ones. Random stories come to this once in thousands.
+#[test]
+fn stopped_members_start_at_their_former_ports() {
+    let founds = Act {
+        parallelism: 5,
+        ..Act::default()
+    };
+    let moves = Act {
+        moved: 0b111,
+        faults: (0..3).map(|server| (0, Fault::Stop(server))).collect(),
+        ..founds.clone()
+    };
+    let story = story(1, 3, vec![founds, moves]);
+    let mut stage = Stage::new(&story);
+    assert_eq!(stage.play(&story), Ok(End::Converged));
+    let started = stage.world.lock().seen.contains_key("started at its former port");
+    assert!(started || only_rules(), "the story did not come to that");
 }
 
 /// Three of five servers are lost, and the fourth goes down while its member is stopped.

@@ -1,10 +1,10 @@
-//! Plans that replace the machines of a cluster. The decision is in [`crate::membership::refounding::replacing`].
+//! Plans that replace the machines of a cluster. The decision is in [`crate::membership::replacing`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::founded::is_founded;
 use crate::membership::quorum;
-use crate::membership::refounding::replacing::{Absent, Machine, Risk, risk};
+use crate::membership::replacing::{Absent, Machine, Risk, risk};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::reconcile::session::Session;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::membership::quorum;
+use super::quorum;
 
 /// What a plan says about the machine of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
