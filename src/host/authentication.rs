@@ -1,5 +1,7 @@
 //! From a fresh socket to an authenticated session: handshake, host key, credentials. Blocks; it runs on a thread of its own.
 
+mod changed_key;
+
 use std::time::Duration;
 
 use super::errors::ConnectError;
@@ -11,8 +13,10 @@ use super::said::one_line;
 use super::target::{Credential, Target};
 use crate::ambient::clock;
 use crate::platform::Socket;
+use changed_key::Expected;
 
 const PINNED: &str = "the pinned host key";
+const SHOWN: &str = "shown earlier in this run";
 
 /// The host key that a machine showed in the handshake.
 #[derive(Clone, Debug)]
@@ -89,7 +93,7 @@ fn known_keys(target: &Target, seen_before: Option<&HostKey>) -> Result<Known, C
     let (host, port) = target.known_place();
     let known = Known::from_entries(entries, host, port).map_err(|error| unusable(error.to_string()))?;
     if let Some(key) = seen_before {
-        return Ok(known.pinned(key.clone(), "shown earlier in this run"));
+        return Ok(known.pinned(key.clone(), SHOWN));
     }
     Ok(match pinned_key(target)? {
         Some(key) => known.pinned(key, PINNED),
@@ -144,12 +148,21 @@ fn judge(target: &Target, known: &Known, key: &HostKey) -> Result<Vec<String>, C
             seen,
             unused,
         }),
-        Verdict::Changed { expected, known_from } => Err(ConnectError::HostKeyChanged {
-            server,
-            expected,
-            known_from,
-            seen,
-        }),
+        Verdict::Changed { expected, known_from } => {
+            let source = match known_from.as_str() {
+                PINNED => Expected::Pinned,
+                SHOWN => Expected::Shown,
+                _ => Expected::KnownHosts,
+            };
+            let advice = changed_key::advice(target, source, key);
+            Err(ConnectError::HostKeyChanged {
+                server,
+                expected,
+                known_from,
+                advice,
+                seen,
+            })
+        }
         Verdict::Revoked { known_from } => Err(ConnectError::HostKeyRevoked {
             server,
             known_from,

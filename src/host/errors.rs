@@ -74,9 +74,10 @@ pub enum ConnectError {
     },
     /// Another key than the known one. Never retried.
     #[error(
-        "{server}: ITS HOST KEY HAS CHANGED: expected {}, but it showed {}. Either the machine was installed again, or another machine intercepts \
-            the connection. Nothing was sent. If the change is right, remove the old key ({known_from}); the new one is: {}",
-        .expected.join(" or "), .seen.fingerprint(), .seen.line()
+        "{server}: ITS HOST KEY HAS CHANGED: expected {} ({known_from}), but it showed {}. Either the machine was installed again, or another \
+            machine intercepts the connection. Nothing was sent. Compare the new fingerprint with what \
+            `for key in /etc/ssh/ssh_host_*_key.pub; do ssh-keygen -lf $key; done` prints at the machine's console. {advice}",
+        .expected.join(" or "), .seen.fingerprint()
     )]
     HostKeyChanged {
         /// `user@host:port`.
@@ -85,6 +86,8 @@ pub enum ConnectError {
         expected: Vec<String>,
         /// Where they are known from: a file with line, or the pinned key.
         known_from: String,
+        /// What to run if the change is right.
+        advice: String,
         /// The key that it showed.
         seen: Box<HostKey>,
     },

@@ -19,6 +19,7 @@ pub struct Target {
     /// Ways to authenticate, tried in this order.
     pub credentials: Vec<Credential>,
     pub host_keys: HostKeyPolicy,
+    pub key_origin: KeyOrigin,
     /// How this user becomes root. Ignored where the user is root, which the machine itself is asked.
     pub sudo: Sudo,
     /// The machine to jump over. It may have a bastion of its own.
@@ -31,6 +32,14 @@ pub struct Target {
     pub keep_alive: Duration,
 }
 
+/// Where the user changes a machine's host key. Only messages depend on it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct KeyOrigin {
+    pub is_of_bastion: bool,
+    /// Whether an earlier run has pinned the key, and not the configuration.
+    pub is_in_state: bool,
+}
+
 impl Target {
     /// Port 22, `sudo` without password, keep-alive each 15 s, no bastion and nothing to authenticate with.
     pub fn new(host: impl Into<String>, user: impl Into<String>, host_keys: HostKeyPolicy) -> Self {
@@ -40,6 +49,7 @@ impl Target {
             user: user.into(),
             credentials: Vec::new(),
             host_keys,
+            key_origin: KeyOrigin::default(),
             sudo: Sudo::Yes { password: None },
             bastion: None,
             proxy_command: None,
@@ -154,6 +164,7 @@ impl Target {
     pub fn without_pins(mut self) -> Self {
         let (HostKeyPolicy::Strict { pinned, .. } | HostKeyPolicy::AcceptNew { pinned, .. }) = &mut self.host_keys;
         *pinned = None;
+        self.key_origin = KeyOrigin::default();
         self.bastion = self.bastion.map(|bastion| Box::new(bastion.without_pins()));
         self
     }

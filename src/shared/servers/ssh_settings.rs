@@ -175,6 +175,7 @@ impl SshConfig {
                 let key = theirs.host_key.or(key_of_provider);
                 let mut bastion = merged.machine(host, theirs.port, theirs.user, key, 1)?;
                 bastion.sudo = Sudo::No;
+                bastion.key_origin.is_of_bastion = true;
                 pin_bastion(&mut bastion, pins.bastion)?;
                 Some(Box::new(bastion))
             }
@@ -182,6 +183,7 @@ impl SshConfig {
         let host = own.host.clone().unwrap_or_else(|| address.to_owned());
         let key = own.host_key.clone().or_else(|| pins.server.map(str::to_owned));
         let mut target = self.machine(host, own.port, own.user.clone(), key, 0)?;
+        target.key_origin.is_in_state = own.host_key.is_none();
         if bastion.is_some() {
             target.bastion = bastion;
             target.proxy_command = None;
@@ -206,6 +208,7 @@ impl SshConfig {
             hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && so_far == 0);
             let mut machine = hop.machine(jump.host.clone(), jump.port, jump.user.clone(), None, so_far + 1)?;
             machine.sudo = Sudo::No;
+            machine.key_origin.is_of_bastion = true;
             if position > 0 {
                 machine.bastion = reached.take();
                 machine.proxy_command = None;
@@ -325,6 +328,7 @@ fn pin_bastion(bastion: &mut Target, line: Option<&str>) -> Result<(), ConfigErr
         });
     };
     if name == bastion.known_name() {
+        bastion.key_origin.is_in_state = bastion.host_keys.pinned().is_none();
         bastion.host_keys.pin_if_open(key);
     }
     Ok(())

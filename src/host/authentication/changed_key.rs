@@ -1,0 +1,76 @@
+//! What to run if a machine shows another host key. That depends on where the expected key came from.
+
+use std::path::Path;
+
+use crate::host::known_hosts::{self, HostKey, Known, Verdict};
+use crate::host::shell::quote;
+use crate::host::target::Target;
+
+/// Where the expected key came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expected {
+    Pinned,
+    KnownHosts,
+    /// The machine showed it earlier in this run.
+    Shown,
+}
+
+/// Sentences without their last full stop. Terraform wraps no line that is indented, so commands and keys can be copied.
+pub(super) fn advice(target: &Target, expected: Expected, seen: &HostKey) -> String {
+    let origin = target.key_origin;
+    let place = match origin.is_of_bastion {
+        true => "`ssh.bastion` of the provider, or of each server that names this bastion itself",
+        false => "this server's `ssh`",
+    };
+    let attribute = format!("\n\n  host_key = \"{}\"\n\n", seen.line());
+    match expected {
+        Expected::Shown => "It showed the other key earlier in this run. Run `terraform apply` again".to_owned(),
+        Expected::KnownHosts => {
+            let commands = known_hosts_commands(target, seen);
+            format!("If they are equal, run:\n{commands}\n\nThen run `terraform apply` again")
+        }
+        Expected::Pinned if !origin.is_in_state => {
+            format!("If they are equal, replace the old key in {place}:{attribute}Then run `terraform apply`")
+        }
+        Expected::Pinned => {
+            let commands = known_hosts_commands(target, seen);
+            // Without the bastion, the refresh may reach no server of a cluster.
+            let (allow, address) = match origin.is_of_bastion {
+                true => (
+                    "ETCD_ALLOW_UNREACHABLE=true ",
+                    "Repeat `-replace` for each etcd_server behind this bastion, with its address",
+                ),
+                false => ("", "ADDRESS is that of this server's etcd_server"),
+            };
+            format!(
+                "The old key is pinned in Terraform's state. If they are equal, run:\n{commands}\n  {allow}terraform apply -replace='ADDRESS'\n\n\
+                 {address}, as `terraform state list` shows it. Replacing an etcd_server deletes nothing on a machine. Or write the key into \
+                 {place}:{attribute}Then run `terraform apply`"
+            )
+        }
+    }
+}
+
+/// Takes the machine's old keys out of the files that have any, and adds the new one to the first file.
+fn known_hosts_commands(target: &Target, seen: &HostKey) -> String {
+    let (host, port) = target.known_place();
+    let verdict = |file| {
+        let entries = known_hosts::read(std::slice::from_ref(file)).ok()?;
+        Some(Known::from_entries(entries, host, port).ok()?.judge(seen))
+    };
+    let files = target.host_keys.known_hosts();
+    let quoted = |file: &Path| quote(&file.display().to_string());
+    let name = target.known_name();
+    let outdated = { files.iter() }.filter(|file| matches!(verdict(*file), Some(Verdict::Changed { .. })));
+    let mut commands: Vec<String> = outdated
+        .map(|file| format!("\n  ssh-keygen -R {} -f {}", quote(&name), quoted(file)))
+        .collect();
+    if let Some(first) = files.first()
+        && files.iter().all(|file| verdict(file) != Some(Verdict::Right))
+    {
+        // The file's last line may have no line break.
+        let line = quote(&format!("{name} {}", seen.line()));
+        commands.push(format!("\n  printf '\\n%s\\n' {line} >> {}", quoted(first)));
+    }
+    commands.concat()
+}
