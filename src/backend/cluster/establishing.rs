@@ -163,6 +163,9 @@ impl<'a> Establishing<'a> {
     ) -> Each<Observation> {
         let topology = self.topology;
         let observed = on_each(self.connections, servers, self.within, false, |name, host| async move {
+            if let Some(preflight) = preflight {
+                preflight.keep_listening(&host, name);
+            }
             observe_and_borrow(&host, topology, name, preflight, borrow).await
         });
         observed.await
