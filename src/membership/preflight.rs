@@ -11,6 +11,8 @@ mod ports;
 mod round_trips;
 mod table;
 
+pub use clock::clock_difference;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

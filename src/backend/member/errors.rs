@@ -12,6 +12,7 @@ use crate::reconcile::bring_up::{MOST_INSTALLS, Obstacle};
 use crate::shared::members::down::{Down, not_well};
 use crate::shared::members::etcd_client::EtcdClientError;
 use crate::shared::members::turn::TurnError;
+use crate::shared::servers::clock::{Code, FarOff};
 use crate::shared::servers::connections::ConnectionError;
 use crate::topology::ViewError;
 
@@ -102,6 +103,9 @@ pub(crate) enum BringUpError {
         what: &'static str,
         last: Box<EtcdClientError>,
     },
+    /// The clock of its server is far off.
+    #[error("The member was not changed: {0}. Then apply again")]
+    Clock(FarOff),
     /// It was not its turn.
     #[error("the member of server {server} was not changed: {source}. Apply again, or raise timeouts")]
     Turn { server: String, source: TurnError },
@@ -167,6 +171,7 @@ impl BringUpError {
         let obstacle = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::AsAnother { code, .. } | Self::Adoption { code: Some(code), .. } => return code,
+            Self::Clock(_) => return Code::ServerClockFarOff.into(),
             Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
             Self::Halted { failed, .. } => Obstacle::Halted(failed.clone()),
             Self::Turn {
@@ -195,6 +200,7 @@ impl BringUpError {
             Self::Turn { .. }
             | Self::Halted { .. }
             | Self::AsAnother { .. }
+            | Self::Clock(_)
             | Self::Scheduled { .. }
             | Self::Copied { .. }
             | Self::Configuration { .. } => true,

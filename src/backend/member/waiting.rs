@@ -4,15 +4,30 @@ use std::collections::BTreeSet;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
+use crate::host::Host;
 use crate::membership::damage::Damage;
 use crate::membership::member::MemberRefusal;
 use crate::shared::members::down::{Standing, lines, who_is_down};
 use crate::shared::members::stale_connections;
+use crate::shared::members::survey::QUESTION;
+use crate::shared::servers::clock::FarOff;
 
 impl BringUp<'_> {
     pub(super) async fn who_is_down(&self) -> Standing {
         let unit = self.layout.unit_name();
         who_is_down(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
+    }
+
+    /// Refuses a server whose clock would have the run wait in vain. A member that answers accepts this run's certificate.
+    pub(super) async fn check_clock(&self, host: &Host) -> Result<(), BringUpError> {
+        let server = &self.member.server;
+        if self.member.cluster.tls_enabled()
+            && let Some(far_off) = FarOff::on(host, server).await
+            && self.etcd_client()?.ask(server, QUESTION).await.is_err()
+        {
+            return Err(BringUpError::Clock(far_off));
+        }
+        Ok(())
     }
 
     /// Names those that are down. Of several members of one cluster the first one does.

@@ -1,7 +1,6 @@
 //! The clocks of the servers agree.
 
 use super::{Check, Findings, Judge, Note, Severity, Verdict};
-use crate::topology::timing::clock_difference;
 
 pub(super) const CHECK: Check = Check {
     name: "clock",
@@ -73,5 +72,16 @@ impl From<Finding<'_>> for Note {
                 Self::new("clock-off", Severity::Warning, text)
             }
         }
+    }
+}
+
+/// How far a clock is from another one, such as `20.0 s behind` or `90 days ahead of`. `ms` is its time minus the other's.
+pub fn clock_difference(ms: i64) -> String {
+    const HOUR: u64 = 3_600_000;
+    let direction = if ms < 0 { "behind" } else { "ahead of" };
+    match ms.unsigned_abs() {
+        ms if ms >= 48 * HOUR => format!("{} days {direction}", (ms + 12 * HOUR) / (24 * HOUR)),
+        ms if ms >= HOUR => format!("{} h {} min {direction}", ms / HOUR, ms % HOUR / 60_000),
+        ms => format!("{}.{} s {direction}", ms / 1000, ms % 1000 / 100),
     }
 }

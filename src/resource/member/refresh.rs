@@ -25,6 +25,7 @@ use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::model::private_state::{Note, PrivateState};
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::member::{CERTIFICATES, MEMBER};
+use crate::shared::servers;
 use crate::shared::servers::blind::{self, Unseen};
 
 /// The purpose and expiry time of each expired certificate of a member.
@@ -94,7 +95,12 @@ impl MemberResource {
             return (Value::Null, Diagnostics::new());
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
-        let (mut state, diagnostics) = self.seen_state(state, &decoded, &host, seen).await;
+        let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen).await;
+        let cluster = &decoded.member.cluster;
+        if cluster.tls_enabled() {
+            let far_off = servers::clock::warning(&self.connections, cluster.token(), &host, server).await;
+            diagnostics.append(far_off.into_iter().collect());
+        }
         if other {
             drift::note_other_object(&mut state);
         }

@@ -5,10 +5,10 @@ use std::fmt;
 use super::connections::Connections;
 use crate::etcd::certificates::CLOCK_SKEW;
 use crate::host::{ClockOffset, Host};
+use crate::membership::preflight::clock_difference;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::shared::model::keys::RUN_LIFETIME;
 use crate::shared::schema::member::MEMBER;
-use crate::topology::timing::clock_difference;
 
 /// The code of the warning and of the refusal.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]

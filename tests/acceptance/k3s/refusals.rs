@@ -1,8 +1,11 @@
 //! The refusals to found a k3s cluster on a server. Following their advice must work.
 
 use super::*;
+use crate::clocks::CODE;
 use crate::complaints::{has, said};
 use crate::names::{by_count, moved_from_count};
+use crate::outside::on;
+use crate::preflight::set_clock;
 
 const APPLY: [&str; 2] = ["apply", "-auto-approve"];
 
@@ -110,4 +113,24 @@ fn the_first_of_a_list_is_taken_out_as_the_refusal_says() -> Result<()> {
     one_cluster(&lab, &HOSTS[1..])?;
     writer.stop()?.nothing_lost()?;
     terraform.nothing_to_do()
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn a_k3s_server_whose_clock_is_far_off_is_named() -> Result<()> {
+    let lab = lab("k3s-clock", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let one = K3s::new(&lab, &["a1"])?;
+    set_clock(&lab, "a1", "-90 days")?;
+    terraform.configure(&one.render())?;
+    let words = ["a1 is 90 days behind"];
+    terraform.coded("apply", &[])?.refused(CODE, &words)?;
+    on(&lab, "a1", "test ! -e /var/lib/rancher && rm /usr/local/bin/date")?;
+    terraform.apply()?;
+
+    // Its etcd still answers, so the clock is a warning and changes go on.
+    set_clock(&lab, "a1", "-90 days")?;
+    let next = one.server("install", format!("{{ host_path = {} }}", quoted(NEXT)));
+    terraform.write("main.tf", &next.render())?;
+    terraform.coded("apply", &[])?.warned(CODE, &words).map(drop)
 }
