@@ -17,7 +17,7 @@ use crate::host::{
 use crate::membership::incarnation::Incarnation;
 use crate::shared::k3s::{DATA, PROBES, TRUST, directory, unit};
 
-const PLACE_OF: &str = include_str!("place.sh");
+const PLACE_OF: &str = concat!(include_str!("../../shared/k3s/installed.sh"), include_str!("place.sh"));
 
 /// The program that a server is to run.
 #[derive(Clone)]
@@ -376,7 +376,7 @@ pub(super) fn start(
     };
     script
         .line("umask 022; mkdir -p /usr/local/bin 2>/dev/null || true")
-        .line("case $binary in /usr/local/lib/etcd-k3s/*) if [ -L /usr/local/bin/k3s ] || [ ! -e /usr/local/bin/k3s ]; then ln -sfn \"$binary\" /usr/local/bin/k3s; fi ;; esac")
+        .line("case $binary in /usr/local/lib/etcd-k3s/*) if is_installed_k3s \"$binary\" && { [ ! -e /usr/local/bin/k3s ] || is_installed_k3s \"$(readlink /usr/local/bin/k3s)\"; }; then ln -sfn \"$binary\" /usr/local/bin/k3s; fi ;; esac")
         .line("services_reload\nservice_reset k3s.service")
         .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true\nservice_begin start k3s.service")
 }

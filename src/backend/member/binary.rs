@@ -1,5 +1,7 @@
 //! Where a member's binaries come from, and how they get onto its server.
 
+pub(crate) mod owner;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,6 +16,7 @@ use crate::etcd::release::{Arch, Archive, FETCH, ReleaseError, Sha256Sum, carrie
 use crate::etcd::version::Version;
 use crate::host::shell::quote;
 use crate::host::{DOWNLOAD, Host, PRIVILEGE, RunError, Script, Upload, UploadError};
+use owner::Uploaded;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BinaryError {
@@ -88,6 +91,16 @@ pub(crate) enum BinaryError {
         path: String,
         why: String,
     },
+    /// The folder for the provider's programs has a file of the user's.
+    #[error(
+        "on server {server} the provider did not install {folder}/{name}, and new binaries would replace it. To run the etcd that is there, set \
+         `binary.host_path` to {folder}. Otherwise move that file to another folder. Then apply again. The member was not changed"
+    )]
+    NotOurs {
+        server: String,
+        folder: String,
+        name: String,
+    },
     /// Others can change it.
     #[error(
         "on server {server} another user than root can change what is run from {path} ({loose}). Make it root's alone (`chown root:root`, \
@@ -144,6 +157,8 @@ pub(crate) struct Known {
     elsewhere: bool,
     /// Whether this run installed it. If so, the file on the server is right.
     brought: AtomicBool,
+    /// What the last apply has uploaded.
+    pub(crate) uploaded: Option<Uploaded>,
 }
 
 impl Known {
@@ -153,6 +168,7 @@ impl Known {
             sum,
             elsewhere,
             brought,
+            uploaded: None,
         }
     }
 
@@ -238,6 +254,7 @@ pub(super) async fn provide(
     // The programs that an archive was unpacked to are changed without its stamp.
     let is_damaged = seen.binary.as_ref().is_some_and(|found| *found != version.to_string());
     let again = is_damaged || known.other(&seen.binary_sum);
+    let (directory, before) = (folder(version, seen), known.uploaded.as_ref());
     match binary {
         BinaryModel {
             host_path: Some(path), ..
@@ -255,8 +272,11 @@ pub(super) async fn provide(
         }
         BinaryModel {
             upload: Some(local), ..
-        } => upload(host, member, &local, &folder(version, seen)).await,
-        _ => fetch(host, member, version, seen, again, within).await,
+        } => upload(host, member, before, &local, &directory).await,
+        _ => {
+            owner::check_replaceable(host, member, before, &directory, &[]).await?;
+            fetch(host, member, version, seen, again, within).await
+        }
     }?;
     let label = Script::new("labelling the binaries").set("folder", folder(version, seen).as_str());
     host.run_checked(&label.line("relabel -R \"${folder%/*}\"")).await?;
@@ -264,7 +284,13 @@ pub(super) async fn provide(
     Ok(())
 }
 
-async fn upload(host: &Host, member: &MemberModel, local: &str, directory: &ServerPath) -> Result<(), BinaryError> {
+async fn upload(
+    host: &Host,
+    member: &MemberModel,
+    before: Option<&Uploaded>,
+    local: &str,
+    directory: &ServerPath,
+) -> Result<(), BinaryError> {
     let mut files = Vec::new();
     for (from, name) in local_files(local)? {
         let sha256 = sha256_of(&from).await?;
@@ -281,10 +307,15 @@ async fn upload(host: &Host, member: &MemberModel, local: &str, directory: &Serv
             wanted: wanted.clone(),
         });
     }
+    let uploads: Vec<(&str, &str)> = files.iter().map(|(_, name, sum)| (*name, sum.as_str())).collect();
+    owner::check_replaceable(host, member, before, directory, &uploads).await?;
+    let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
     let prepare = Script::new("making the folder for binaries")
         .set("directory", directory.as_str())
         .line(PRIVILEGE)
-        .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\"");
+        .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\"")
+        .line(owner::FUNCTIONS)
+        .line(format!("note_uploaded \"$directory\" {}", names.join(" ")));
     host.run_checked(&prepare).await?;
     for (from, name, sha256) in files {
         let to = format!("{directory}/{name}");

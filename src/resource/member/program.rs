@@ -1,6 +1,7 @@
 //! The checksum and origin of the program that a member is to run.
 
 use crate::backend::member::binary::Known;
+use crate::backend::member::binary::owner::Uploaded;
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
 use crate::shared::schema::member::{BINARY, MEMBER};
@@ -16,7 +17,10 @@ pub(super) fn known(prior: &Value, planned: &Value) -> Known {
     let left = prior.known(MEMBER.binary_sha256());
     let left = left.filter(|_| !on_server && same(MEMBER.version().any()) && same(MEMBER.binary().any()));
     let elsewhere = !prior.is_null() && same(MEMBER.version().any()) && !same(MEMBER.binary().any()) && !on_server;
-    Known::new(given.or(left).map(str::to_ascii_lowercase), elsewhere)
+    let mut known = Known::new(given.or(left).map(str::to_ascii_lowercase), elsewhere);
+    let uploaded = prior.known(MEMBER.version()).zip(prior.known(MEMBER.binary().upload()));
+    known.uploaded = uploaded.map(|(version, local)| Uploaded::new(version, local));
+    known
 }
 
 #[cfg(test)]

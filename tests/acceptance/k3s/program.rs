@@ -3,6 +3,7 @@
 use super::*;
 use crate::complaints::{has, said};
 use crate::extent::Extent;
+use crate::outside::on;
 
 /// Puts another file in the place of a program, which still is k3s.
 fn replace(lab: &Lab, program: &str) -> Result<()> {
@@ -93,5 +94,37 @@ fn is_mended(name: &str, extent: Extent) -> Result<()> {
     terraform.apply()?;
     ensure!(process(&lab)? != before, "k3s was not restarted");
     terraform.nothing_to_do()?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "each night: tests/slow rare-cases"]
+fn the_users_k3s_stays_in_the_providers_folder() -> Result<()> {
+    let lab = lab("k3s-own", &["a1"])?;
+    let own = "/usr/local/lib/etcd-k3s/mine/k3s";
+    on(
+        &lab,
+        "a1",
+        &format!("install -D {PROGRAM} {own} && ln -s {own} /usr/local/bin/k3s"),
+    )?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let with = |install: String| Ok::<_, anyhow::Error>(K3s::new(&lab, &["a1"])?.server("install", install).render());
+    terraform.configure(&with(format!(
+        "{{ upload = {} }}",
+        quoted(&program()?.display().to_string())
+    ))?)?;
+    terraform.apply()?;
+    terraform.write("main.tf", &with(format!("{{ host_path = {} }}", quoted(own)))?)?;
+    terraform.apply()?;
+    terraform.destroy()?;
+    let left = on(
+        &lab,
+        "a1",
+        "find /usr/local/lib/etcd-k3s -mindepth 1; readlink /usr/local/bin/k3s",
+    )?;
+    assert_eq!(
+        left.lines().collect::<Vec<_>>(),
+        ["/usr/local/lib/etcd-k3s/mine", own, own]
+    );
     Ok(())
 }
