@@ -11,11 +11,10 @@ mod ports;
 mod round_trips;
 mod table;
 
-pub use clock::clock_difference;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+pub use clock::clock_difference;
 pub use disk::{Disk, WRITE_REFUSED_MS};
 pub use firewall::{Filtered, Firewall};
 pub use peer_ports::CHECK as PEER_PORTS;

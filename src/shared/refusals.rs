@@ -169,12 +169,10 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             }
             SharedRefusal::ServerAccessDenied { name, error } => {
                 let detail = format!(
-                    "{error}. So the provider doesn't know what is on it. Nothing was changed.\n\n\
-                     Correct the user and the credentials in `ssh`, or the server's authorized keys. If the machine \
-                     was installed again, trust its new key (known_hosts), and run `terraform apply -replace` with \
-                     the address of its etcd_server. To continue without this server, give it another machine's \
-                     addresses, or take it out of the configuration. Or set ETCD_ALLOW_UNREACHABLE=true for this \
-                     command."
+                    "The provider doesn't know what is on it. Nothing was changed.\n\n{error}.\n\n\
+                     If the login failed, correct the user and the credentials in `ssh`, or the server's authorized \
+                     keys. To continue without this server, give it another machine's addresses, or take it out of \
+                     the configuration. Or set ETCD_ALLOW_UNREACHABLE=true for this command."
                 );
                 Diagnostic::error(format!("No access to server {name}"), detail).at(SERVER.ssh())
             }

@@ -448,11 +448,7 @@ fn of_other_refusals() -> Result<()> {
     lab.change_host_key("b1")?;
     night.refused(
         &usual,
-        &[
-            "No access to server b1",
-            "trust its new key",
-            "`terraform apply -replace`",
-        ],
+        &["No access to server b1", "ssh-keygen -R", "terraform apply -replace="],
     )?;
     lab.trust("b1")?;
     let replace = ["apply", "-auto-approve", "-input=false", "-replace=etcd_server.b1"];

@@ -151,6 +151,7 @@ impl Clear for Clearing<'_> {
             .line(HAS_LOG)
             .line(TOKEN)
             .line(missing_mount::SCRIPT)
+            .line(include_str!("../../shared/k3s/installed.sh"))
             .line(include_str!("../../shared/k3s/remove.sh"))
             .line(include_str!("clear.sh"));
         let mut servers = self.cluster.servers.clone();

@@ -100,6 +100,7 @@ impl Steps for Leave<'_> {
             .set("stamp", stamp())
             .set("mode", mode)
             .line(MOUNTS)
+            .line(include_str!("../../shared/k3s/installed.sh"))
             .line(include_str!("../../shared/k3s/remove.sh"));
         let script = match how {
             Leaving::Rest => script.line("rest_k3s \"$cluster\" \"$mode\""),

@@ -286,10 +286,12 @@ impl BringUp<'_> {
         if let Some(file) = self.claim.file(self.layout.etc_dir().as_str()) {
             script = script.write_file(&file);
         }
+        if !is_new {
+            script = script.line(binary::owner::FUNCTIONS);
+            script = binary::owner::note(script, self.member, self.program.uploaded.as_ref());
+        }
         if start == Start::Restart {
-            script = script
-                .line(include_str!("../../shared/scripts/binaries.sh"))
-                .line("before=$(binaries_of \"$unit\")");
+            script = script.line("before=$(binaries_of \"$unit\")");
         }
         if marks {
             script = script.write_file(&pending);

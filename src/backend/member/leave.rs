@@ -162,13 +162,14 @@ impl Leave<'_> {
 
     /// With what a script needs that takes the member off its server.
     fn removing(&self) -> Script {
-        Script::new("taking the member off the server")
+        let script = Script::new("taking the member off the server")
             .set("cluster", &self.member.cluster.name)
             .set("stamp", stamp())
             .set("mode", self.member.on_destroy.as_deref().unwrap_or("keep_data"))
             .set("server", &self.member.server)
             .line(PRIVILEGE)
             .line(MOUNTS)
-            .line(REMOVE_MEMBER)
+            .line(REMOVE_MEMBER);
+        super::binary::owner::note_before_leaving(script, self.member)
     }
 }

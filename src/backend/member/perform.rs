@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tokio::sync::OnceCell;
 
 use super::binary;
 use super::bring_up::BringUp;
@@ -46,6 +47,7 @@ struct Reached<'a, 'b> {
     /// Warnings about moved peers that the member did not connect to.
     left: Mutex<Vec<String>>,
     accepted: Mutex<Option<Accepted>>,
+    clock_checked: OnceCell<()>,
 }
 
 impl BringUp<'_> {
@@ -63,6 +65,7 @@ impl BringUp<'_> {
             host: &host,
             left: Mutex::default(),
             accepted: Mutex::default(),
+            clock_checked: OnceCell::new(),
         };
         let desired = DesiredState {
             server: self.member.server.clone(),
@@ -242,7 +245,10 @@ impl Backend for Reached<'_, '_> {
     type MissingLinks = Lacks;
 
     async fn observe(&self) -> Result<Sight, BringUpError> {
-        self.member.compared(self.member.observe(self.host).await?)
+        let seen = self.member.observe(self.host).await?;
+        let check = || Box::pin(self.member.check_clock(self.host));
+        self.clock_checked.get_or_try_init(check).await?;
+        self.member.compared(seen)
     }
 
     fn observed(&self, Sight { seen, plan }: &Sight) -> Observed {

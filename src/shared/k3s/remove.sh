@@ -1,4 +1,4 @@
-# Needs host/mounts.sh.
+# Needs host/mounts.sh and installed.sh.
 # stop_k3s: stops the server, with everything that it runs.
 stop_k3s() {
   if has_unit k3s.service; then
@@ -54,7 +54,7 @@ remove_k3s() {
   etc=/etc/etcd-k3s/$1
   stop_k3s
   unmount_pods
-  doomed="/usr/local/lib/etcd-k3s /opt/terraform-etcd-k3s /run/k3s /var/lib/cni"
+  doomed="/run/k3s /var/lib/cni"
   if [ "$3" = delete_data ]; then doomed="$doomed /var/lib/rancher/k3s /var/lib/kubelet"; fi
   # shellcheck disable=SC2086 # a list
   if ! nothing_mounted_below $doomed; then exit 0; fi
@@ -68,9 +68,15 @@ remove_k3s() {
   remove_files /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml /etc/rancher/k3s/config.yaml.d/51-etcd-k3s-start.yaml /etc/rancher/k3s/etcd-k3s.token \
     /etc/rancher/k3s/k3s.yaml /etc/rancher/node/password
   rmdir /etc/rancher/k3s/config.yaml.d /etc/rancher/k3s /etc/rancher/node /etc/rancher 2>/dev/null || true
-  if [ -L /usr/local/bin/k3s ]; then
-    case $(readlink /usr/local/bin/k3s) in /usr/local/lib/etcd-k3s/*) remove_files /usr/local/bin/k3s ;; esac
-  fi
+  if is_installed_k3s "$(readlink /usr/local/bin/k3s)"; then remove_files /usr/local/bin/k3s; fi
+  for installed in /usr/local/lib/etcd-k3s/* /opt/terraform-etcd-k3s/*; do
+    if [ ! -L "$installed" ] && is_installed_k3s "$installed/k3s"; then
+      # With what is left of a transfer that was cut off.
+      remove_files "$installed/k3s" "$installed"/k3s.??????
+      rmdir "$installed" 2>/dev/null || true
+    fi
+  done
+  rmdir /usr/local/lib/etcd-k3s /opt/terraform-etcd-k3s 2>/dev/null || true
   remove_files /etc/cni/net.d/10-flannel.conflist
   # shellcheck disable=SC2086
   delete_trees $doomed
