@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Lab};
+use etcd_lab::{Builder, FileSystem, Lab};
 use serde_json::Value;
 
 use crate::certificates::{LEAVES, sign_again};
 use crate::configuration::Configuration;
-use crate::outside::{etcd_configuration, eventually, leftovers, on, one_cluster};
+use crate::outside::{ctl, etcd_configuration, eventually, leftovers, on, one_cluster};
 use crate::prefix;
 use crate::rolling::started;
 use crate::scaling::VERSION;
@@ -55,6 +55,35 @@ fn an_older_provider_is_followed() -> Result<()> {
     terraform.use_provider(PROVIDER)?;
     terraform.configure(&text)?;
     goes_on(&lab, &terraform, &text)
+}
+
+/// A provider that synced nothing has left empty files after a power cut, and its own guard, which starts anything.
+#[test]
+#[ignore = "needs an older provider: tests/upgrade runs it"]
+fn a_cluster_that_an_older_provider_left_to_a_power_cut_is_repaired() -> Result<()> {
+    let old = std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?;
+    let lab = Builder::standard(&prefix("upgrade-cut")).only(&HOSTS);
+    let lab = lab.all_on(FileSystem::Xfs).disk("a1", FileSystem::Ext4).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let founded = Configuration::new(&lab, &HOSTS, VERSION)?;
+    let changed = founded.clone().member("config", r#"{ "snapshot-count" = "20000" }"#);
+    for (what, configuration) in [("a founding", founded), ("a change", changed)] {
+        terraform.use_provider(&old)?;
+        terraform.configure(&configuration.render())?;
+        terraform.apply()?;
+        let cluster = one_cluster(&lab, &HOSTS)?;
+        ctl(&lab, "a1", &format!("put last '{what}'"))?;
+        lab.power_off_together(&HOSTS)?;
+        for host in HOSTS {
+            // The lab reports failed units as an error.
+            lab.power_on(host).ok();
+        }
+        terraform.use_provider(PROVIDER)?;
+        terraform.converge(&configuration.render()).context(what)?;
+        ensure!(one_cluster(&lab, &HOSTS)? == cluster, "{what}: it is another cluster");
+        ensure!(ctl(&lab, "b1", "get --print-value-only last")? == what);
+    }
+    Ok(())
 }
 
 /// The first resource of this type as the file has it. `terraform show` reads no state of an older schema.

@@ -200,7 +200,8 @@ impl K3sServerResource {
         }
         state.set(K3S_SERVER.binary(), seen.binary.clone());
         state.set(K3S_SERVER.configuration(), seen.configuration.clone());
-        if let Some(version) = &seen.version {
+        // A damaged program tells no version. The data is still of the one that ran last, which the apply installs again.
+        if let Some(version) = seen.version.as_ref().filter(|version| *version != "unknown") {
             state.set(K3S_SERVER.running_version(), version.as_str());
         }
         let rotated = tokens::differs(name, &peers(&self.connections, &decoded.server.cluster).await);
