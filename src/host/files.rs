@@ -109,3 +109,50 @@ fn bytes(beside: &str, contents: &[u8]) -> String {
     text.push_str("END-OF-FILE\n");
     text
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Output};
+
+    use super::*;
+    use crate::host::{ANSWERS, shells};
+
+    /// Writes two files into an empty folder, with this body in the place of the program `sync`. Returns the output, and how many files are left.
+    fn write(shell: &[&str], sync: &str) -> (Output, usize) {
+        let folder = tempfile::tempdir().unwrap();
+        let (user, group) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+        let files = ["./one", "./two"].map(|path| FileSpec {
+            owner: format!("{user}:{group}"),
+            ..FileSpec::of_root(path, 0o600, "text\n")
+        });
+        let script = format!("{ANSWERS}{FUNCTIONS}sync() {{ shift 2; {sync}; }}\n{}", put(&files));
+        let mut command = Command::new(shell[0]);
+        let output = command
+            .args(&shell[1..])
+            .args(["-euc", &script])
+            .current_dir(&folder)
+            .output();
+        (output.unwrap(), std::fs::read_dir(&folder).unwrap().count())
+    }
+
+    #[test]
+    fn contents_are_synced_before_the_renames_and_the_folder_after_them() {
+        for shell in shells() {
+            let (output, _) = write(shell, r#"echo sync "$@" with * | sed "s/$$/PID/g""#);
+            let said = String::from_utf8_lossy(&output.stdout);
+            let syncs: Vec<&str> = said.lines().filter(|line| line.starts_with("sync ")).collect();
+            let contents = "sync ./one.PID.new ./two.PID.new with one.PID.new two.PID.new";
+            assert_eq!(syncs, [contents, "sync ./. with one two"], "{shell:?}");
+        }
+    }
+
+    #[test]
+    fn a_sync_that_fails_ends_the_script() {
+        for shell in shells() {
+            let (output, left) = write(shell, "false");
+            assert_eq!((output.status.code(), left), (Some(1), 0), "{shell:?}: of the contents");
+            let (output, _) = write(shell, r#"[ "$1" != ./. ]"#);
+            assert_eq!(output.status.code(), Some(1), "{shell:?}: of the folder");
+        }
+    }
+}
