@@ -2,7 +2,7 @@
 
 use super::{Output, said};
 
-/// Shell functions: `missing_mount FOLDER`, `need_mounts FOLDER`, and `tell_missing_mount FOLDER`, whose answer [`read`] decodes.
+/// Shell functions: `missing_mount FOLDER`, and `tell_missing_mount FOLDER` and `lacks_mount FOLDER`, whose answer [`read`] decodes.
 pub const SCRIPT: &str = include_str!("missing_mount.sh");
 
 /// The mount point at which nothing is mounted.

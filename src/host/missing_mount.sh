@@ -27,11 +27,5 @@ missing_mount() (
 )
 # tell_missing_mount FOLDER: answers `unmounted` with that mount point.
 tell_missing_mount() { unmounted=$(missing_mount "$1"); if [ -n "$unmounted" ]; then tell unmounted "$unmounted"; fi; }
-# need_mounts FOLDER: ends the script if there is such a mount point.
-need_mounts() {
-  unmounted=$(missing_mount "$1")
-  if [ -n "$unmounted" ]; then
-    echo "nothing is mounted at $unmounted, where a disk may hold the member's data. Nothing was changed there. Run \`mount $unmounted\` there. If the disk is lost for good, remove its line from /etc/fstab or its mount unit. Then run the same command again" >&2
-    exit 4
-  fi
-}
+# lacks_mount FOLDER: the same, and succeeds only if there is one.
+lacks_mount() { tell_missing_mount "$1"; [ -n "$unmounted" ]; }

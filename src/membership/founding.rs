@@ -378,6 +378,29 @@ mod tests {
     }
 
     #[test]
+    fn a_mark_beside_a_damaged_token_counts() {
+        let damaged = Seen::Reached(Holding {
+            token_damaged: true,
+            founded: true,
+            ..Holding::default()
+        });
+        assert_eq!(again(3, vec![clean(), damaged, clean()]), Founding::Underway);
+    }
+
+    #[test]
+    fn a_disk_that_is_not_mounted_may_have_data() {
+        let unmounted = Seen::Reached(Holding {
+            unmounted: Some("/data".into()),
+            ..Holding::default()
+        });
+        let all = servers(vec![clean(), unmounted, clean()]);
+        assert_eq!(known("t", &all.keys().cloned().collect(), &all), None);
+        let reasons = BTreeMap::from([("s1".to_owned(), vec![FoundingRefusal::Unmounted("/data".into())])]);
+        assert_eq!(found("t", &all), Founding::Refused(reasons.clone()));
+        assert_eq!(again(3, all.into_values().collect()), Founding::Refused(reasons));
+    }
+
+    #[test]
     fn whether_it_was_founded_is_not_guessed() {
         let gone = || Seen::Unreached("gone".to_owned());
         let of = |seen: Vec<Seen>| {

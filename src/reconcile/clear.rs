@@ -66,12 +66,14 @@ pub struct Cleared {
     pub data_left_at: Option<String>,
     /// The mounts below the folders to delete. If there are any, nothing was changed.
     pub mounted: Vec<String>,
+    /// A mount point for the data at which nothing is mounted. Nothing was changed then.
+    pub unmounted: Option<String>,
 }
 
 impl Cleared {
     /// Whether the server was left as it is, and is still the cluster's.
     fn remains(&self) -> bool {
-        self.runs || self.holds.is_some() || !self.mounted.is_empty()
+        self.runs || self.holds.is_some() || !self.mounted.is_empty() || self.unmounted.is_some()
     }
 
     /// Whether nothing of the cluster is left there.

@@ -250,8 +250,15 @@ impl From<Warning<'_>> for Diagnostic {
                     Kind::Etcd => phase::ETCD_IS_LOST,
                     Kind::K3s => phase::K3S_IS_LOST,
                 };
+                // A server without a configuration is looked at in the default place.
+                let unseen = match kind {
+                    Kind::Etcd => {
+                        " A new machine's volume at a `data_dir` of your own is not seen here: if it is mounted, an apply goes on with it."
+                    }
+                    Kind::K3s => "",
+                };
                 let detail = format!(
-                    "All its servers were reached, and no data of a member was found on them. A cluster that may \
+                    "All its servers were reached, and no data of a member was found on them.{unseen} A cluster that may \
                      have had a quorum is never founded again by itself. {ways}."
                 );
                 let summary = format!("No server has data of the {} {name}", kind.cluster());

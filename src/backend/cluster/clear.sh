@@ -8,7 +8,7 @@ if names_another "$etc/token" "$token"; then
 fi
 if is_anothers "$cluster" "$server"; then exit 0; fi
 read_data_dir "$etc"
-if [ -n "$configured" ] && ! has_log "$configured"; then need_mounts "$configured/member"; fi
+if [ -n "$configured" ] && ! has_log "$configured" && lacks_mount "$configured/member"; then exit 0; fi
 if [ "$members" = refuse-running ]; then rest_left "$cluster"; fi
 if [ "$members" != take ] && service_runs "etcd-$cluster.service"; then
   tell runs yes

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 
+use super::observation::Observation;
 use super::servers::observe;
 use super::survivor::{self, QUESTION, Recovering};
 use crate::etcd::config::CONFIG_VALUE;
@@ -11,6 +12,7 @@ use crate::etcd::layout::unit_name;
 use crate::etcd::restoring;
 use crate::host::{Host, PRIVILEGE, RunError, Script};
 use crate::membership::recovery::{Holding, Seen, Wanted};
+use crate::membership::{founding, unmounted};
 use crate::reconcile::clear::Failure;
 use crate::reconcile::recover::Backend;
 use crate::shared::members::borrowing::borrow;
@@ -52,6 +54,17 @@ impl Backend for Recovering<'_> {
         let (observed, leaders) = tokio::join!(observed, self.knowing_a_leader());
         let seen = observed.into_iter().map(|(name, outcome)| {
             let seen = match outcome {
+                // Its data is not lost unless the user says so, and it can't be set aside.
+                Ok((
+                    Observation {
+                        holding:
+                            founding::Holding {
+                                unmounted: Some(point), ..
+                            },
+                        ..
+                    },
+                    _,
+                )) => Seen::Unreached(unmounted::advice(&point)),
                 Ok((observation, recovered)) => Seen::Reached(Holding {
                     token: observation.holding.token,
                     data: observation.holding.data.is_some(),

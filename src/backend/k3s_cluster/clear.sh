@@ -7,7 +7,7 @@ if names_another "$etc/id" "$id"; then
   exit 0
 fi
 [ -d "$etc" ] || exit 0
-if [ -f "$etc/binary" ] && ! has_log /var/lib/rancher/k3s/server/db/etcd; then need_mounts /var/lib/rancher/k3s/server/db; fi
+if [ -f "$etc/binary" ] && ! has_log /var/lib/rancher/k3s/server/db/etcd && lacks_mount /var/lib/rancher/k3s/server/db; then exit 0; fi
 if [ "$data" = aside ]; then rest_left "$cluster"; fi
 if [ "$data" != take ] && [ -f "$etc/binary" ] && service_runs k3s.service; then
   tell runs yes

@@ -120,9 +120,7 @@ fn desired() -> Desired {
         founder: true,
         verify: true,
         minor: 6,
-        peers_moved: false,
-        peer_url_differs: false,
-        ids: None,
+        ..Desired::default()
     }
 }
 

@@ -228,6 +228,8 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
     } else if let Some(detail) = mounted {
         let error = Diagnostic::error(format!("Server {name} could not be cleared"), detail);
         diagnostics.push(mounted::coded(error.at(at(name))));
+    } else if let Some(point) = &cleared.unmounted {
+        diagnostics.push(mounted::missing(name, point).at(at(name)));
     }
     if let Some(token) = &cleared.other {
         diagnostics.push(Warning::ServerOfAnotherCluster { name, token }.into());

@@ -119,6 +119,7 @@ fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
         let summary = format!("Server {name} could not be cleared");
         all.push(mounted::coded(error(name, summary, detail)));
     }
+    all.extend(cleared.unmounted.as_ref().map(|point| mounted::missing(name, point)));
     if cleared.holds.is_some() {
         all.push(K3sClusterRefusal::ServerStillHoldsData { name }.into());
     }

@@ -1,7 +1,7 @@
 //! Decodes the answers of the two `clear.sh`, which take a cluster of etcd or k3s off a server.
 
 use super::mounted;
-use crate::host::{Output, said};
+use crate::host::{Output, missing_mount, said};
 use crate::reconcile::clear::Cleared;
 
 pub fn read(output: &Output) -> Cleared {
@@ -12,5 +12,6 @@ pub fn read(output: &Output) -> Cleared {
         anothers: output.value("anothers").map(said::name),
         data_left_at: output.value("kept").map(str::to_owned),
         mounted: mounted::read(output),
+        unmounted: missing_mount::read(output),
     }
 }

@@ -1,7 +1,8 @@
-//! The message about mounts below a folder to delete, from the answer `mounted` of [`crate::host::MOUNTS`].
+//! The messages about mounts below a folder to delete, from the answer `mounted` of [`crate::host::MOUNTS`], and the one about a missing disk.
 
 use crate::host::Output;
 use crate::host::shell::quote;
+use crate::membership::unmounted;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::shared::refusals::Code;
 
@@ -34,6 +35,13 @@ pub fn refusal(server: &str, mounted: &[String], state: &str) -> Option<String> 
 /// Gives its code to an error that has the text of [`refusal`].
 pub fn coded(error: Diagnostic) -> Diagnostic {
     error.coded(Some(Code::ServerHasMounts.into()))
+}
+
+/// The error for a server that is not cleared because nothing is mounted at `point`.
+pub fn missing(server: &str, point: &str) -> Diagnostic {
+    let detail = format!("Nothing was changed there: {}.", unmounted::advice(point));
+    Diagnostic::error(format!("Server {server} could not be cleared"), detail)
+        .coded(Some(Code::ServerDiskNotMounted.into()))
 }
 
 #[cfg(test)]

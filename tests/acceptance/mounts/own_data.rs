@@ -157,6 +157,8 @@ fn new_machines_go_on_with_the_old_volumes() -> Result<()> {
     ensure!(!applied.warnings.contains("member-data-unconfirmed"), "{applied}");
     ensure!(ids(&lab, "a1")? == before, "it is another member");
 
+    let answer: serde_json::Value = serde_json::from_str(&ctl(&lab, "a1", "get key -w json")?)?;
+    let revision = format!("at revision {}.", answer["header"]["revision"]);
     let disks: Vec<String> = THREE
         .iter()
         .map(|host| stop_and_copy(&lab, host))
@@ -165,7 +167,7 @@ fn new_machines_go_on_with_the_old_volumes() -> Result<()> {
         new_machine(&lab, host, disk)?;
     }
     let applied = terraform.coded("apply", &["-parallelism=1"])?;
-    applied.warned("member-data-unconfirmed", &["at revision 2."])?;
+    applied.warned("member-data-unconfirmed", &[&revision])?;
     is_whole(&lab, &terraform, &THREE)?;
     ensure!(ids(&lab, "a1")? == before, "they are other members");
     Ok(())
@@ -202,7 +204,11 @@ fn a_copy_of_a_volume_does_not_start_beside_its_original() -> Result<()> {
     let mut moved = one.clone();
     let other = Configuration::new(&lab, &["a2"], VERSION)?;
     moved.servers.insert("a1".into(), other.servers["a2"].clone());
-    terraform.write("main.tf", &moved.server("a1", "name", quoted("a1")).render())?;
+    // The member's state has the previous machine until its update succeeds.
+    let moved = moved
+        .server("a1", "name", quoted("a1"))
+        .provider("allow_unreachable", "true");
+    terraform.write("main.tf", &moved.render())?;
     let replace = ["-replace=etcd_server.a1"];
     terraform
         .coded("apply", &replace)?
