@@ -123,10 +123,11 @@ impl fmt::Display for K3sRefusal {
                 "does not have the addresses of its cluster yet, so k3s was not started. Apply again, without `-target`: etcd_k3s_cluster \
                  writes them first",
             ),
-            Self::NoPermit => f.write_str(
+            Self::NoPermit => write!(
+                f,
                 "finds no server of its cluster that holds data, and the right to found it is used up. If the cluster has never run, apply again. \
-                 Then etcd_k3s_cluster gives the right again, if all servers are empty. If the cluster has run, its data is gone. Restore a \
-                 snapshot with k3s",
+                 Then etcd_k3s_cluster gives the right again, if all servers are empty. If the cluster may have run, it is never founded again by \
+                 itself. {K3S_IS_LOST}"
             ),
         }
     }

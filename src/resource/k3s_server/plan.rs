@@ -75,7 +75,9 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     if planned.get(K3S_SERVER.join_token()).is_null() {
         planned.set(K3S_SERVER.join_token(), Value::Unknown);
     }
-    if planned.get(K3S_SERVER.kubeconfig()).is_null() {
+    // A cluster that is replaced has other authorities.
+    let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
+    if planned.get(K3S_SERVER.kubeconfig()).is_null() || !same_cluster {
         planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
     }
     (planned, diagnostics)

@@ -157,6 +157,8 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         .known(MEMBER.cluster().token())
         .is_none_or(|token| token.is_empty())
     {
+        // The token is in the configuration, and a cluster that is replaced gets another one.
+        planned.set(MEMBER.configuration(), Value::Unknown);
         return;
     }
     let mut known = planned.unknown_as_null();

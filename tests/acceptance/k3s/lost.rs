@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::{K3s, becomes_one_cluster, give_program, lab};
 use crate::instances::{from_instances, replace, with_cloud, write_instances};
+use crate::outside::on;
 use crate::reinstall::{HostKey, reinstall};
 use crate::terraform::Terraform;
 
@@ -18,11 +19,17 @@ fn new_machines_do_not_found_the_k3s_cluster_again() -> Result<()> {
     reinstall(&lab, "a1", HostKey::Kept)?;
     give_program(&lab, "a1")?;
     let named = ["terraform apply -replace=etcd_k3s_cluster."];
-    let refusal = terraform.coded("apply", &[])?.refused("member-k3s-rule", &named)?;
+    let refusal = terraform.coded("apply", &[])?.refused("k3s-no-permit", &named)?;
     ensure!(refusal.warnings.contains("cluster-lost"), "{refusal}");
     terraform.coded("apply", &["-replace=etcd_k3s_cluster.main"])?.ok()?;
     becomes_one_cluster(&lab, &["a1"])?;
     ensure!(terraform.attributes("etcd_k3s_cluster.main")?["id"] != id);
+
+    // The data alone is gone, and the server stays in the state.
+    on(&lab, "a1", "systemctl stop k3s; rm -r /var/lib/rancher/k3s/server")?;
+    terraform.coded("apply", &[])?.refused("k3s-no-permit", &named)?;
+    terraform.coded("apply", &["-replace=etcd_k3s_cluster.main"])?.ok()?;
+    becomes_one_cluster(&lab, &["a1"])?;
     terraform.nothing_to_do()
 }
 
