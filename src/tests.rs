@@ -42,7 +42,7 @@ const CODES: &[&[&str]] = &[
     resource::server::refusals::ServerRefusal::VARIANTS,
     resource::server::warnings::Warning::VARIANTS,
     resource::snapshot::warnings::Warning::VARIANTS,
-    shared::ownership::replacing::Finding::VARIANTS,
+    shared::ownership::replacing::warnings::Finding::VARIANTS,
     shared::refusals::Code::VARIANTS,
     shared::refusals::SharedRefusal::VARIANTS,
     shared::servers::clock::Code::VARIANTS,

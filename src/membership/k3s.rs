@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::phase::K3S_IS_LOST;
+use super::lost::K3S_IS_LOST;
 use super::{quorum, unmounted};
 
 pub mod own_data;

@@ -27,6 +27,7 @@ pub mod incarnation;
 pub mod k3s;
 pub mod leaving;
 pub mod links;
+pub mod lost;
 pub mod member;
 pub mod member_list;
 pub mod phase;

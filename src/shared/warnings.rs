@@ -12,7 +12,7 @@ use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
 use super::schema::snapshot::SNAPSHOT;
 use crate::etcd::certificates::CertificateInfo;
-use crate::membership::{phase, quorum};
+use crate::membership::{lost, quorum};
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 use crate::plugin::path::Path;
 use crate::topology::FailureDomainWarning;
@@ -247,8 +247,8 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ClusterLost { kind, name } => {
                 let ways = match kind {
-                    Kind::Etcd => phase::ETCD_IS_LOST,
-                    Kind::K3s => phase::K3S_IS_LOST,
+                    Kind::Etcd => lost::ETCD_IS_LOST,
+                    Kind::K3s => lost::K3S_IS_LOST,
                 };
                 // A server without a configuration is looked at in the default place.
                 let unseen = match kind {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::membership::k3s::NotNow;
-use crate::membership::phase::ETCD_IS_LOST;
+use crate::membership::lost::ETCD_IS_LOST;
 use crate::membership::quorum;
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]

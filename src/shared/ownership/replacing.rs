@@ -1,80 +1,18 @@
 //! Plans that replace the machines of a cluster. The decision is in [`crate::membership::replacing`].
 
+pub(crate) mod warnings;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::founded::is_founded;
-use crate::membership::quorum;
-use crate::membership::replacing::{Absent, Machine, Risk, risk};
+use crate::membership::replacing::{Absent, Machine, risk};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::reconcile::session::Session;
 use crate::shared::model::server::{has_another_instance_id, places};
 use crate::shared::schema::cluster::CLUSTER;
 use crate::shared::schema::server::SERVER;
-
-const GUIDE: &str = "See the guide \"Replace machines\".";
-
-/// The findings about new machines. `docs/guides/codes.md` says what each means.
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub(crate) enum Finding<'a> {
-    MachinesMayBeReplaced { cluster: &'a str, risk: Risk },
-    MachinesProtected { cluster: &'a str, risk: Risk },
-    MachinesAreNew { cluster: &'a str, servers: Vec<&'a str> },
-}
-
-impl From<Finding<'_>> for Diagnostic {
-    fn from(finding: Finding<'_>) -> Self {
-        let code: &'static str = (&finding).into();
-        let diagnostic = match finding {
-            Finding::MachinesMayBeReplaced { cluster, risk } => {
-                let detail = format!(
-                    "{} Read the plan: if it replaces these instances, don't apply it as it is. Replace one in each apply, with \
-                     `terraform apply -replace=<instance>`. If the instances stay, or all keep their data volumes, no data is lost. {GUIDE}",
-                    count(&risk, "may get new machines in this plan")
-                );
-                let summary = format!("This plan may end the quorum of the cluster {cluster}");
-                Diagnostic::warning(code, summary, detail)
-            }
-            Finding::MachinesProtected { cluster, risk } => {
-                let detail = format!(
-                    "{} The cluster has `deletion_protection`. Nothing was changed. Replace one instance in each apply, with \
-                     `terraform apply -replace=<instance>`. If all keep their data volumes, set `deletion_protection = false` for \
-                     this apply. {GUIDE}",
-                    count(&risk, "get new machines, by their `instance_id`")
-                );
-                let summary = format!("This plan would end the quorum of the cluster {cluster}");
-                Diagnostic::error(summary, detail).coded(Some(code))
-            }
-            Finding::MachinesAreNew { cluster, servers } => {
-                let detail = format!(
-                    "These servers have nothing of the cluster, as after a new installation: {}. Their members are missing, so the \
-                     cluster tolerates fewer failures. Replace no further machine until `terraform apply` has brought them back.",
-                    servers.join(", ")
-                );
-                Diagnostic::warning(code, format!("The cluster {cluster} has lost members"), detail)
-            }
-        };
-        diagnostic.at(CLUSTER.servers())
-    }
-}
-
-fn count(risk: &Risk, what: &str) -> String {
-    let absent = match risk.absent.is_empty() {
-        true => String::new(),
-        false => format!(
-            " These have no data, are not reached, or leave: {}.",
-            risk.absent.join(", ")
-        ),
-    };
-    format!(
-        "These servers {what}: {}.{absent} That leaves {} of {} members, and a quorum is {}.",
-        risk.replaced.join(", "),
-        risk.servers - risk.replaced.len() - risk.absent.len(),
-        risk.servers,
-        quorum(risk.servers)
-    )
-}
+use warnings::Finding;
 
 /// Warns of a plan that may replace too many machines of a founded cluster, or refuses it.
 pub fn judge_plan(session: &Session, prior: &Value, planned: &Value) -> Diagnostics {
