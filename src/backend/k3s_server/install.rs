@@ -192,7 +192,7 @@ pub(super) fn to_be_restarted(cluster: &str) -> Script {
     Script::new("noting that k3s has to be restarted")
         .set("etc", directory(cluster))
         .line(PRIVILEGE)
-        .line("only_roots \"$etc\"; if [ -d \"$etc\" ]; then : >\"$etc/restart-pending\"; fi")
+        .line("only_roots \"$etc\"; if [ -d \"$etc\" ]; then write_text \"$etc/restart-pending\" ''; fi")
 }
 
 /// Brings the program onto the server, and checks what it is.
@@ -337,7 +337,7 @@ pub(super) fn start(
         .line("umask 022; mkdir -p \"$etc\" /etc/rancher/k3s/config.yaml.d; umask 077")
         .line("only_roots \"$etc\"; only_roots /etc/rancher/k3s/config.yaml.d")
         // Until it runs with these files.
-        .line(": >\"$etc/restart-pending\"; rm -f \"$etc/resting\"")
+        .line("write_text \"$etc/restart-pending\" ''; remove_files \"$etc/resting\"")
         .write_file(&FileSpec::of_root(CONFIGURATION, 0o600, configuration))
         .write_file(&FileSpec::of_root(
             crate::host::unit::unit_path("k3s.service"),
@@ -350,6 +350,12 @@ pub(super) fn start(
         .line("binary=$(place_of \"$binary\"); relabel \"$binary\"; write_text \"$etc/binary\" \"$binary\"");
     if let Some(token) = token {
         script = script.write_file(&FileSpec::of_root(TOKEN, 0o600, format!("{}\n", token.expose())));
+    } else {
+        // If a power cut has emptied the file, k3s' own copy has the token that its data is encrypted with.
+        script = script
+            .set("given", TOKEN)
+            .set("stored", format!("{DATA}/server/token"))
+            .line(r#"if [ -f "$given" ] && [ ! -s "$given" ] && [ -s "$stored" ]; then write_text "$given" "$(cat "$stored")"; fi"#);
     }
     if let Some(object) = object {
         script = script.write_file(&object);
@@ -360,14 +366,14 @@ pub(super) fn start(
     script = match permit {
         Permit::None => script,
         Permit::Found => script
-            .line("rm -f \"$etc/joining-permit\"")
+            .line("remove_files \"$etc/joining-permit\"")
             .write_file(&FileSpec::of_root(
                 format!("{etc}/founding-permit"),
                 0o600,
                 format!("{}\n", server.cluster.id()),
             )),
         Permit::Join(url) => script
-            .line("rm -f \"$etc/founding-permit\"")
+            .line("remove_files \"$etc/founding-permit\"")
             .write_file(&FileSpec::of_root(
                 format!("{etc}/joining-permit"),
                 0o600,
@@ -376,7 +382,7 @@ pub(super) fn start(
     };
     script
         .line("umask 022; mkdir -p /usr/local/bin 2>/dev/null || true")
-        .line("case $binary in /usr/local/lib/etcd-k3s/*) if is_installed_k3s \"$binary\" && { [ ! -e /usr/local/bin/k3s ] || is_installed_k3s \"$(readlink /usr/local/bin/k3s)\"; }; then ln -sfn \"$binary\" /usr/local/bin/k3s; fi ;; esac")
+        .line("case $binary in /usr/local/lib/etcd-k3s/*) if is_installed_k3s \"$binary\" && { [ ! -e /usr/local/bin/k3s ] || is_installed_k3s \"$(readlink /usr/local/bin/k3s)\"; }; then ln -sfn \"$binary\" /usr/local/bin/k3s; sync_names /usr/local/bin/k3s; fi ;; esac")
         .line("services_reload\nservice_reset k3s.service")
         .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true\nservice_begin start k3s.service")
 }
