@@ -239,6 +239,68 @@ fn files_are_renamed_and_not_moved_into_folders() {
     });
 }
 
+/// A bare `sync` waits for every file system of the machine. The exception syncs the one that etcd's tool has written a tree of files to.
+#[test]
+fn one_file_knows_how_to_sync() {
+    only_in(
+        "use host/disk.sh",
+        &["host/disk.sh", "etcd/restoring/restore_data.sh"],
+        |line| {
+            let mut commands = line.split([';', '{', '|', '&', '"']).map(str::trim_start);
+            commands.any(|command| command.starts_with("sync ") || command == "sync")
+        },
+    );
+}
+
+/// A power cut must find the whole old file or the whole new one, and must not bring back a permit or a mark.
+#[test]
+fn changes_of_files_outlast_a_power_cut() {
+    let places = ["$etc/", "$here/", "$directory/", "$links/", "$pending", "/etc/"];
+    let is_kept = |path: &str| {
+        places
+            .iter()
+            .any(|place| path.trim_start_matches(['\\', '"']).starts_with(place))
+    };
+    let after = |line: &str, command: &str| line.split(command).skip(1).any(is_kept);
+    only_in("use remove_files", &[], |line| after(line, "rm -f "));
+    only_in(
+        "use write_text or Script::write_file",
+        // The guard writes `trusts` at each start. The other one only sets the time of a mark that is on the disk.
+        &["shared/k3s/guard.sh", "backend/member/snapshot.sh"],
+        |line| after(line, ">") || after(line, "touch "),
+    );
+    // These rename what is written again when it is lost: caches, metrics and notes. `put_place` and `put_aside` leave the sync to their callers, and
+    // the rest is advice to users.
+    let unsynced = [
+        "etcd/program.sh",
+        "etcd/textfile.sh",
+        "etcd/scheduled/bucket.rs",
+        "etcd/scheduled/copy.sh",
+        "shared/k3s/translation.sh",
+        "host/files.sh",
+        "host/privilege.sh",
+        "etcd/put_away.rs",
+        "membership/founding/refusal.rs",
+    ];
+    for (name, lines) in scripts() {
+        let Some(last) = lines
+            .iter()
+            .rposition(|line| line.contains("mv -T ") || line.contains("mv -fT "))
+        else {
+            continue;
+        };
+        let syncs = ["sync_names ", "sync -f ", "put_restored"];
+        let is_synced = lines[last..]
+            .iter()
+            .any(|line| syncs.iter().any(|sync| line.contains(sync)));
+        assert!(
+            is_synced || unsynced.contains(&name.as_str()),
+            "use replace_file, or sync_names after the rename, in {name}: {}",
+            lines[last]
+        );
+    }
+}
+
 /// `rm -r` goes through whatever is mounted below. `delete_trees` does not. The exceptions delete a script's own folders, an unpacked release, or a
 /// folder of the member's user as that user. The last two tell a user what to run by hand.
 #[test]
@@ -248,7 +310,6 @@ fn nothing_is_deleted_through_mounts() {
         "etcd/release/fetch.sh",
         "etcd/program.sh",
         "host/hosts_file/edit.sh",
-        "shared/scripts/binaries.sh",
         "etcd/restoring/restore_data.sh",
         "etcd/put_away.rs",
         "shared/k3s/unit.rs",
