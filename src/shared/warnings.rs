@@ -82,6 +82,10 @@ pub(crate) enum Warning<'a> {
         what: String,
         error: String,
     },
+    ServerClockFarOff {
+        server: &'a str,
+        what: String,
+    },
     ProviderNotConfigured,
     LinkServicesStopped {
         server: &'a str,
@@ -290,6 +294,11 @@ impl From<Warning<'_>> for Diagnostic {
                      apply uses those."
                 );
                 Diagnostic::warning(code, format!("Server {name} can't be reached"), detail).at(SERVER.ssh())
+            }
+            Warning::ServerClockFarOff { server, what } => {
+                let summary = format!("The clock of server {server} is far off");
+                let detail = format!("An apply changes its member only if that still answers: {what}.");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::ProviderNotConfigured => {
                 let detail = "The provider's configuration depends on something that is not known yet. So the plan uses what \

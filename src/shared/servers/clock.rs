@@ -8,9 +8,9 @@ use crate::host::{ClockOffset, Host};
 use crate::membership::preflight::clock_difference;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::shared::model::keys::RUN_LIFETIME;
-use crate::shared::schema::member::MEMBER;
+use crate::shared::warnings::Warning;
 
-/// The code of the warning and of the refusal.
+/// The code of the refusal. A plan's warning has the same.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Code {
@@ -58,9 +58,8 @@ impl fmt::Display for FarOff {
 pub async fn warning(connections: &Connections, token: &str, host: &Host, server: &str) -> Option<Diagnostic> {
     let far_off = FarOff::on(host, server).await?;
     let is_first = connections.session(token).says_first(&format!("clock of {server}"));
-    let summary = format!("The clock of server {server} is far off");
-    let detail = format!("An apply changes its member only if that still answers: {far_off}.");
-    is_first.then(|| Diagnostic::warning(Code::ServerClockFarOff.into(), summary, detail).at(MEMBER.server()))
+    let what = far_off.to_string();
+    is_first.then(|| Warning::ServerClockFarOff { server, what }.into())
 }
 
 #[cfg(test)]
