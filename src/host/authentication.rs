@@ -152,13 +152,12 @@ fn judge(target: &Target, known: &Known, key: &HostKey) -> Result<Vec<String>, C
             let source = match known_from.as_str() {
                 PINNED => Expected::Pinned,
                 SHOWN => Expected::Shown,
-                _ => Expected::KnownHosts,
+                lines => Expected::KnownHosts(lines),
             };
             let advice = changed_key::advice(target, source, key);
             Err(ConnectError::HostKeyChanged {
                 server,
                 expected,
-                known_from,
                 advice,
                 seen,
             })

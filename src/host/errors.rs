@@ -74,7 +74,7 @@ pub enum ConnectError {
     },
     /// Another key than the known one. Never retried.
     #[error(
-        "{server}: ITS HOST KEY HAS CHANGED: expected {} ({known_from}), but it showed {}. Either the machine was installed again, or another \
+        "{server}: ITS HOST KEY HAS CHANGED: expected {}, but it showed {}. Either the machine was installed again, or another \
             machine intercepts the connection. Nothing was sent. Compare the new fingerprint with what \
             `for key in /etc/ssh/ssh_host_*_key.pub; do ssh-keygen -lf $key; done` prints at the machine's console. {advice}",
         .expected.join(" or "), .seen.fingerprint()
@@ -84,9 +84,7 @@ pub enum ConnectError {
         server: String,
         /// Fingerprints of the keys that are known.
         expected: Vec<String>,
-        /// Where they are known from: a file with line, or the pinned key.
-        known_from: String,
-        /// What to run if the change is right.
+        /// Where they are known from, and what to run if the change is right.
         advice: String,
         /// The key that it showed.
         seen: Box<HostKey>,

@@ -8,15 +8,16 @@ use crate::host::target::Target;
 
 /// Where the expected key came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expected {
+pub(super) enum Expected<'a> {
     Pinned,
-    KnownHosts,
+    /// These files and lines.
+    KnownHosts(&'a str),
     /// The machine showed it earlier in this run.
     Shown,
 }
 
 /// Sentences without their last full stop. Terraform wraps no line that is indented, so commands and keys can be copied.
-pub(super) fn advice(target: &Target, expected: Expected, seen: &HostKey) -> String {
+pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) -> String {
     let origin = target.key_origin;
     let place = match origin.is_of_bastion {
         true => "`ssh.bastion` of the provider, or of each server that names this bastion itself",
@@ -25,9 +26,11 @@ pub(super) fn advice(target: &Target, expected: Expected, seen: &HostKey) -> Str
     let attribute = format!("\n\n  host_key = \"{}\"\n\n", seen.line());
     match expected {
         Expected::Shown => "It showed the other key earlier in this run. Run `terraform apply` again".to_owned(),
-        Expected::KnownHosts => {
+        Expected::KnownHosts(lines) => {
             let commands = known_hosts_commands(target, seen);
-            format!("If they are equal, run:\n{commands}\n\nThen run `terraform apply` again")
+            format!(
+                "The old key is in {lines}. If the fingerprints are equal, run:\n{commands}\n\nThen run `terraform apply` again"
+            )
         }
         Expected::Pinned if !origin.is_in_state => {
             format!("If they are equal, replace the old key in {place}:{attribute}Then run `terraform apply`")
@@ -43,7 +46,7 @@ pub(super) fn advice(target: &Target, expected: Expected, seen: &HostKey) -> Str
                 false => ("", "ADDRESS is that of this server's etcd_server"),
             };
             format!(
-                "The old key is pinned in Terraform's state. If they are equal, run:\n{commands}\n  {allow}terraform apply -replace='ADDRESS'\n\n\
+                "The old key is pinned in Terraform's state. If the fingerprints are equal, run:\n{commands}\n  {allow}terraform apply -replace='ADDRESS'\n\n\
                  {address}, as `terraform state list` shows it. Replacing an etcd_server deletes nothing on a machine. Or write the key into \
                  {place}:{attribute}Then run `terraform apply`"
             )
