@@ -309,7 +309,8 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::LinkServicesStopped { server, stopped } => {
                 let summary = format!("Services of server {server} are stopped");
                 let detail = format!(
-                    "Members find each other by these services: {}. `terraform apply` starts them.",
+                    "Members find each other by these services: {}. They do not run, or one of their files is damaged. `terraform apply` repairs and \
+                     starts them.",
                     stopped.join(", ")
                 );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(server))
