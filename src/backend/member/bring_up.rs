@@ -10,16 +10,25 @@ use super::binary::Known;
 use super::errors::BringUpError;
 use super::model::MemberModel;
 use super::moved::Moved;
-use super::own_data::Previous;
 use super::wanted::WantedError;
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
+use crate::membership::member::Ids;
 use crate::reconcile::session::Session;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::model::keys::Keys;
+use crate::shared::model::server::ServerModel;
 use crate::shared::ownership::claim::Claim;
 use crate::shared::servers::connections::Connections;
 use crate::topology::Topology;
+
+/// What the state had of a member before this change.
+#[derive(Default)]
+pub(crate) struct Previous {
+    pub ids: Option<Ids>,
+    /// Its server, if that was reached at another address.
+    pub server: Option<ServerModel>,
+}
 
 /// The inputs for bringing a member up.
 pub(crate) struct BringUp<'a> {

@@ -52,17 +52,15 @@ if [ "$main" = 0 ] && [ $content = member ] && [ ! -f "$etc/restart-pending" ]; 
   last=$(unit_program "$unit")
   if [ -x "$last" ]; then tell last "$(version_of "$last")"; fi
 fi
+# as_user_of FOLDER SECONDS COMMAND...: runs as the folder's owner, and never as root. Data from another machine has the IDs that the user had there.
+as_user_of() {
+  owner=$(stat -c %u:%g "$1")
+  shift
+  if [ "${owner%:*}" = 0 ]; then as_user "$user" "$@"; else without_root "${owner%:*}" "${owner#*:}" '' "$@"; fi
+}
 # The start of the log names the member that this data belongs to.
 if { [ "$main" = 0 ] || [ -n "$read_log" ]; } && [ $content = member ]; then
-  # Data from another machine has the IDs that the user had there. Root reads it only if no other user decides what it is.
-  owner=$(stat -c %u:%g "$data/member")
-  if [ "${owner%:*}" != 0 ]; then
-    tell_log_head "$data" without_root "${owner%:*}" "${owner#*:}" '' 20
-  elif [ -z "$(others_write "$(log_of "$data")")" ]; then
-    tell_log_head "$data"
-  else
-    tell_log_head "$data" as_user "$user" 20
-  fi
+  tell_log_head "$data" as_user_of "$data/member" 20
 fi
 if [ "$main" = 0 ] || [ -n "$obstacles" ]; then tell_missing_mount "$data/member"; fi
 report_ports "$ports" "$main"

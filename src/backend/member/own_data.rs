@@ -11,19 +11,10 @@ use crate::etcd::restoring;
 use crate::host::{Host, MOUNTS, PRIVILEGE, Script};
 use crate::membership::member::{Data, Ids, Inquiry, Service};
 use crate::shared::members::survey::{QUESTION, Survey};
-use crate::shared::model::server::ServerModel;
 use crate::shared::servers::each::root_file;
 
 /// How long the member's previous machine may take to answer. It is usually gone.
 const PREVIOUS: Duration = Duration::from_secs(10);
-
-/// What the state had of a member before this change.
-#[derive(Default)]
-pub(crate) struct Previous {
-    pub ids: Option<Ids>,
-    /// Its server, if that was reached at another address.
-    pub server: Option<ServerModel>,
-}
 
 /// Data that a server had without the cluster's token, and that was accepted by its IDs.
 #[derive(Clone, Copy)]

@@ -2,7 +2,8 @@
 
 use super::model::MemberModel;
 use super::warnings::Warning;
-use crate::backend::member::own_data::{Accepted, Previous};
+use crate::backend::member::bring_up::Previous;
+use crate::backend::member::own_data::Accepted;
 use crate::membership::member::Ids;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
