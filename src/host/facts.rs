@@ -35,10 +35,9 @@ pub struct Facts {
     /// Whether [`Host::tcp`] works there.
     pub has_tunnels: bool,
     pub hostname: String,
-    /// A digest of its machine ID and of its hardware's UUID, as far as it has these. It outlives a reboot, and changes with the machine.
+    /// A digest of its machine ID, its hardware's UUID, and the times at which its ID and host keys were written. It outlives a reboot. It changes
+    /// with the machine, also if an image brings the ID along and cloud-init gives it the old host key.
     pub identity: String,
-    /// Whether it has files of a cluster of this provider's.
-    pub has_clusters: bool,
     /// Addresses of all interfaces, loopback included.
     pub addresses: Vec<IpAddr>,
     /// Those of them that come and go: of the loopback interface, of containers and services, and temporary ones.
@@ -75,8 +74,21 @@ impl Host {
         }
         Ok(facts)
     }
+
+    /// [`Facts::identity`] alone.
+    ///
+    /// # Errors
+    /// [`RunError`].
+    pub async fn machine_identity(&self) -> Result<String, RunError> {
+        let script = Script::new("asking the machine for its identity").line(IDENTITY);
+        Ok(identity(&self.run_checked(&script).await?))
+    }
 }
 
+const IDENTITY: &str = r#"tell_first_line machine_id /etc/machine-id
+tell_first_line product_uuid /sys/class/dmi/id/product_uuid
+tell installed "$(stat -c %Y /etc/machine-id /etc/ssh/ssh_host_*_key 2>/dev/null | tr '\n' ' ')"
+"#;
 const ADDRESSES: &str = concat!(include_str!("interfaces.sh"), include_str!("addresses.sh"));
 
 /// Answers with what even busybox has. Cloud-init's own files are looked at, since `cloud-init status` starts Python and takes a second.
@@ -91,13 +103,9 @@ fi
 tell machine "$(uname -m)"
 read -r kernel </proc/sys/kernel/osrelease && tell kernel "$kernel"
 read -r hostname </proc/sys/kernel/hostname && tell hostname "$hostname"
-tell_first_line machine_id /etc/machine-id
-tell_first_line product_uuid /sys/class/dmi/id/product_uuid
-for file in /etc/etcd/*/token /etc/etcd-k3s/*/id; do
-  if [ -f "$file" ]; then tell has_clusters yes; break; fi
-done
 "#,
     )
+    .line(IDENTITY)
     .line(init::DETECT)
     .line(
         r#"if ! command -v bash >/dev/null || grep -qsiE '^[[:space:]]*MaxSessions[[:space:]=]+[0-3]([^0-9]|$)' /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*; then tell few_means yes; fi
@@ -144,9 +152,7 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
             .map(|all| all.split_whitespace().take(50).map(said::name).collect()),
         has_tunnels: true,
         hostname: text("hostname"),
-        // machine-id(5) asks to keep the ID itself confidential.
-        identity: HEXLOWER.encode(&Sha256::digest(text("machine_id") + " " + &text("product_uuid"))[..16]),
-        has_clusters: output.value("has_clusters").is_some(),
+        identity: identity(output),
         addresses: interface_addresses(output),
         passing: addresses(output, "passing"),
         clock_offset_ms: clock.ms,
@@ -158,6 +164,12 @@ fn parse(output: &Output, received: SystemTime) -> Facts {
             _ => None,
         },
     }
+}
+
+/// machine-id(5) asks to keep the ID itself confidential.
+fn identity(output: &Output) -> String {
+    let parts = ["machine_id", "product_uuid", "installed"].map(|key| output.value(key).unwrap_or_default().trim());
+    HEXLOWER.encode(&Sha256::digest(parts.join(" "))[..8])
 }
 
 fn architecture(machine: &str) -> String {

@@ -16,7 +16,7 @@
 //! | `service_log UNIT LINES`, `service_output UNIT LINES` | its log, with and without the lines of the init system |
 //! | `service_log_of_start UNIT LINES`, `service_log_since UNIT SECONDS` | parts of its log |
 //! | `service_listen UNIT ADDRESS:PORT SCRIPT ENVIRONMENT_FILE` | answers connections for 45 s, without root |
-//! | `service_renew UNIT` | begins those 45 s anew |
+//! | `service_renew UNIT` | begins those 45 s again |
 //! | `unit_user UNIT`, `unit_command UNIT`, `unit_program UNIT` | from its file: the user, the main command, and the last argument of that |
 //! | `unit_schedule TIMER`, `unit_precedes UNIT` | from its file: the calendar expression; the unit that it starts before |
 //! | `has_unit UNIT`, `has_unit_or_mask UNIT` | whether it has a file. The second one also counts a link that masks it |

@@ -44,7 +44,7 @@ pub(super) enum ShellError {
 
 struct Job {
     script: Script,
-    /// Set by whoever is first: the shell that sends it, or the caller that withdraws it.
+    /// Set by the first of two: the shell that sends it, or the caller that withdraws it.
     taken: Arc<AtomicBool>,
     reply: oneshot::Sender<Result<Output, ShellError>>,
 }

@@ -154,6 +154,15 @@ pub fn parent() -> Option<String> {
     Some(format!("{number}-{begun}"))
 }
 
+/// The command line of the process that has started this one, with what Terraform's variables add to it. Only Linux tells it.
+#[must_use]
+pub fn parent_arguments() -> Option<String> {
+    let line = fs::read(format!("/proc/{}/cmdline", getppid()?.as_raw_nonzero())).ok()?;
+    let added =
+        ["TF_CLI_ARGS", "TF_CLI_ARGS_plan", "TF_CLI_ARGS_apply"].map(|name| std::env::var(name).unwrap_or_default());
+    Some(String::from_utf8_lossy(&line).replace('\0', " ") + &added.join(" "))
+}
+
 /// Makes a file that only this user can read. It is locked while open, which tells a file in use from the leftover of a killed run.
 ///
 /// # Errors

@@ -98,6 +98,12 @@ pub fn private_temporary_folder(name: &str) -> io::Result<PathBuf> {
     Ok(path)
 }
 
+/// `None`: only Linux tells the command line of the process that has started this one.
+#[must_use]
+pub fn parent_arguments() -> Option<String> {
+    None
+}
+
 /// The process that has started this one: its number, and when it began. Windows uses numbers again.
 #[must_use]
 pub fn parent() -> Option<String> {

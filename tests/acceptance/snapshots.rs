@@ -136,13 +136,13 @@ fn a_snapshot_is_taken_while_a_client_writes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_of_the_oldest_etcd_is_taken_by_the_newest_terraform() -> Result<()> {
     taken_under_load("snapshot-old", "1.15", "3.4.23", &HOSTS)
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_place_that_can_not_be_written_to_is_named() -> Result<()> {
     let lab = Builder::standard(&prefix("snapshot-place")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -180,7 +180,7 @@ fn a_place_that_can_not_be_written_to_is_named() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_is_taken_before_a_change_of_version() -> Result<()> {
     let lab = Builder::standard(&prefix("snapshot-action")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -267,7 +267,7 @@ fn a_cluster_that_had_a_quorum_is_never_founded_again() {
 
 /// All members are stopped when their ports are to change, so no quorum can learn of the new ones. Random stories come to this once in thousands.
 #[test]
-fn stopped_members_start_at_their_former_ports() {
+fn stopped_members_start_at_their_previous_ports() {
     let founds = Act {
         parallelism: 5,
         ..Act::default()

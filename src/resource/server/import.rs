@@ -29,9 +29,10 @@ impl ServerResource {
         found.map(|state| (state, Diagnostics::new())).into()
     }
 
-    async fn found(&self, given: Value) -> Result<Value, Diagnostics> {
+    async fn found(&self, mut given: Value) -> Result<Value, Diagnostics> {
         let server = from_value(&given).map_err(|error| refused("etcd_server", &error.to_string()))?;
         let observed = self.observe(&server, None).await?;
+        given.set(SERVER.machine_revision(), observed.facts.identity.as_str());
         Ok(observed.into_state(given, &server))
     }
 }

@@ -27,8 +27,6 @@ use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server as model;
 use crate::shared::model::server::ServerModel;
 use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
-use crate::shared::ownership::other_aliases;
-use crate::shared::ownership::random::random_text;
 use crate::shared::refusals::{Code, SharedRefusal};
 use crate::shared::schema::server::{SERVER, arguments};
 use crate::shared::servers::blind::Unseen;
@@ -58,7 +56,7 @@ attributes! {
         /// bastion.
         bastion_host_key: String [computed, use_state],
         /// A text that changes when an apply finds a new machine at this server. That makes Terraform update the cluster and the member in the
-        /// same apply. Null if the machine already had the files of a cluster when the server came into the state.
+        /// same apply. Null for a server that an earlier build created, until then.
         machine_revision: String [computed, use_state],
         /// The operating system.
         os: String [computed, use_state],
@@ -198,25 +196,12 @@ impl ServerResource {
             server.bastion_host_key = prior.known(FACTS.bastion_host_key()).map(str::to_owned);
         }
         let may_be_new = planned.get(FACTS.machine_revision()).is_unknown();
-        let is_same = |name: &str| prior.entry(name) == planned.entry(name);
-        let only_looks = !prior.is_null() && arguments().iter().all(|argument| is_same(argument.name));
-        let patience = match (may_be_new, only_looks && other_aliases::skips_refresh()) {
-            (true, false) => timeouts::get(planned, FACTS.timeouts().create(), CREATE),
-            // A plan with `-refresh=false` can't tell a dead server from one that boots.
-            (true, true) => timeouts::get(planned, FACTS.timeouts().create(), KNOWN),
-            // A machine that was there is not being created.
-            (false, _) => timeouts::get(planned, FACTS.timeouts().create(), CREATE).min(KNOWN),
-        };
+        let patience = timeouts::get(planned, FACTS.timeouts().create(), CREATE);
+        // A machine that was there is not being created.
+        let patience = if may_be_new { patience } else { patience.min(KNOWN) };
         // The key that an earlier apply pinned is planned again, unless it may be another machine.
         let pinned = self.same_or_other(server.clone(), prior.known(FACTS.host_key()), patience);
-        let observed = match self.observe(&pinned.await?, Some(patience)).await {
-            Err(error) if only_looks && may_be_new && self.connections.is_unreached(&server) => {
-                let (name, error) = (&server.name, error.detail);
-                diagnostics.push(Warning::MachineNotChecked { name, error }.into());
-                return Ok(None);
-            }
-            observed => observed?,
-        };
+        let observed = self.observe(&pinned.await?, Some(patience)).await?;
         diagnostics.append(check(&server, &observed.facts));
         if diagnostics.has_errors() {
             return Ok(None);
@@ -224,16 +209,17 @@ impl ServerResource {
         diagnostics.append(observed.unused_lines(&server));
         let machine = Machine::of(&observed.facts);
         let before = Machine::read(&request.private).filter(|_| !prior.is_null());
-        let is_new = machine.is_new(before.as_ref()) || model::has_another_instance_id(prior, planned);
-        if is_new || prior.is_null() {
+        let is_new = before.as_ref() != Some(&machine) || model::has_another_instance_id(prior, planned);
+        if is_new {
             diagnostics.append(observed.weaker_sandbox(&server).into_iter().collect());
         }
         if is_new && before.is_some() && !may_be_new {
             diagnostics.push(Warning::MachineReplaced { name: &server.name }.into());
         }
+        let revision = observed.facts.identity.clone();
         let mut state = observed.into_state(planned.clone(), &server);
         match is_new {
-            true => state.set(FACTS.machine_revision(), &random_text()?[..12]),
+            true => state.set(FACTS.machine_revision(), revision),
             false => state.set(FACTS.machine_revision(), prior.get(FACTS.machine_revision()).clone()),
         }
         // If they have changed since the plan, the next refresh notes that.
@@ -378,9 +364,11 @@ impl Resource for ServerResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let planned = self.refine(&request).await;
+        let mut diagnostics = Diagnostics::new();
+        let planned = self.refine(&request, &mut diagnostics).await;
+        diagnostics.append(refuse_lockout(&request.prior, &planned).into_iter().collect());
         PlanResponse {
-            diagnostics: refuse_lockout(&request.prior, &planned).into_iter().collect(),
+            diagnostics,
             planned,
             requires_replace: Vec::new(),
             private: request.private,

@@ -1,15 +1,20 @@
 //! Plans a server: which of its facts stay, and which are learnt again.
 
 use super::machine::Machine;
-use super::{FACTS, READ, ServerResource};
+use super::warnings::Warning;
+use super::{CREATE, FACTS, KNOWN, READ, ServerResource};
+use crate::host::ConnectError;
 use crate::plugin::block::PlanRequest;
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server::{self as model, ServerModel};
+use crate::shared::model::timeouts;
+use crate::shared::ownership::other_aliases;
 use crate::shared::schema::server::SERVER;
 use crate::shared::servers::connections::ConnectionError;
 
 impl ServerResource {
-    pub(super) async fn refine(&self, request: &PlanRequest) -> Value {
+    pub(super) async fn refine(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
         let (prior, mut planned) = (&request.prior, request.planned.clone());
         if prior.is_null() {
             return planned;
@@ -30,7 +35,7 @@ impl ServerResource {
         let may_be_new = elsewhere
             || !request.config.is_wholly_known()
             || prior.get(SERVER.instance_id()) != planned.get(SERVER.instance_id())
-            || (unchanged && !refreshed && self.may_be_another(prior, &request.private).await);
+            || (unchanged && !refreshed && self.is_another(prior, &request.private, diagnostics).await);
         if may_be_new {
             for fact in [
                 FACTS.machine_revision().any(),
@@ -46,14 +51,33 @@ impl ServerResource {
         planned
     }
 
-    /// Looks at the machine. One that does not answer may be a new one that still boots.
-    async fn may_be_another(&self, prior: &Value, private: &[u8]) -> bool {
+    /// Looks at the machine. One that does not answer may be a new one that still boots, so it is waited for.
+    async fn is_another(&self, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) -> bool {
         let (Some(before), Ok(server)) = (Machine::read(private), from_value::<ServerModel>(prior)) else {
             return false;
         };
-        match self.connections.connect(&server, READ, false).await {
-            Ok(host) => !{ host.facts().await }.is_ok_and(|facts| !Machine::of(&facts).is_new(Some(&before))),
-            Err(error) => matches!(error, ConnectionError::Connect(_)),
-        }
+        let wait = |default| Some(timeouts::get(prior, FACTS.timeouts().create(), default));
+        // The protocol does not say whether this plan is part of an apply. One with `-refresh=false` must not wait for a dead server.
+        let patience = match other_aliases::is_told_not_to_refresh() {
+            Some(true) => None,
+            None if other_aliases::skips_refresh() => wait(KNOWN),
+            _ => wait(CREATE),
+        };
+        let connected = self
+            .connections
+            .connect(&server, patience.unwrap_or(READ), patience.is_some());
+        let error = match connected.await {
+            Ok(host) => match host.facts().await {
+                Ok(facts) => return Machine::of(&facts) != before,
+                Err(error) => error.to_string(),
+            },
+            // The update says what to run.
+            Err(ConnectionError::Connect(ConnectError::HostKeyChanged { .. })) => return true,
+            Err(ConnectionError::Connect(error)) => error.to_string(),
+            Err(_) => return false,
+        };
+        let name = &server.name;
+        diagnostics.push(Warning::MachineNotChecked { name, error }.into());
+        false
     }
 }

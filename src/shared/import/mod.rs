@@ -169,7 +169,7 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
         let decoded = |key: &str| output.text(key).map(str::to_owned);
         let authority = |kind: &'static str| Some((kind, decoded(kind)?));
         Ok(FoundMember {
-            keys: ShownKeys::of(&host),
+            keys: ShownKeys::with_machine(&host).await?,
             token: text("token"),
             object: output.value("object").and_then(imported),
             configuration: decoded("config"),

@@ -3,6 +3,7 @@ use super::*;
 fn member(token: Option<&str>, peer_url: &str) -> FoundMember {
     FoundMember {
         keys: ShownKeys {
+            machine: None,
             server: "ssh-ed25519 AAAA".into(),
             bastion: Some("bastion ssh-ed25519 BBBB".into()),
         },

@@ -78,7 +78,7 @@ pub async fn find(connections: &Connections, given: &Given) -> Result<Found, Dia
         let value = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let secret = |key: &str| output.text(key).map(|text| Secret::new(text.trim()));
         Ok(FoundServer {
-            keys: ShownKeys::of(&host),
+            keys: ShownKeys::with_machine(&host).await?,
             id: value("id"),
             address: value("address").and_then(|address| address.parse().ok()),
             service: value("service"),

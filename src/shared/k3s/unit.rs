@@ -138,6 +138,12 @@ mod tests {
         std::fs::write(here.join("binary"), program.display().to_string()).expect("a file");
         std::fs::write(here.join("founding-permit"), "id").expect("a file");
         let guard = guard("main").replace("/etc/etcd-k3s/main", &here.display().to_string());
+        let options = here.join("options.yaml");
+        std::fs::write(&options, "debug: false\n").expect("a file");
+        let guard = guard.replace(
+            "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml",
+            &options.display().to_string(),
+        );
         // The folder for temporary files is everybody's.
         for shell in ["sh", "bash"] {
             let ran = std::process::Command::new(shell).args(["-c", &guard]).output();

@@ -42,6 +42,11 @@ pub fn skips_refresh() -> bool {
     notes().is_some_and(Notes::none_refreshed)
 }
 
+/// Whether Terraform's command has `-refresh=false`, if the system tells. The apply of a saved plan refreshes nothing either, and does not have it.
+pub fn is_told_not_to_refresh() -> Option<bool> {
+    crate::platform::parent_arguments().map(|arguments| arguments.contains("-refresh=false"))
+}
+
 /// The kind of everything but clusters.
 const THING: &str = "thing";
 

@@ -26,8 +26,8 @@ pub fn judge_plan(session: &Session, prior: &Value, planned: &Value) -> Diagnost
     let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
     let protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
     let finding = risk(&machines, &session.absent()).map(|risk| match risk.evident && protected {
-        true => Finding::MachinesProtected { cluster, risk },
-        false => Finding::MachinesMayBeReplaced { cluster, risk },
+        true => Finding::Protected { cluster, risk },
+        false => Finding::MayBeReplaced { cluster, risk },
     });
     finding.into_iter().map(Diagnostic::from).collect()
 }
@@ -88,5 +88,5 @@ pub fn note_machines<'a>(
         return Diagnostics::new();
     }
     let cluster = state.known(CLUSTER.name()).unwrap_or_default();
-    Diagnostic::from(Finding::MachinesAreNew { cluster, servers }).into()
+    Diagnostic::from(Finding::AreNew { cluster, servers }).into()
 }

@@ -6,7 +6,7 @@ mod schema;
 
 use std::time::Duration;
 
-use crate::host::{Host, HostKey, HostKeyPolicy, Secret, Sudo, Target};
+use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, Sudo, Target};
 use crate::platform::{system_known_hosts, with_home};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
@@ -36,6 +36,8 @@ pub struct ShownKeys {
     pub server: String,
     /// Its bastion's, as in a known_hosts file, with the name that it is right for: at another place another key may be.
     pub bastion: Option<String>,
+    /// Its `machine_revision`, if an import has asked for it.
+    pub machine: Option<String>,
 }
 
 impl ShownKeys {
@@ -45,13 +47,28 @@ impl ShownKeys {
         Self {
             server: host.host_key().line(),
             bastion: bastion.map(|(at, key)| format!("{} {}", at.known_name(), key.line())),
+            machine: None,
         }
+    }
+
+    /// The same with the machine's identity. An imported block then has its servers as `etcd_server` has them.
+    ///
+    /// # Errors
+    /// If the script can't run.
+    pub async fn with_machine(host: &Host) -> Result<Self, RunError> {
+        Ok(Self {
+            machine: Some(host.machine_identity().await?),
+            ..Self::of(host)
+        })
     }
 
     /// Writes them into a server's attributes.
     pub fn pin(&self, server: &mut Value) {
         server.set(SERVER.host_key(), self.server.as_str());
         server.set(SERVER.bastion_host_key(), self.bastion.clone());
+        if let Some(machine) = &self.machine {
+            server.set(SERVER.machine_revision(), machine.as_str());
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Members whose data is intact, and out of sight or without the files that say whose it is. None of them may lose its place in the cluster.
+//! Members whose data is intact, and out of sight or without the files that say whose it is. No such member may lose its place in the cluster.
 
 use super::*;
 use crate::reconcile::world::history::List;

@@ -82,7 +82,9 @@ mod tests {
             }
             assert_eq!(upgrade(state.clone()), state, "version 0 has codes too");
         }
-        for kind in Kind::ALL {
+        // These kinds have had a code from the start.
+        let later = [Kind::NotMounted, Kind::TokenMissing];
+        for kind in Kind::ALL.into_iter().filter(|kind| !later.contains(kind)) {
             assert!(seen.contains(&kind), "{kind:?} has no sentence in the fixture");
         }
     }

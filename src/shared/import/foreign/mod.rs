@@ -118,7 +118,7 @@ async fn on_servers(
 ) -> Result<BTreeMap<String, Seen>, Diagnostics> {
     let looked = on_each(connections, models, READ, false, |_, host| async move {
         let sight = foreign::look(&host, name, service).await?;
-        Ok((ShownKeys::of(&host), sight))
+        Ok((ShownKeys::with_machine(&host).await?, sight))
     })
     .await;
     let mut seen = BTreeMap::new();

@@ -9,18 +9,18 @@ const GUIDE: &str = "See the guide \"Replace machines\".";
 
 /// The findings about new machines. `docs/guides/codes.md` says what each means.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case", prefix = "machines-")]
 pub(crate) enum Finding<'a> {
-    MachinesMayBeReplaced { cluster: &'a str, risk: Risk },
-    MachinesProtected { cluster: &'a str, risk: Risk },
-    MachinesAreNew { cluster: &'a str, servers: Vec<&'a str> },
+    MayBeReplaced { cluster: &'a str, risk: Risk },
+    Protected { cluster: &'a str, risk: Risk },
+    AreNew { cluster: &'a str, servers: Vec<&'a str> },
 }
 
 impl From<Finding<'_>> for Diagnostic {
     fn from(finding: Finding<'_>) -> Self {
         let code: &'static str = (&finding).into();
         let diagnostic = match finding {
-            Finding::MachinesMayBeReplaced { cluster, risk } => {
+            Finding::MayBeReplaced { cluster, risk } => {
                 let detail = format!(
                     "{} Read the plan: if it replaces these instances, don't apply it as it is. Replace one in each apply, with \
                      `terraform apply -replace=<instance>`. If the instances stay, or all keep their data volumes, no data is lost. {GUIDE}",
@@ -29,7 +29,7 @@ impl From<Finding<'_>> for Diagnostic {
                 let summary = format!("This plan may end the quorum of the cluster {cluster}");
                 Diagnostic::warning(code, summary, detail)
             }
-            Finding::MachinesProtected { cluster, risk } => {
+            Finding::Protected { cluster, risk } => {
                 let detail = format!(
                     "{} The cluster has `deletion_protection`. Nothing was changed. Replace one instance in each apply, with \
                      `terraform apply -replace=<instance>`. If all keep their data volumes, set `deletion_protection = false` for \
@@ -39,7 +39,7 @@ impl From<Finding<'_>> for Diagnostic {
                 let summary = format!("This plan would end the quorum of the cluster {cluster}");
                 Diagnostic::error(summary, detail).coded(Some(code))
             }
-            Finding::MachinesAreNew { cluster, servers } => {
+            Finding::AreNew { cluster, servers } => {
                 let detail = format!(
                     "These servers have nothing of the cluster, as after a new installation: {}. Their members are missing, so the \
                      cluster tolerates fewer failures. Replace no further machine until `terraform apply` has brought them back.",
