@@ -17,13 +17,7 @@ use terraform_provider_etcd::topology::{ClusterName, Domain, NetworkName, Scheme
 use time::OffsetDateTime;
 
 fn binaries() -> Vec<(Version, PathBuf)> {
-    let folder = std::env::var_os("ETCD_BINARIES").map_or_else(
-        || {
-            let home = std::env::var_os("HOME").unwrap_or_default();
-            Path::new(&home).join(".cache/terraform-provider-etcd/etcd")
-        },
-        PathBuf::from,
-    );
+    let folder = std::env::var_os("ETCD_BINARIES").map_or_else(|| etcd_lab::cache_folder().join("etcd"), PathBuf::from);
     let mut found = Vec::new();
     for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
         let version = Version::parse(&entry.file_name().to_string_lossy());
@@ -33,6 +27,7 @@ fn binaries() -> Vec<(Version, PathBuf)> {
             found.push((version, entry.path()));
         }
     }
+    etcd_lab::needs::has("etcd", !found.is_empty());
     found.sort();
     found
 }
@@ -134,11 +129,7 @@ fn until_healthy(binaries: &Path, folder: &Path, port: u16, log: &Path, member: 
 
 #[test]
 fn etcd_starts_from_the_rendered_files() {
-    let binaries = binaries();
-    if binaries.is_empty() {
-        eprintln!("no etcd binaries were found; nothing was tried");
-    }
-    for (version, path) in binaries {
+    for (version, path) in binaries() {
         found_and_restart(&version, &path);
         eprintln!("etcd {version}: founded from the name form, restarted from the asymmetric form");
     }

@@ -23,7 +23,7 @@ mod tests {
 
     /// A program that says that it is etcd, and who ran it, in a folder of root's. It sleeps where it is given nothing to say.
     fn program(name: &str) -> Option<(Folder, PathBuf)> {
-        if !rustix::process::geteuid().is_root() {
+        if !etcd_lab::needs::root() {
             return None;
         }
         let folder = PathBuf::from(format!("/usr/local/lib/provider-test-{name}-{}", std::process::id()));

@@ -238,13 +238,9 @@ mod tests {
         Frame::output(frame.mark(), &out, &err)
     }
 
-    fn am_root() -> bool {
-        rustix::process::getuid().is_root()
-    }
-
     #[test]
     fn scripts_run_one_after_the_other() {
-        if !am_root() {
+        if !etcd_lab::needs::root() {
             return;
         }
         for shell in [vec!["dash"], vec!["bash"], vec!["busybox", "sh"]] {
@@ -274,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_long_script_is_compressed_where_the_machine_has_gzip() {
-        if !am_root() {
+        if !etcd_lab::needs::root() {
             return;
         }
         let script = format!("{}echo \"${{#text}}\"", "text=$text.\n".repeat(2000));
@@ -299,7 +295,7 @@ mod tests {
     /// The shell must not take the rest of a script for the next one's header.
     #[test]
     fn a_script_that_was_not_unpacked_leaves_nothing() {
-        if !am_root() {
+        if !etcd_lab::needs::root() {
             return;
         }
         let noise: String = (0..60_000_u64)
@@ -322,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_script_may_read_what_follows() {
-        if !am_root() {
+        if !etcd_lab::needs::root() {
             return;
         }
         let frame = Frame::new(8);
@@ -335,7 +331,7 @@ mod tests {
 
     #[test]
     fn half_a_script_never_runs() {
-        if !am_root() {
+        if !etcd_lab::needs::root() {
             return;
         }
         let complete = Frame::new(9).encode("echo ran; echo ran; echo ran", Input::Nothing);

@@ -12,7 +12,7 @@ mod tests {
 
     /// Runs it in a mount namespace of its own, in each shell that is there.
     fn in_each(text: &str) -> Vec<Output> {
-        if !rustix::process::geteuid().is_root() {
+        if !etcd_lab::needs::root() {
             return Vec::new();
         }
         let run = |shell: &[&str]| {

@@ -32,7 +32,7 @@ mod tests {
 
     impl Rooted {
         fn new(name: &str) -> Option<Self> {
-            if !rustix::process::geteuid().is_root() {
+            if !etcd_lab::needs::root() {
                 return None;
             }
             let path = PathBuf::from(format!("/usr/local/lib/provider-test-{name}-{}", std::process::id()));
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn a_process_is_its_user_or_none() {
         use std::os::unix::process::CommandExt as _;
-        if !rustix::process::geteuid().is_root() {
+        if !etcd_lab::needs::root() {
             return;
         }
         for (uid, answer) in [(65534, "65534"), (0, "refused")] {
@@ -196,7 +196,10 @@ mod tests {
         let pipes = command
             .stdin(std::process::Stdio::piped())
             .stdout(std::process::Stdio::piped());
-        let Ok(mut child) = pipes.spawn() else { return };
+        if !etcd_lab::needs::program("python3") {
+            return;
+        }
+        let mut child = pipes.spawn().expect("it starts");
         let mut ready = [0; 1];
         std::io::Read::read_exact(child.stdout.as_mut().expect("piped"), &mut ready).expect("it says so");
         let text = format!("as_process {} 5 id -u 2>/dev/null || echo refused", child.id());

@@ -32,7 +32,7 @@ pub(super) fn without_comments(text: &str) -> String {
 #[cfg(test)]
 pub fn shells() -> impl Iterator<Item = &'static [&'static str]> {
     let shells: [&[&str]; 3] = [&["sh"], &["bash", "--posix"], &["busybox", "sh"]];
-    let there = |shell: &&[&str]| std::process::Command::new(shell[0]).arg("--help").output().is_ok();
+    let there = |shell: &&[&str]| etcd_lab::needs::program(shell[0]);
     shells.into_iter().filter(there)
 }
 

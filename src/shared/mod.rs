@@ -58,9 +58,7 @@ mod tests {
 
     #[test]
     fn busybox_follows_no_link_that_the_members_user_swaps_in() {
-        let has_busybox = Command::new("busybox").output().is_ok();
-        if !rustix::process::geteuid().is_root() || !has_busybox {
-            eprintln!("NOT CHECKED: this needs root and busybox");
+        if !etcd_lab::needs::root() || !etcd_lab::needs::program("busybox") {
             return;
         }
         let script = format!("{ANSWERS}{DISK}{PRIVILEGE}{MOUNTS}{REMOVE_MEMBER}{ATTACK}");

@@ -1,6 +1,6 @@
-//! Real Terraform (if it is on the PATH) against the made-up provider, which it reattaches to.
+//! Real Terraform against the made-up provider, which it reattaches to.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::Arc;
 
@@ -15,6 +15,16 @@ use tokio_util::sync::CancellationToken;
 use crate::things::Things;
 
 const SOURCE: &str = "example/things";
+
+/// The Terraform that `tests/setup` installs, or else the one on the PATH.
+fn program() -> PathBuf {
+    let installed = etcd_lab::cache_folder().join("terraform/1.11/terraform");
+    if installed.exists() {
+        installed
+    } else {
+        "terraform".into()
+    }
+}
 
 /// A folder with a configuration, and the provider running beside it.
 pub(crate) struct Workspace {
@@ -31,9 +41,8 @@ impl Workspace {
 
     /// The same with another provider.
     pub(crate) async fn of(source: &str, service: Service) -> Option<Self> {
-        let there = Command::new("terraform").arg("-version").output().await.is_ok();
-        if !there {
-            eprintln!("skipped: no terraform on the PATH");
+        let there = Command::new(program()).arg("-help").output().await.is_ok();
+        if !etcd_lab::needs::has("terraform", there) {
             return None;
         }
         let folder = tempfile::tempdir().unwrap();
@@ -58,7 +67,7 @@ impl Workspace {
     }
 
     pub(crate) async fn terraform(&self, arguments: &[&str]) -> Output {
-        Command::new("terraform")
+        Command::new(program())
             .args(arguments)
             .current_dir(self.folder.path())
             .env("TF_REATTACH_PROVIDERS", &self.reattach)

@@ -19,9 +19,7 @@ use crate::sshd::{Sshd, free_port};
 const TIME: Duration = Duration::from_secs(5);
 
 fn binaries() -> Vec<PathBuf> {
-    let cache = std::env::home_dir()
-        .unwrap_or_default()
-        .join(".cache/terraform-provider-etcd/etcd");
+    let cache = etcd_lab::cache_folder().join("etcd");
     let cached = std::fs::read_dir(cache)
         .into_iter()
         .flatten()
@@ -164,8 +162,7 @@ async fn when_up(host: &Host, target: &ApiTarget) -> Api {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_answers_through_the_tunnel() {
     let binaries = binaries();
-    if binaries.is_empty() {
-        eprintln!("skipped: no etcd found");
+    if !etcd_lab::needs::has("etcd", !binaries.is_empty()) {
         return;
     }
     let server = Sshd::start("");

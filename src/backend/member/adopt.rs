@@ -305,9 +305,7 @@ mod tests {
 
     #[test]
     fn the_previous_user_can_swap_nothing_while_busybox_changes_the_owner() {
-        let has_busybox = Command::new("busybox").output().is_ok();
-        if !rustix::process::geteuid().is_root() || !has_busybox {
-            eprintln!("NOT CHECKED: this needs root and busybox");
+        if !etcd_lab::needs::root() || !etcd_lab::needs::program("busybox") {
             return;
         }
         let (adopt, not_adopted) = (include_str!("adopt.sh"), "find \"$data\" ! -user daemon");

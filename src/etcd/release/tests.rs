@@ -356,7 +356,7 @@ fn fetchers(dir: &Path) -> Vec<PathBuf> {
         let (program, bin) = (Path::new("/usr/bin").join(name), dir.join(name));
         tools_without_fetchers(&bin);
         symlink(&program, bin.join(name)).unwrap();
-        program.exists().then_some(bin)
+        etcd_lab::needs::has(name, program.exists()).then_some(bin)
     };
     ["curl", "wget"].into_iter().filter_map(of).collect()
 }

@@ -352,7 +352,10 @@ fn systemd_reads_the_units() {
         .arg("verify")
         .args(files.each_ref().map(AsRef::<Path>::as_ref))
         .output();
-    let Ok(output) = verify else { return };
+    if !etcd_lab::needs::has("systemd-analyze", verify.is_ok()) {
+        return;
+    }
+    let output = verify.unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     let ours: Vec<&str> = said.lines().filter(|line| line.contains("etcd-snapshot@")).collect();
     // The message about the missing script has two forms.

@@ -384,8 +384,7 @@ pub(crate) fn may_do_at_most(most: f64, unit: &str) {
     let version = std::process::Command::new("systemd-analyze").arg("--version").output();
     let version = version.ok().and_then(|said| String::from_utf8(said.stdout).ok());
     let number = version.and_then(|said| said.split(' ').nth(1)?.parse::<u32>().ok());
-    if number.is_none_or(|number| number < 250) {
-        eprintln!("NOT CHECKED: this machine has no systemd-analyze of version 250 or later");
+    if !etcd_lab::needs::has("systemd-analyze 250", number.is_some_and(|number| number >= 250)) {
         return;
     }
     let found = exposure(unit);

@@ -325,6 +325,7 @@ mod tests {
             .arg("--")
             .arg(text)
             .output();
+        etcd_lab::needs::has("systemd-analyze", output.is_ok());
         output.ok().map(|output| output.status.success())
     }
 

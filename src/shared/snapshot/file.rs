@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(seen, "");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         // Another user's, which root alone could open.
-        if rustix::process::geteuid().is_root() {
+        if etcd_lab::needs::root() {
             fs::write(&partial, "").unwrap();
             std::os::unix::fs::chown(&partial, Some(65534), Some(65534)).unwrap();
             assert!(Draft::begin(&place, "main").is_err());

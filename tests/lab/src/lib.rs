@@ -20,6 +20,7 @@ mod hold;
 mod image;
 mod lab;
 mod machine;
+pub mod needs;
 mod network;
 mod operate;
 mod root_disk;

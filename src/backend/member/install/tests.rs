@@ -19,7 +19,7 @@ struct Taken {
 
 impl Taken {
     fn new() -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
+        if !etcd_lab::needs::root() {
             return None;
         }
         let folder = tempfile::tempdir().expect("a folder");
