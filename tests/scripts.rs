@@ -1,4 +1,4 @@
-//! The rules for scripts that run as root, checked on their text. Also checks that a nightly script runs the tests that run only by name.
+//! The rules for scripts that run as root, checked on their text. Also checks that `tests/slow` runs the tests that run only by name.
 
 use std::path::{Path, PathBuf};
 
@@ -353,7 +353,7 @@ fn slow_trials() -> Vec<String> {
         // Those that `marked` finds.
         let marked = |rest: &&str| {
             { ["rare-cases", "opentofu"].iter() }
-                .any(|trial| rest.starts_with(&format!(" = \"each night: tests/slow {trial}\"]\nfn ")))
+                .any(|trial| rest.starts_with(&format!(" = \"in a slice: tests/slow {trial}\"]\nfn ")))
         };
         let after = after.filter(|rest| !marked(rest));
         let names = after.filter_map(|rest| rest.split("\nfn ").nth(1)?.split('(').next());

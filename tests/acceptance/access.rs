@@ -98,25 +98,25 @@ fn denied(said: &(bool, String)) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow versions"]
+#[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_5() -> Result<()> {
     everything_goes_on("access-35", "3.5.30")
 }
 
 #[test]
-#[ignore = "each night: tests/slow versions"]
+#[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_6() -> Result<()> {
     everything_goes_on("access-36", "3.6.16")
 }
 
 #[test]
-#[ignore = "each night: tests/slow versions"]
+#[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_4() -> Result<()> {
     everything_goes_on("access-34", "3.4.23")
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn everything_goes_on_with_access_control_on_3_7() -> Result<()> {
     everything_goes_on("access-37", "3.7.3")
 }
@@ -297,7 +297,7 @@ fn roles_and_access_control_are_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn roles_and_access_control_are_tainted_deposed_and_moved() -> Result<()> {
     are_replaced("access-whole", Extent::Full)
 }
@@ -429,7 +429,7 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
 /// A plan and an apply work when root's certificates on the servers have ended, though nothing else there may do everything; and the apply
 /// leaves others, which are short-lived.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
     let version = "3.6.16";
     let lab = Builder::standard(&prefix("access-ended")).only(&THREE).up()?;

@@ -83,7 +83,7 @@ fn actions_keep_a_cluster_well_while_it_is_written_to() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn actions_spare_the_quorum_while_a_member_is_down() -> Result<()> {
     keep_it_well("actions-whole", Extent::Full)
 }

@@ -114,7 +114,7 @@ pub(crate) fn command<'t>(text: &'t str, begins: &str) -> Result<&'t str> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_about_a_members_data() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-data")).up()?;
     let night = Night::new(&lab)?;
@@ -192,7 +192,7 @@ fn of_refusals_about_a_members_data() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_without_a_quorum() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-quorum")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
@@ -308,7 +308,7 @@ fn of_refusals_without_a_quorum() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_to_found_a_cluster() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-found")).up()?;
     let night = Night::new(&lab)?;
@@ -387,7 +387,7 @@ fn of_refusals_to_found_a_cluster() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_other_refusals() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-other")).only(&THREE).up()?;
     let night = Night::new(&lab)?;

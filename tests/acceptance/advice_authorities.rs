@@ -37,7 +37,7 @@ fn ending(folder: &Path, name: &str, end: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_about_authorities() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-ca")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -179,20 +179,20 @@ fn of_the_users_own(test: &str, kinds: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_authority_for_peers_has_ended() -> Result<()> {
     of_the_users_own("ended-peers", &["peer"])
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn both_authorities_have_ended() -> Result<()> {
     of_the_users_own("ended-both", &["peer", "client"])
 }
 
 /// Ten years after the cluster was formed: those that it has made have ended.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_authorities_that_a_cluster_made_have_ended() -> Result<()> {
     let lab = Builder::standard(&prefix("ended-made")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -40,7 +40,7 @@ fn lose(lab: &Lab, hosts: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_to_recover_a_cluster() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-recovery")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
@@ -116,7 +116,7 @@ fn invoked(night: &Night<'_>, action: &str, words: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_about_snapshots() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-snapshots")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
@@ -228,7 +228,7 @@ fn of_refusals_about_snapshots() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_about_members() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("advice-members")).only(&four).up()?;
@@ -330,7 +330,7 @@ fn of_refusals_about_members() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_to_take_a_cluster_over() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-plain")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -11,7 +11,7 @@ use crate::outside::{ctl, on};
 use crate::prefix;
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-ports")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
@@ -75,7 +75,7 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_a_refusal_of_members_too_far_apart() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-apart")).only(&THREE).up()?;
     let night = Night::new(&lab)?;

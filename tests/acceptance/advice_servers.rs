@@ -16,7 +16,7 @@ use crate::snapshots::resource;
 use crate::terraform::Terraform;
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_about_snapshots_that_servers_take() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-taking")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
@@ -80,7 +80,7 @@ fn of_refusals_about_snapshots_that_servers_take() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_after_another_members_failure() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-halted")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
@@ -121,7 +121,7 @@ fn of_refusals_after_another_members_failure() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_about_a_token() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-token")).only(&THREE).up()?;
     let usual = usual(&lab, &THREE)?.cluster("token", quoted("ours"));
@@ -162,7 +162,7 @@ fn of_refusals_about_a_token() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-half")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -201,7 +201,7 @@ fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn of_refusals_to_upgrade_an_old_release() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-old")).only(&THREE).up()?;
     let with = |version: &str| -> Result<Configuration> { Configuration::new(&lab, &THREE, version) };

@@ -85,7 +85,7 @@ fn authorities_of_the_users_own() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow opentofu"]
+#[ignore = "in a slice: tests/slow opentofu"]
 fn authorities_of_the_users_own_with_opentofu() -> Result<()> {
     of_the_users_own("authorities-tofu", OPENTOFU)
 }

@@ -100,7 +100,7 @@ fn forms(lab: &Lab, terraform: &Terraform, before: &Fingerprint) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_archive_that_the_server_fetches_and_a_folder_that_is_uploaded() -> Result<()> {
     let lab = Builder::standard(&prefix("binaries")).only(&["a1"]).up()?;
     let server = FileServer::start(&lab, "a1", VERSION)?;
@@ -160,7 +160,7 @@ fn an_archive_that_the_server_fetches_and_a_folder_that_is_uploaded() -> Result<
 
 /// A mirror's archive of a known version must match the known checksum. An unknown version needs the user's checksum.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_known_release_is_told_from_another_archive() -> Result<()> {
     let lab = Builder::standard(&prefix("sums")).only(&["a1"]).up()?;
     // An archive of the same version, built by others.
@@ -218,7 +218,7 @@ fn a_changed_program_is_put_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_changed_program_restarts_no_other_member() -> Result<()> {
     is_put_back("program-whole", Extent::Full)
 }

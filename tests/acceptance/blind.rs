@@ -183,7 +183,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
 
 /// A machine that is being created takes minutes, so an apply waits for it. It says at once for what.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_logs_what_it_waits_for() -> Result<()> {
     let lab = Builder::standard(&prefix("waits")).only(&["a1"]).up()?;
     for minor in ["1.11", "1.15"] {

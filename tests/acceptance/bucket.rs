@@ -43,7 +43,7 @@ fn journal(lab: &Lab) -> String {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn snapshots_go_to_a_bucket() -> Result<()> {
     let lab = Builder::standard(&prefix("bucket")).only(&["a1"]).up()?;
     let store = Store::start(&lab)?;
@@ -146,7 +146,7 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
     let lab = Builder::standard(&prefix("bad-store")).only(&["a1"]).up()?;
     let store = Store::start(&lab)?;

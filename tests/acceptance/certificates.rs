@@ -46,13 +46,13 @@ fn trusted(lab: &Lab, hosts: &[&str]) -> Result<Vec<usize>> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_authorities_are_replaced_in_three_steps() -> Result<()> {
     rotation("rotate", 0.0)
 }
 
 #[test]
-#[ignore = "each night: tests/slow at-a-distance"]
+#[ignore = "by name: tests/slow at-a-distance"]
 fn the_authorities_are_replaced_at_a_distance() -> Result<()> {
     rotation("rotate-far", 50.0)
 }

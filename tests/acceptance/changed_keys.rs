@@ -66,7 +66,7 @@ fn is_back(lab: &Lab, terraform: &Terraform) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_a_key_in_the_state_or_in_known_hosts_leads_out() -> Result<()> {
     let lab = Builder::standard(&prefix("key-state")).only(&THREE).up()?;
     let terraform = formed(&lab, &Configuration::new(&lab, &THREE, VERSION)?)?;
@@ -84,7 +84,7 @@ fn the_advice_on_a_key_in_the_state_or_in_known_hosts_leads_out() -> Result<()> 
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_the_attribute_host_key_leads_out() -> Result<()> {
     let lab = Builder::standard(&prefix("key-given")).only(&THREE).up()?;
     let three = Configuration::new(&lab, &THREE, VERSION)?;
@@ -100,7 +100,7 @@ fn the_advice_on_the_attribute_host_key_leads_out() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_the_key_of_a_bastion_leads_out() -> Result<()> {
     let hosts = ["a1", "b1", "b2", "c1"];
     let lab = Builder::standard(&prefix("key-bastion")).only(&hosts).up()?;

@@ -67,13 +67,13 @@ fn with(program: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn checks_follow_the_apply_with_terraform() -> Result<()> {
     VERSIONS.into_iter().try_for_each(with)
 }
 
 #[test]
-#[ignore = "each night: tests/slow opentofu"]
+#[ignore = "in a slice: tests/slow opentofu"]
 fn checks_follow_the_apply_with_opentofu() -> Result<()> {
     with(OPENTOFU)
 }

@@ -45,7 +45,7 @@ fn three(lab: &Lab) -> Result<Configuration> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_founder_whose_clock_is_far_off_is_named() -> Result<()> {
     let lab = Builder::standard(&prefix("clock-found")).only(&THREE).up()?;
     shift_clock(&lab, "c1", -90)?;
@@ -62,7 +62,7 @@ fn a_founder_whose_clock_is_far_off_is_named() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_clock_that_is_far_off_is_named_in_joins_plans_and_updates() -> Result<()> {
     let lab = Builder::standard(&prefix("clock-later")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;

@@ -36,7 +36,7 @@ fn once(text: &str, what: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_says_what_is_wrong_with_the_cluster() -> Result<()> {
     let lab = Builder::standard(&prefix("complaints")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -102,7 +102,7 @@ fn spoil(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_ends_a_member_is_said_with_the_way_out() -> Result<()> {
     let lab = Builder::standard(&prefix("endings")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;

@@ -34,7 +34,7 @@ fn answers(lab: &Lab, host: &str) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     let lab = Builder::standard(&prefix("copied")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -121,7 +121,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
 
 /// Without a quorum, a copy that was just started answers nothing, or has no leader.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_running_copy_is_named_without_a_quorum() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = Builder::standard(&prefix("copy-alone")).only(&hosts).up()?;
@@ -148,7 +148,7 @@ fn a_running_copy_is_named_without_a_quorum() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
     let lab = Builder::standard(&prefix("set-back")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -209,7 +209,7 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_joins_again_if_its_data_is_of_no_use() -> Result<()> {
     let lab = Builder::standard(&prefix("outlived")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

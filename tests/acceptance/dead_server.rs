@@ -104,7 +104,7 @@ pub(crate) fn command(said: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_dead_server_is_replaced_by_a_machine_under_its_name() -> Result<()> {
     a_dead_server_is_replaced("dead-new", &THREE, 0.0)
 }
@@ -203,7 +203,7 @@ fn state_file(lab: &Lab) -> std::path::PathBuf {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_that_is_down_does_not_keep_others_from_coming_and_going() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-away")).up()?;
     let mut scene = Scene::found(&lab, &FIVE)?;
@@ -214,6 +214,7 @@ fn one_that_is_down_does_not_keep_others_from_coming_and_going() -> Result<()> {
     let up: Vec<&str> = FIVE.into_iter().filter(|host| *host != down).collect();
     let writer = Writer::start(&lab, &up)?;
     lab.power_off(down)?;
+    scene.terraform.judge.accept("server-unreached");
 
     writer.without(goes);
     let (took, said) = apply(&scene, &Configuration::new(&lab, &four, VERSION)?, &[])?;
@@ -267,7 +268,7 @@ fn one_that_is_down_does_not_keep_others_from_coming_and_going() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-quorum")).only(&THREE).up()?;
     let scene = Scene::found(&lab, &THREE)?;
@@ -309,7 +310,7 @@ fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn data_lost_a_learner_left_behind_and_a_replacement_on_demand() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-data")).up()?;
     let mut scene = Scene::found(&lab, &THREE)?;
@@ -357,7 +358,7 @@ fn data_lost_a_learner_left_behind_and_a_replacement_on_demand() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_last_member_is_not_replaced() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-last")).only(&["a1"]).up()?;
     let scene = Scene::found(&lab, &["a1"])?;
@@ -370,7 +371,7 @@ fn the_last_member_is_not_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_whole_cluster_is_taken_down_at_once() -> Result<()> {
     let lab = Builder::standard(&prefix("dead-all")).up()?;
     let scene = Scene::found(&lab, &FIVE)?;

@@ -75,7 +75,7 @@ fn members_that_are_created_before_they_are_destroyed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_that_are_created_first_outlive_each_kind_of_kill() -> Result<()> {
     created_first("deposed-whole", Extent::Full)
 }
@@ -154,6 +154,7 @@ fn created_first(name: &str, extent: Extent) -> Result<()> {
     // And one server is down by then: the cluster tells whose its member is.
     killed_in_between(terraform, &inherited, 7)?;
     lab.power_off("c1")?;
+    terraform.judge.accept("server-unreached");
     let said = terraform.apply()?;
     ensure!(said.contains("on server c1 was not removed"), "{said}");
     let members = crate::outside::member_list(&lab, "a1")?;
@@ -229,7 +230,7 @@ fn members_whose_block_gets_another_name_without_moved() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_whose_block_gets_another_name_at_each_parallelism() -> Result<()> {
     block_is_renamed("label-whole", Extent::Full)
 }
@@ -292,7 +293,7 @@ pub(crate) fn apply_with(terraform: &Terraform<'_>, parallelism: u8) -> Result<S
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn access_control_that_is_created_before_it_is_destroyed() -> Result<()> {
     let lab = Builder::standard(&prefix("deposed-auth")).only(&HOSTS).up()?;
     let scene = Scene::found(&lab, &HOSTS)?;
@@ -349,7 +350,7 @@ fn access_control_that_is_created_before_it_is_destroyed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_that_is_taken_before_the_former_one_is_destroyed() -> Result<()> {
     let lab = Builder::standard(&prefix("deposed-snap")).only(&["a1"]).up()?;
     let scene = Scene::found(&lab, &["a1"])?;

@@ -222,7 +222,7 @@ impl<'a> Trials<'a> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow disasters"]
+#[ignore = "by name: tests/slow disasters"]
 fn a_restore_is_interrupted() -> Result<()> {
     let lab = Builder::standard(&prefix("restore-kill")).only(&HOSTS).up()?;
     let mut trials = Trials::new(&lab)?;

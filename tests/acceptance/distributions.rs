@@ -12,7 +12,7 @@ use crate::terraform::Terraform;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "each night: tests/slow distributions"]
+#[ignore = "in a slice: tests/slow distributions"]
 fn a_cluster_of_several_releases() -> Result<()> {
     let lab = Builder::standard(&prefix("releases"))
         .only(&["a1", "a2", "b1", "c1"])
@@ -62,7 +62,7 @@ fn a_cluster_of_several_releases() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow distributions"]
+#[ignore = "in a slice: tests/slow distributions"]
 fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
     let systems = [
         System::Debian12,
@@ -83,7 +83,7 @@ fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow distributions"]
+#[ignore = "in a slice: tests/slow distributions"]
 fn a_cluster_forms_on_small_servers() -> Result<()> {
     forms((System::Debian12, Some(Trait::Small)))
 }
@@ -106,7 +106,7 @@ fn forms((system, change): (System, Option<Trait>)) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow distributions"]
+#[ignore = "in a slice: tests/slow distributions"]
 fn cloud_init_writes_the_names_from_its_template() -> Result<()> {
     let lab = Builder::standard(&prefix("cloud-init"))
         .only(&["a1"])
@@ -133,7 +133,7 @@ fn cloud_init_writes_the_names_from_its_template() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow distributions"]
+#[ignore = "in a slice: tests/slow distributions"]
 fn a_wrong_key_earns_no_penalty_of_openssh() -> Result<()> {
     let lab = Builder::standard(&prefix("penalties"));
     let lab = lab.only(&["a1"]).all_with(System::Debian13).up()?;
@@ -157,7 +157,7 @@ fn a_wrong_key_earns_no_penalty_of_openssh() -> Result<()> {
 
 /// Under qemu, a process shows qemu as its program. So the provider installs the member, and the test then exchanges the program.
 #[test]
-#[ignore = "each night: tests/slow distributions"]
+#[ignore = "in a slice: tests/slow distributions"]
 fn etcd_for_arm64_runs_with_the_providers_files() -> Result<()> {
     let lab = Builder::standard(&prefix("arm64")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

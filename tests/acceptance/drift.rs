@@ -202,7 +202,7 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
 
 /// After a removal with etcdctl, the member's data is set aside, and it joins again.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_was_removed_by_hand_joins_anew() -> Result<()> {
     let lab = Builder::standard(&prefix("drift-removed")).only(&THREE).up()?;
     let toy = Toy::new(&lab)?;

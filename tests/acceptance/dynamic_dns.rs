@@ -67,13 +67,13 @@ fn a_cluster_finds_a_server_again_whose_address_has_changed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn look_ups_outlive_a_reboot_are_mended_and_end() -> Result<()> {
     changes_its_address(Builder::standard(&prefix("dynamic-whole")), Extent::Full)
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn names_are_looked_up_under_openrc() -> Result<()> {
     changes_its_address(
         Builder::standard(&prefix("dynamic-rc")).system("a2", System::OpenRc),
@@ -82,7 +82,7 @@ fn names_are_looked_up_under_openrc() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_names_with_one_address_are_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("one-address")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

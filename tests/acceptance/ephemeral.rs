@@ -55,7 +55,7 @@ fn another_program_uses_the_cluster_in_the_same_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow opentofu"]
+#[ignore = "in a slice: tests/slow opentofu"]
 fn another_program_uses_the_cluster_in_the_same_apply_with_opentofu() -> Result<()> {
     another_program("ephemeral-tofu", OPENTOFU)
 }
@@ -142,7 +142,7 @@ fn another_program(test: &str, terraform: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_tunnel_goes_on_through_another_member() -> Result<()> {
     let lab = Builder::standard(&prefix("tunnel")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -268,7 +268,7 @@ resource "etcd_client_certificate" "backup" {
 "#;
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_certificate_of_the_state_is_issued_anew_in_time() -> Result<()> {
     let lab = Builder::standard(&prefix("client-certificate")).only(&["a1"]).up()?;
     for version in ["1.11", "1.15"] {

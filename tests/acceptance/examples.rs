@@ -58,7 +58,7 @@ fn every_example_is_formatted_and_valid() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn every_example_is_valid_in_each_terraform() -> Result<()> {
     are_valid(Extent::Full)
 }

@@ -1,4 +1,4 @@
-//! A long test has a core, which each change has to pass. Each night it runs with all of its variations.
+//! A long test has a core, which each change has to pass. A slice runs it with all of its variations.
 
 /// How much of a long test runs.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -19,7 +19,7 @@ fn a_reboot_a_cut_and_a_power_cut_lose_no_acknowledged_write() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn reboots_of_all_and_a_long_cut_lose_no_acknowledged_write() -> Result<()> {
     loses_nothing("faults-whole", Extent::Full)
 }

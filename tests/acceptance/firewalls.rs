@@ -69,7 +69,7 @@ pub(crate) fn allow_only(lab: &Lab, flows: &Flows) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Result<()> {
     const FOUR: [&str; 4] = ["a1", "a2", "b1", "c1"];
     let mut lab = Builder::standard(&prefix("flows")).only(&FOUR).up()?;
@@ -121,7 +121,7 @@ fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Resul
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
     const TWO: [&str; 2] = ["a1", "b1"];
     let lab = Builder::standard(&prefix("opens")).only(&TWO).up()?;

@@ -141,7 +141,7 @@ fn peer_port(lab: &Lab, host: &str) -> Result<u16> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow versions"]
+#[ignore = "in a slice: tests/slow versions"]
 fn three_servers_on_etcd_3_4() -> Result<()> {
     forms(
         Builder::standard(&prefix("form-34")),
@@ -152,7 +152,7 @@ fn three_servers_on_etcd_3_4() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow versions"]
+#[ignore = "in a slice: tests/slow versions"]
 fn three_servers_on_etcd_3_5() -> Result<()> {
     let lab = Builder::standard(&prefix("form-35")).hairpin(Hairpin::Public);
     forms(lab, &["a1", "a2", "b1"], "3.5.30", ["1.15", "1.11"])
@@ -176,21 +176,21 @@ fn five_servers_on_etcd_3_7() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn five_servers_form_twice_on_etcd_3_7() -> Result<()> {
     let lab = Builder::standard(&prefix("form-37-twice")).hairpin(Hairpin::Dropped);
     forms(lab, &FIVE, "3.7.3", ["1.15", "1.11"])
 }
 
 #[test]
-#[ignore = "each night: tests/slow opentofu"]
+#[ignore = "in a slice: tests/slow opentofu"]
 fn three_servers_with_opentofu() -> Result<()> {
     let lab = Builder::standard(&prefix("form-tofu")).only(&THREE).up()?;
     forms_in(&lab, &THREE, OPENTOFU, &Configuration::new(&lab, &THREE, "3.6.16")?)
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_at_a_time_as_root() -> Result<()> {
     let lab = Builder::standard(&prefix("form-one")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -207,7 +207,7 @@ fn one_at_a_time_as_root() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_user_whose_sudo_asks_for_a_password() -> Result<()> {
     let lab = Builder::standard(&prefix("form-sudo")).only(&THREE).up()?;
     let configuration = Configuration::new(&lab, &THREE, "3.6.16")?

@@ -151,7 +151,7 @@ fn with_file(block: &str, file: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_stranger_follows_the_guide_at_night() -> Result<()> {
     let lab = Builder::standard(&prefix("guide")).up()?;
     let reader = Reader::new(&lab)?;

@@ -78,7 +78,7 @@ fn silent_connections_as_linux_has_it() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn silent_connections_are_given_up_sooner() -> Result<()> {
     let lab = Builder::standard(&prefix("silent-5")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
@@ -153,7 +153,7 @@ fn from_b1_to_c1(lab: &Lab) -> Result<BTreeSet<String>> {
 /// Drops c1's data on the streams that b1 opened, as if c1 had closed them during a cut. b1 sends nothing on them, so it notices no loss, and c1
 /// answers the kernel's probes.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn streams_on_which_nothing_comes_are_dialled_anew() -> Result<()> {
     let lab = Builder::standard(&prefix("silent-in")).only(&THREE).up()?;
     let scene = Scene::found_as(&lab, &THREE, &configuration(&lab, None)?)?;
@@ -191,7 +191,7 @@ fn streams_on_which_nothing_comes_are_dialled_anew() -> Result<()> {
 /// The NAT in front of a member that has just been restarted forgets its connections: the rolling change waits for what is silent, closes it, and goes
 /// on. Linux alone would keep a member waiting for longer than the change has patience.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rolling_change_goes_on_where_connections_fell_silent() -> Result<()> {
     let lab = Builder::standard(&prefix("silent-roll")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;

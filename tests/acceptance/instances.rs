@@ -135,7 +135,7 @@ fn a_replaced_instance_gets_its_member_in_the_same_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() -> Result<()> {
     let lab = Builder::standard(&prefix("instance-boot")).only(&THREE).up()?;
     let configuration = from_instances(&lab, Configuration::new(&lab, &THREE, VERSION)?);
@@ -155,6 +155,7 @@ fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() 
 
     let impatient = configuration.server("c1", "timeouts", "{ create = \"5s\" }");
     terraform.converge(&impatient.render())?;
+    terraform.judge.accept("machine-not-checked");
     apply_saved("c1", "true")?.warned("machine-not-checked", &["terraform apply"])?;
     lab.start_sshd("c1")?;
     let next = terraform.coded("plan", &[&replace("b1")])?;
@@ -165,7 +166,7 @@ fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() 
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn other_ways_to_replace_a_machine_end_well() -> Result<()> {
     let lab = Builder::standard(&prefix("instance-ways")).only(&THREE).up()?;
     let triggered = format!("replace_triggered_by = [{}]", instance("a1"));
@@ -182,6 +183,7 @@ fn other_ways_to_replace_a_machine_end_well() -> Result<()> {
     apply(&scene, HostKey::Kept, &[&replace("a1")])?.ok()?;
     is_whole(&scene)?;
 
+    scene.terraform.judge.accept("machine-replaced");
     // A change of its own hides from the provider that the plan had unknown addresses.
     let changed = configuration.server("b1", "timeouts", "{ create = \"4m\" }");
     scene.terraform.write("main.tf", &text(&changed))?;
@@ -197,7 +199,7 @@ fn other_ways_to_replace_a_machine_end_well() -> Result<()> {
 
 /// The guide's recipe, with new host keys.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_image_comes_to_one_server_at_a_time() -> Result<()> {
     let lab = Builder::standard(&prefix("instance-image")).only(&THREE).up()?;
     let without_ids = Configuration::new(&lab, &THREE, VERSION)?

@@ -9,7 +9,8 @@ use crate::chance::Chance;
 use crate::configuration::{Configuration, quoted};
 use crate::outside::{eventually, one_cluster};
 use crate::prefix;
-use crate::terraform::{Running, Terraform};
+use crate::running::Running;
+use crate::terraform::Terraform;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 /// Of a saved plan, so that every moment falls into the changes themselves.
@@ -121,7 +122,7 @@ fn the_provider_is_killed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow interruptions"]
+#[ignore = "by name: tests/slow interruptions"]
 fn the_ssh_connections_are_cut() -> Result<()> {
     converges("int-ssh", |lab, _| {
         HOSTS.iter().try_for_each(|host| lab.cut_ssh(host).map(drop))
@@ -129,7 +130,7 @@ fn the_ssh_connections_are_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn ctrl_c_ends_within_ten_seconds_with_state() -> Result<()> {
     let lab = Builder::standard(&prefix("int-ctrlc")).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(50.0))?;

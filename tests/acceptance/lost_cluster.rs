@@ -41,7 +41,7 @@ fn new_machines_do_not_found_the_cluster_again() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<()> {
     let hosts = &THREE[..1];
     let lab = Builder::standard(&prefix("lost-token")).only(hosts).up()?;
@@ -81,7 +81,7 @@ fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<(
 
 /// A machine is set back to an image from before its member's first start, which has the founding permit.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_image_with_the_permit_does_not_found_the_cluster_again() -> Result<()> {
     let hosts = &THREE[..1];
     let lab = Builder::standard(&prefix("lost-image")).only(hosts).up()?;

@@ -210,7 +210,7 @@ fn a_lost_majority_is_survived() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivor_that_crashed_goes_on_with_its_access_control() -> Result<()> {
     goes_on("quorum-crash", "1.15", "3.5.30", true, Extent::Full)
 }
@@ -265,7 +265,7 @@ fn the_log_is_read(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivors_log_is_read_to_its_end() -> Result<()> {
     let lab = Builder::standard(&prefix("quorum-log")).only(&HOSTS).up()?;
     the_log_is_read(&lab, "3.4.23", false)?;
@@ -284,7 +284,7 @@ fn every_survivors_log_is_read_to_its_end() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn other_survivors_are_stopped_and_join_anew() -> Result<()> {
     const FIVE: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
     let lab = Builder::standard(&prefix("quorum-five")).up()?;

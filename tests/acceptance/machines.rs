@@ -68,7 +68,7 @@ fn a_container_a_read_only_usr_and_selinux() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn programs_avoid_noexec_and_outlast_a_new_usr() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = Builder::standard(&prefix("new-usr")).only(&hosts).up()?;
@@ -95,7 +95,7 @@ fn programs_avoid_noexec_and_outlast_a_new_usr() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_machines_own_ssh_configuration_counts_too() -> Result<()> {
     let lab = Builder::standard(&prefix("ssh-config")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -112,7 +112,7 @@ fn the_machines_own_ssh_configuration_counts_too() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
     let lab = Builder::standard(&prefix("obstacles")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -206,7 +206,7 @@ fn each_obstacle_is_named_before_a_member_is_installed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_example_of_two_clusters_on_the_same_servers() -> Result<()> {
     let lab = Builder::standard(&prefix("two-clusters"))
         .only(&["a1", "a2", "b1"])

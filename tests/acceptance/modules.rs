@@ -343,7 +343,7 @@ fn aliases(lab: &Lab, terraform: &Terraform<'_>, config: &str) -> Result<String>
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_provider_alias_for_each_region() -> Result<()> {
     let lab = Builder::standard(&prefix("alias")).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -170,7 +170,7 @@ fn form<'a>(lab: &'a Lab, configuration: Configuration) -> Result<(Terraform<'a>
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
     let lab = Builder::standard(&prefix("alerts")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
@@ -256,7 +256,7 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn alerts_come_before_certificates_expire_and_before_the_quota() -> Result<()> {
     let lab = Builder::standard(&prefix("early")).only(&["a1"]).up()?;
     let key = rcgen::KeyPair::generate()?;

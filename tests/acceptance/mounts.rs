@@ -13,7 +13,7 @@ use crate::terraform::Terraform;
 const VERSION: &str = "3.6.16";
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     let lab = Builder::standard(&prefix("mounts")).only(&["a1", "a2"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;

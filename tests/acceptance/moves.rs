@@ -99,7 +99,7 @@ fn a_public_address_moves_without_a_restart() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn addresses_move_without_a_restart() -> Result<()> {
     addresses_move("moves-whole", Extent::Full)
 }

@@ -61,7 +61,7 @@ fn moved(configuration: &Configuration, pairs: &[(&str, &str)], arguments: &[&st
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> Result<()> {
     let lab = Builder::standard(&prefix("names")).only(&THREE).up()?;
     let good = Configuration::new(&lab, &THREE, VERSION)?;
@@ -154,7 +154,7 @@ fn a_server_gets_another_name_in_one_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_get_other_names_call_by_call_and_never_all_at_once() -> Result<()> {
     gets_another_name("names-new-whole", Extent::Full)
 }
@@ -246,7 +246,7 @@ fn counted(lab: &Lab, machines: &[&str], names: Option<&[&str]>) -> Result<Strin
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_first_of_a_count_is_taken_out_as_the_refusal_says() -> Result<()> {
     let lab = Builder::standard(&prefix("names-count")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -290,7 +290,7 @@ fn the_first_of_a_count_is_taken_out_as_the_refusal_says() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
     let lab = Builder::standard(&prefix("names-state")).only(&THREE).up()?;
     let good = Configuration::new(&lab, &THREE, VERSION)?;
@@ -374,7 +374,7 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_view_that_could_not_be_written_is_still_to_be_written() -> Result<()> {
     let lab = Builder::standard(&prefix("names-view")).only(&THREE).up()?;
     let good = Configuration::new(&lab, &THREE, VERSION)?;
@@ -450,7 +450,7 @@ pub(crate) fn moved_from_count(block: &str, stay: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_first_of_a_list_is_taken_out_as_the_refusal_says() -> Result<()> {
     let lab = Builder::standard(&prefix("names-list")).only(&THREE).up()?;
     let text = Configuration::new(&lab, &THREE, VERSION)?.render();

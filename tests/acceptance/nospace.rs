@@ -64,7 +64,7 @@ fn hold(lab: &Lab, host: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_full_database_is_seen_and_healed() -> Result<()> {
     let lab = Builder::standard(&prefix("nospace")).up()?;
     let base = |hosts: &[&str], options: &str| -> Result<Configuration> {
@@ -182,7 +182,7 @@ pub(crate) fn id_of(lab: &Lab, host: &str) -> Result<u64> {
 
 /// The data of one member are said to differ: it alone may be disturbed, by being replaced.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()> {
     let lab = Builder::standard(&prefix("corrupt")).only(&THREE).up()?;
     let configuration = Configuration::new(&lab, &THREE, VERSION)?;

@@ -42,7 +42,7 @@ fn keeps_secrets(terraform: &Terraform<'_>, log: &std::path::Path) -> Result<()>
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_command_leads_from_a_bucket_to_a_cluster_in_other_networks() -> Result<()> {
     const NEW: [&str; 3] = ["b1", "b2", "c1"];
     const RESTORE: [&str; 1] = ["-var=restore=true"];
@@ -110,7 +110,7 @@ fn one_command_leads_from_a_bucket_to_a_cluster_in_other_networks() -> Result<()
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     const AGAIN: [&str; 1] = ["-var=round=2"];
     let lab = Builder::standard(&prefix("to-bucket")).only(&["a1"]).up()?;

@@ -75,7 +75,7 @@ fn members_run_under_openrc() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn links_status_and_recovery_work_under_openrc() -> Result<()> {
     let lab = Builder::standard(&prefix("openrc-more"))
         .only(&["a1", "a2", "b1"])

@@ -77,7 +77,7 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_nobody_reaches_is_cut_off_changed_and_replaced() -> Result<()> {
     outbound_only("outbound-whole", Extent::Full)
 }
@@ -183,7 +183,7 @@ fn a_second_home_meets_the_first_at_a_relay_and_leaves() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_homes_meet_at_a_relay_and_at_another_one_if_that_dies() -> Result<()> {
     two_homes("homes-whole", Extent::Full)
 }

@@ -41,7 +41,7 @@ fn uploaded(lab: &Lab, version: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_users_etcd_outlasts_an_upgrade_an_archive_and_a_destroy() -> Result<()> {
     let lab = Builder::standard(&prefix("own-etcd")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -62,7 +62,7 @@ fn the_users_etcd_outlasts_an_upgrade_an_archive_and_a_destroy() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn uploads_go_also_without_their_mark_and_the_users_files_stay() -> Result<()> {
     let lab = Builder::standard(&prefix("own-beside")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;

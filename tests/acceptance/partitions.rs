@@ -61,7 +61,7 @@ fn cut_in_a_roll(
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn while_members_roll() -> Result<()> {
     cut_in_a_roll("cut-roll", "another option", 1, "3.6.16", |lab| {
         Ok(Configuration::new(lab, &FIVE, "3.6.16")?.member("config", "{ \"snapshot-count\" = \"20000\" }"))
@@ -69,7 +69,7 @@ fn while_members_roll() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_the_version_changes() -> Result<()> {
     cut_in_a_roll("cut-version", "3.5 to 3.6", 1, "3.5.30", |lab| {
         Configuration::new(lab, &FIVE, "3.6.16")
@@ -77,7 +77,7 @@ fn while_the_version_changes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_the_authorities_are_replaced() -> Result<()> {
     cut_in_a_roll("cut-rotate", "other authorities", 3, "3.6.16", |lab| {
         Ok(Configuration::new(lab, &FIVE, "3.6.16")?.cluster("tls", "{ ca_rotation = \"2027\" }"))
@@ -85,7 +85,7 @@ fn while_the_authorities_are_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_three_become_five() -> Result<()> {
     let lab = lab("cut-grow")?;
     let scene = Scene::found(&lab, &THREE)?;
@@ -101,7 +101,7 @@ fn while_three_become_five() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_five_become_three() -> Result<()> {
     let lab = lab("cut-shrink")?;
     let scene = Scene::found(&lab, &FIVE)?;
@@ -115,7 +115,7 @@ fn while_five_become_three() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_a_dead_server_is_taken_out() -> Result<()> {
     let lab = lab("cut-dead")?;
     let mut scene = Scene::found(&lab, &FIVE)?;
@@ -141,7 +141,7 @@ fn further_away(lab: &Lab) -> Result<()> {
 
 /// One of the servers that move is cut off, and the other one has the vote that the rest needs.
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_addresses_move() -> Result<()> {
     let lab = lab("cut-move")?;
     let scene = Scene::found(&lab, &FIVE)?;
@@ -160,7 +160,7 @@ fn while_addresses_move() -> Result<()> {
 
 /// Three configurations were edited, and another member was stopped, without which those that are not cut off are no quorum.
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_drift_is_mended() -> Result<()> {
     let lab = lab("cut-drift")?;
     let scene = Scene::found(&lab, &FIVE)?;
@@ -181,7 +181,7 @@ fn while_drift_is_mended() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_certificates_are_issued_anew() -> Result<()> {
     let lab = lab("cut-renew")?;
     let scene = Scene::found(&lab, &FIVE)?;
@@ -206,7 +206,7 @@ fn while_certificates_are_issued_anew() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_a_plain_cluster_is_taken_over() -> Result<()> {
     let lab = lab("cut-adopt")?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -59,7 +59,7 @@ fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_fails_over_while_members_roll() -> Result<()> {
     let lab = Builder::standard(&prefix("patroni")).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;

@@ -265,13 +265,13 @@ pub(crate) fn configuration(lab: &Lab, hosts: &[&str], version: &str, kind: Kind
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_is_taken_over_by_identity() -> Result<()> {
     taken_over("plain-36", "3.6.16", Kind::Debian, false, Extent::Full)
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_5_is_taken_over_by_id() -> Result<()> {
     taken_over("plain-35", "3.5.30", Kind::Debian, true, Extent::Full)
 }
@@ -282,13 +282,13 @@ fn a_plain_cluster_with_tls_is_taken_over() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_with_tls_grows_after_it_was_taken_over() -> Result<()> {
     taken_over("plain-tls-whole", "3.6.16", Kind::Own, false, Extent::Full)
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_4_with_one_authority_is_taken_over() -> Result<()> {
     taken_over("plain-tls-34", "3.4.23", Kind::OneAuthority, true, Extent::Full)
 }

@@ -36,7 +36,7 @@ fn refused(terraform: &Terraform, text: &str, words: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-no")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -198,7 +198,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_was_imported_and_has_lost_its_data_is_replaced_as_the_refusal_says() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-lost")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -264,7 +264,7 @@ pub(crate) fn import_ids(lab: &Lab) -> Result<Vec<(String, String)>> {
 /// The provider is killed at places that are hard to come back from; a member is left down in the middle of its hand-over. The next apply
 /// goes on from there, and nothing is lost.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn taking_over_goes_on_wherever_it_was_cut_off() -> Result<()> {
     let lab = Builder::standard(&prefix("plain-cut")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

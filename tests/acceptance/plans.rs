@@ -233,7 +233,7 @@ fn what_a_plan_leaves_out_is_kept() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow opentofu"]
+#[ignore = "in a slice: tests/slow opentofu"]
 fn what_a_plan_of_opentofu_leaves_out_is_kept() -> Result<()> {
     goes_on("kepto", OPENTOFU, &HOSTS)
 }

@@ -51,7 +51,7 @@ fn ports_change_one_member_at_a_time() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_taken_port_is_refused_and_a_wrong_peer_url_is_mended() -> Result<()> {
     ports_change("ports-whole", Extent::Full)
 }
@@ -147,7 +147,7 @@ fn ports_change(name: &str, extent: Extent) -> Result<()> {
 
 /// Stopped members know each other by the ports that they ran with, and can't learn new ones before a quorum runs.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn ports_change_while_all_members_are_stopped() -> Result<()> {
     let lab = Builder::standard(&prefix("port-rest")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -177,7 +177,7 @@ fn ports_change_while_all_members_are_stopped() -> Result<()> {
 
 /// The peer URLs of the founders make the ID of a cluster: one that starts later with another port would found a second one.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_founder_that_has_not_started_gets_another_port() -> Result<()> {
     let lab = Builder::standard(&prefix("port-late")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -79,7 +79,7 @@ fn a_founding_and_a_destroy_outlast_a_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_change_of_config_outlasts_a_cut() -> Result<()> {
     let lab = on_disks("cut-config").up()?;
     let configuration = Configuration::new(&lab, &HOSTS, NEW)?;
@@ -92,7 +92,7 @@ fn a_change_of_config_outlasts_a_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
     let lab = on_disks("cut-upgrade").up()?;
     let archive = FileServer::start(&lab, "a1", NEW)?;
@@ -111,7 +111,7 @@ fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn permits_outlast_a_cut_before_the_members_are_created() -> Result<()> {
     let lab = on_disks("cut-permits").up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -128,7 +128,7 @@ fn permits_outlast_a_cut_before_the_members_are_created() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn links_outlast_a_cut_with_busybox_too() -> Result<()> {
     let lab = on_disks("cut-links").up()?;
     lab.give("b1", Trait::Busybox)?;
@@ -137,7 +137,7 @@ fn links_outlast_a_cut_with_busybox_too() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_with_openrc_and_uutils_outlast_a_cut() -> Result<()> {
     let lab = on_disks("cut-systems").system("a1", System::OpenRc);
     let lab = lab.system("b1", System::Debian13Uutils).up()?;
@@ -146,7 +146,7 @@ fn servers_with_openrc_and_uutils_outlast_a_cut() -> Result<()> {
 
 /// Releases that synced nothing have left such files. Each round damages all servers, so no member is left to ask.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_repairs_empty_and_truncated_files() -> Result<()> {
     let lab = Builder::standard(&prefix("cut-damage")).only(&HOSTS).up()?;
     let archive = FileServer::start(&lab, "a1", NEW)?;

@@ -32,7 +32,7 @@ fn one_closed_direction_of_one_pair_among_five() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn five_form_once_a_closed_direction_is_open() -> Result<()> {
     one_closed_direction("pre-closed-whole", Extent::Full)
 }
@@ -66,7 +66,7 @@ fn one_closed_direction(name: &str, extent: Extent) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_nat_that_goes_out_by_another_address_is_seen_and_works() -> Result<()> {
     let mut lab = Builder::standard(&prefix("pre-egress")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
@@ -104,7 +104,7 @@ fn a_nat_that_goes_out_by_another_address_is_seen_and_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn etcd_3_4_is_told_of_the_address_that_it_would_reject() -> Result<()> {
     let mut lab = Builder::standard(&prefix("pre-egress34")).only(&THREE).up()?;
     lab.egress("b1", Some([203, 0, 113, 29].into()))?;
@@ -184,7 +184,7 @@ fn what_is_wrong_with_a_server_is_named() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn another_server_that_answers_is_named() -> Result<()> {
     // Two hosts behind one address: the port that is meant for one leads to the other.
     let lab = Builder::new(&prefix("pre-other"))
@@ -225,7 +225,7 @@ pub(crate) fn far_and_poor(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_distant_site_that_loses_packets_is_warned_of_and_timed_for() -> Result<()> {
     let lab = Builder::standard(&prefix("pre-far")).only(&THREE).up()?;
     far_and_poor(&lab)?;
@@ -276,7 +276,7 @@ fn timing_of_200_ms(terraform: &Terraform) -> Result<(i64, i64)> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_comes_is_tried_first_and_may_slow_the_timing() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("pre-joins")).only(&hosts).up()?;
@@ -326,7 +326,7 @@ fn a_server_that_comes_is_tried_first_and_may_slow_the_timing() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_preflight_that_is_cut_off_leaves_nothing() -> Result<()> {
     let lab = Builder::standard(&prefix("pre-killed")).only(&THREE).up()?;
     // Dialling takes its five seconds.

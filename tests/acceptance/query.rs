@@ -10,7 +10,7 @@ use crate::terraform::Terraform;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn clusters_are_found_on_their_servers() -> Result<()> {
     let lab = Builder::standard(&prefix("query")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

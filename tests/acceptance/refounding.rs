@@ -46,7 +46,7 @@ fn a_founded_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn three_members_are_not_replaced_and_come_back_after_a_destroy() -> Result<()> {
     is_not_replaced("refound-whole", Extent::Full)
 }

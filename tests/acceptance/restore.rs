@@ -186,19 +186,19 @@ fn a_lost_cluster_comes_back_elsewhere() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow versions"]
+#[ignore = "in a slice: tests/slow versions"]
 fn a_lost_cluster_of_the_oldest_etcd_comes_back_elsewhere() -> Result<()> {
     comes_back_elsewhere("restore-old", "1.15", "3.4.23", None, true, Extent::Full)
 }
 
 #[test]
-#[ignore = "each night: tests/slow versions"]
+#[ignore = "in a slice: tests/slow versions"]
 fn a_lost_cluster_of_the_newest_etcd_comes_back_elsewhere() -> Result<()> {
     comes_back_elsewhere("restore-new", "1.15", "3.7.3", None, true, Extent::Full)
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
     let lab = Builder::standard(&prefix("restore-bad")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -58,13 +58,13 @@ fn snapshots(count: u32) -> String {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_option_changes_and_the_leader_comes_last() -> Result<()> {
     an_option_changes("roll-option", 0.0)
 }
 
 #[test]
-#[ignore = "each night: tests/slow at-a-distance"]
+#[ignore = "by name: tests/slow at-a-distance"]
 fn an_option_changes_at_a_distance() -> Result<()> {
     an_option_changes("roll-far", 50.0)
 }
@@ -133,7 +133,7 @@ fn three_minor_versions(name: &str, hosts: &[&'static str], one_way: f64) -> Res
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn another_version_at_the_same_path() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("roll-path")).only(&hosts).up()?;
@@ -155,7 +155,7 @@ fn another_version_at_the_same_path() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn nobody_is_restarted_where_that_would_break_the_quorum() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("roll-quorum")).only(&hosts).up()?;

@@ -132,13 +132,13 @@ impl<'a> Scene<'a> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn three_become_five_and_three_again_without_the_leader() -> Result<()> {
     there_and_back("scale-five", 0.0)
 }
 
 #[test]
-#[ignore = "each night: tests/slow at-a-distance"]
+#[ignore = "by name: tests/slow at-a-distance"]
 fn three_become_five_and_three_again_at_a_distance() -> Result<()> {
     there_and_back("scale-far", 50.0)
 }
@@ -165,7 +165,7 @@ fn one_becomes_three_and_one_again() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_becomes_three_and_one_again_call_by_call() -> Result<()> {
     one_and_three("scale-one-whole", Extent::Full)
 }
@@ -183,7 +183,7 @@ fn one_and_three(name: &str, extent: Extent) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_go_and_two_come_in_one_apply() -> Result<()> {
     let lab = Builder::standard(&prefix("scale-two")).up()?;
     let mut scene = Scene::found(&lab, &["a1", "b1", "c1"])?;
@@ -197,7 +197,7 @@ fn two_go_and_two_come_in_one_apply() -> Result<()> {
 
 /// Moves a cluster's only member to another server by editing only the members. Terraform deletes one and creates the other, in any order.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_last_member_does_not_leave_before_another_one_has_come() -> Result<()> {
     let lab = Builder::standard(&prefix("scale-last")).only(&["a1", "b1"]).up()?;
     let scene = Scene::found(&lab, &["a1"])?;
@@ -261,7 +261,7 @@ fn the_last_member_does_not_leave_before_another_one_has_come() -> Result<()> {
 
 /// As that of an object that an interrupted run has left behind.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_leaves_by_a_state_from_before_others_came() -> Result<()> {
     let (few, all) = (["a1", "a2"], ["a1", "a2", "b1", "c1"]);
     let lab = Builder::standard(&prefix("older-state")).only(&all).up()?;

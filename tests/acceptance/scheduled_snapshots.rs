@@ -99,7 +99,7 @@ fn processes(lab: &Lab) -> Result<Vec<String>> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
     const READER: &str = "/opt/etcd/3.6.16/etcdutl";
     let lab = Builder::standard(&prefix("scheduled")).only(&HOSTS).up()?;
@@ -287,7 +287,7 @@ systemctl daemon-reload'";
 
 /// Of the oldest etcd, without TLS, alone: imported as it is, and destroyed with all that it has.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
     let lab = Builder::standard(&prefix("scheduled-old")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -394,7 +394,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
 
 /// A learner may lack what a snapshot would then lack too. An apply makes a voter of it as soon as it has caught up, so this one is made by hand.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_learner_takes_none() -> Result<()> {
     let lab = Builder::standard(&prefix("scheduled-learner")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -38,7 +38,7 @@ fn mixed_lab(name: &str) -> Result<Lab> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_slow_installation_has_the_time_of_its_member() -> Result<()> {
     let lab = Builder::standard(&prefix("slow-install")).only(&THREE).up()?;
     hold_back(&lab, "c1", "useradd", "etcd-main", SLOW)?;
@@ -50,7 +50,7 @@ fn a_slow_installation_has_the_time_of_its_member() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_step_that_hangs_fails_its_own_member_alone() -> Result<()> {
     let lab = Builder::standard(&prefix("slow-hangs")).only(&THREE).up()?;
     hold_back(&lab, "c1", "useradd", "etcd-main", 3600)?;
@@ -70,7 +70,7 @@ fn a_step_that_hangs_fails_its_own_member_alone() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_listeners_outlive_a_slow_preflight() -> Result<()> {
     let lab = mixed_lab("slow-preflight")?;
     hold_back(&lab, "c1", "systemd-run", "preflight-etcd", SLOW)?;
@@ -87,7 +87,7 @@ fn the_listeners_outlive_a_slow_preflight() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_killed_apply_leaves_no_listener() -> Result<()> {
     let lab = mixed_lab("slow-killed")?;
     hold_back(&lab, "c1", "systemd-run", "preflight-etcd", 3600)?;

@@ -10,13 +10,13 @@ use crate::prefix;
 use crate::rolling::started;
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_larger_part_of_a_split_cluster_stays() -> Result<()> {
     is_named_and_mended("split-1", &["c1"], "larger")
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_smaller_part_of_a_split_cluster_stays() -> Result<()> {
     is_named_and_mended("split-2", &["a1", "b1"], "smaller")
 }

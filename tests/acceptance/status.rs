@@ -124,7 +124,7 @@ fn the_status_says_what_is_seen_from_outside() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_breaks_after_founding_is_named() -> Result<()> {
     let lab = Builder::standard(&prefix("status-broken")).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
@@ -202,7 +202,7 @@ fn what_breaks_after_founding_is_named() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_becomes_poor_after_founding_is_named() -> Result<()> {
     let lab = Builder::standard(&prefix("status-poor")).only(&HOSTS).up()?;
     let data = "/var/lib/etcd";
@@ -297,7 +297,7 @@ fn what_becomes_poor_after_founding_is_named() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rejected_connection_is_told_with_its_address_and_reason() -> Result<()> {
     // etcd 3.4 compares the address of a peer with its certificate, and has no certificate without addresses.
     let lab = Builder::standard(&prefix("status-egress")).only(&HOSTS).up()?;

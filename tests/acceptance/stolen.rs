@@ -26,7 +26,7 @@ fn lets_in(lab: &Lab, host: &str, folder: &str) -> Result<(bool, bool)> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     let lab = Builder::standard(&prefix("stolen")).only(&FOUR).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;

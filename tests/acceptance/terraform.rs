@@ -1,30 +1,25 @@
 //! Real Terraform in the lab's controller, with the provider that was just built.
 
 use std::fs;
-use std::io::Read;
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, Output, cache_folder};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::codes::Coded;
 use crate::complaint::Complaint;
+use crate::judge::{self, Judge};
+use crate::running::{PLUGIN, Running};
 use crate::stripped::stripped;
 
 /// The versions that everything is tried with.
 pub(crate) const VERSIONS: [&str; 2] = ["1.11", "1.15"];
 /// The provider that was just built.
 pub(crate) const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
-/// The file name that Terraform looks for.
-const PLUGIN: &str = "terraform-provider-etcd_v0.1.0";
 
 /// The oldest OpenTofu that has all that members need.
 pub(crate) const OPENTOFU: &str = "opentofu-1.11";
@@ -55,6 +50,7 @@ pub(crate) struct Terraform<'a> {
     program: PathBuf,
     folder: TempDir,
     environment: Vec<(String, String)>,
+    pub judge: Judge,
 }
 
 impl<'a> Terraform<'a> {
@@ -91,6 +87,7 @@ impl<'a> Terraform<'a> {
             program,
             folder,
             environment: Vec::new(),
+            judge: Judge::default(),
         })
     }
 
@@ -145,21 +142,50 @@ impl<'a> Terraform<'a> {
         fs::write(self.work().join(name), text).with_context(|| format!("writing {name}"))
     }
 
-    /// Runs Terraform to its end.
+    /// Runs Terraform to its end. The judge looks after an apply or destroy that succeeds.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<Output> {
-        self.start(arguments)?.wait()
+        match judge::is_judged(arguments) {
+            true => self
+                .logged(self.terraform(arguments), arguments)
+                .map(|coded| coded.output),
+            false => self.start(arguments)?.wait(),
+        }
     }
 
     /// Runs `apply`, `plan` or `destroy` without a question, and collects the codes of its errors and warnings.
     pub(crate) fn coded(&self, command: &str, arguments: &[&str]) -> Result<Coded> {
-        let log = tempfile::NamedTempFile::new_in(self.folder.path())?;
-        let mut terraform = self.command(&self.program.display().to_string());
-        terraform.args([command, "-input=false", "-no-color"]);
-        terraform.args((command != "plan").then_some("-auto-approve"));
-        terraform.args(arguments);
-        terraform.env("TF_LOG_PROVIDER", "INFO").env("TF_LOG_PATH", log.path());
-        let output = Running::start(terraform)?.wait()?;
-        Ok(Coded::new(output, &fs::read_to_string(log.path())?))
+        let mut all = vec![command, "-input=false", "-no-color"];
+        all.extend((command != "plan").then_some("-auto-approve"));
+        all.extend(arguments);
+        self.logged(self.terraform(&all), &all)
+    }
+
+    /// Runs a command with the provider's log, which has the codes. `arguments` are those of Terraform in it.
+    fn logged(&self, mut command: Command, arguments: &[&str]) -> Result<Coded> {
+        let own = tempfile::NamedTempFile::new_in(self.folder.path())?;
+        let variable = |name: &str| self.environment.iter().rfind(|(other, _)| other == name);
+        let log = variable("TF_LOG_PATH").map_or(own.path(), |(_, path)| Path::new(path));
+        if !self.environment.iter().any(|(name, _)| name.starts_with("TF_LOG")) {
+            command.env("TF_LOG_PROVIDER", "INFO").env("TF_LOG_PATH", log);
+        }
+        let (before, logged) = (
+            judge::clusters(&self.work()),
+            fs::metadata(log).map_or(0, |log| log.len()),
+        );
+        let output = Running::start(command)?.wait()?;
+        let lines = fs::read(log).unwrap_or_default();
+        let lines = String::from_utf8_lossy(lines.get(usize::try_from(logged)?..).unwrap_or_default());
+        let lines = lines.into_owned() + &output.stderr;
+        let coded = Coded::new(output, &lines);
+        if coded.output.success() && judge::is_judged(arguments) {
+            let run = judge::Run {
+                arguments,
+                before: &before,
+                warnings: &coded.warnings,
+            };
+            self.judge.after(self.lab, &self.work(), &run)?;
+        }
+        Ok(coded)
     }
 
     /// `terraform apply` without a question; its words when it succeeds.
@@ -293,22 +319,29 @@ impl<'a> Terraform<'a> {
             .with_context(|| format!("no {address} in the state"))
     }
 
-    /// Runs lines of a shell in the working directory, in which `terraform` is this one.
+    /// Runs lines of a shell in the working directory, in which `terraform` is this one. The judge looks if the last line is an apply or a destroy.
     pub(crate) fn shell(&self, lines: &str) -> Result<Output> {
         let folder = self.program.parent().context("Terraform is in no folder")?.display();
-        let script = format!("PATH={folder}:$PATH\n{lines}");
-        self.start_program("sh", &["-euc", &script])?.wait()
+        let mut command = self.command("sh");
+        command.args(["-euc", &format!("PATH={folder}:$PATH\n{lines}")]);
+        let last: Vec<&str> = lines.trim().lines().last().unwrap_or_default().split(' ').collect();
+        match last.split_first() {
+            Some((&"terraform", arguments)) if judge::is_judged(arguments) && !lines.contains(['&', '|']) => {
+                self.logged(command, arguments).map(|coded| coded.output)
+            }
+            _ => Running::start(command)?.wait(),
+        }
     }
 
-    /// Starts Terraform in the background.
+    /// Starts Terraform in the background, for a test that disturbs it meanwhile. The judge looks after the next apply.
     pub(crate) fn start(&self, arguments: &[&str]) -> Result<Running> {
-        self.start_program(&self.program.display().to_string(), arguments)
+        Running::start(self.terraform(arguments))
     }
 
-    fn start_program(&self, program: &str, arguments: &[&str]) -> Result<Running> {
-        let mut command = self.command(program);
+    fn terraform(&self, arguments: &[&str]) -> Command {
+        let mut command = self.command(&self.program.display().to_string());
         command.args(arguments);
-        Running::start(command)
+        command
     }
 
     fn command(&self, program: &str) -> Command {
@@ -341,115 +374,6 @@ fn place(provider: &str, plugin: &Path) -> Result<()> {
         fs::copy(provider, plugin).context("copying the provider")?;
     }
     Ok(())
-}
-
-/// A Terraform that runs.
-pub(crate) struct Running {
-    child: Child,
-    stdout: JoinHandle<String>,
-    stderr: JoinHandle<String>,
-}
-
-impl Running {
-    fn start(mut command: Command) -> Result<Self> {
-        let mut child = command.spawn().context("starting Terraform")?;
-        let stdout = reader(child.stdout.take());
-        let stderr = reader(child.stderr.take());
-        Ok(Self { child, stdout, stderr })
-    }
-
-    /// The provider's processes (Terraform starts one for a plan and one for an apply).
-    pub(crate) fn providers(&self) -> Vec<u32> {
-        children_of(self.child.id())
-            .into_iter()
-            .filter(|process| is_provider(*process))
-            .collect()
-    }
-
-    /// Waits until the provider runs, then kills it as `kill -9` does.
-    pub(crate) fn kill_provider(&mut self) -> Result<()> {
-        let until = Instant::now() + Duration::from_secs(60);
-        loop {
-            let providers = self.providers();
-            for process in &providers {
-                signal(*process, Signal::KILL)?;
-            }
-            if !providers.is_empty() {
-                return Ok(());
-            }
-            if self.child.try_wait()?.is_some() || Instant::now() > until {
-                bail!("Terraform has no provider that could be killed");
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-
-    /// Presses Ctrl-C: the whole foreground group gets it, and so does the provider.
-    pub(crate) fn interrupt(&self) -> Result<()> {
-        for process in self.providers() {
-            signal(process, Signal::INT)?;
-        }
-        signal(self.child.id(), Signal::INT)
-    }
-
-    /// Whether it has ended.
-    pub(crate) fn ended(&mut self) -> Result<bool> {
-        Ok(self.child.try_wait()?.is_some())
-    }
-
-    /// Waits for the end.
-    pub(crate) fn wait(mut self) -> Result<Output> {
-        let status = self.child.wait().context("waiting for Terraform")?;
-        let text = |reader: JoinHandle<String>| reader.join().unwrap_or_default();
-        Ok(Output {
-            code: status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)),
-            stdout: text(self.stdout),
-            stderr: text(self.stderr),
-        })
-    }
-}
-
-fn reader(pipe: Option<impl Read + Send + 'static>) -> JoinHandle<String> {
-    std::thread::spawn(move || {
-        let mut bytes = Vec::new();
-        if let Some(mut pipe) = pipe {
-            pipe.read_to_end(&mut bytes).ok();
-        }
-        String::from_utf8_lossy(&bytes).into_owned()
-    })
-}
-
-fn signal(process: u32, signal: Signal) -> Result<()> {
-    let Some(pid) = i32::try_from(process).ok().and_then(Pid::from_raw) else {
-        bail!("no process {process}")
-    };
-    // It may have ended in the meantime.
-    kill_process(pid, signal).or_else(|error| {
-        if error == rustix::io::Errno::SRCH {
-            Ok(())
-        } else {
-            Err(error.into())
-        }
-    })
-}
-
-fn is_provider(process: u32) -> bool {
-    fs::read_link(format!("/proc/{process}/exe"))
-        .is_ok_and(|program| program.file_name().is_some_and(|name| name == PLUGIN))
-}
-
-fn children_of(parent: u32) -> Vec<u32> {
-    let numbers = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let numbers = numbers.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let is_child = |process: &u32| {
-        let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-        // After the name in parentheses: the state, then the parent.
-        stat.rsplit(')')
-            .next()
-            .and_then(|rest| rest.split_whitespace().nth(1)?.parse().ok())
-            == Some(parent)
-    };
-    numbers.filter(is_child).collect()
 }
 
 /// Terraform's diagnostics without the frame. Each paragraph is one line, since the text that a test expects may be wrapped.

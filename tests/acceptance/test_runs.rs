@@ -74,7 +74,7 @@ fn runs_end_with_a_teardown() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow opentofu"]
+#[ignore = "in a slice: tests/slow opentofu"]
 fn runs_of_the_other_programs_end_with_a_teardown() -> Result<()> {
     programs()
         .filter(|minor| *minor != "1.15")

@@ -20,7 +20,7 @@ fn a_thing_that_is_imported_at_another_address_is_not_deleted_at_the_first() -> 
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn three_members_are_imported_at_another_address() -> Result<()> {
     imported_again("twice-whole", Extent::Full)
 }

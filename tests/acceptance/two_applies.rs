@@ -24,7 +24,7 @@ fn option(count: u32) -> String {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_rolls_while_the_other_adds_a_member() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("two")).only(&hosts).up()?;
@@ -80,7 +80,7 @@ fn who_finds_the_lock_taken_waits_and_then_names_its_holder() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_goes_on_when_a_foreign_lock_expires() -> Result<()> {
     finds_the_lock_taken("two-lock-whole", Extent::Full)
 }

@@ -91,7 +91,7 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
 
 /// Measured values differ at each look. The state and an output with the whole status stay the same.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_status_of_a_healthy_cluster_stays_the_same() -> Result<()> {
     let lab = Builder::standard(&prefix("steady")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(27.0))?;

@@ -190,7 +190,7 @@ fn traps_in_the_data_directory_catch_nothing() -> Result<()> {
 
 /// Data that was taken over is in a folder of the former user's, who can put a link in its place.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
     let lab = Builder::standard(&prefix("swapped")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -227,7 +227,7 @@ fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
 
 /// With OpenRC the member has no sandbox, and the core utilities are often Busybox's.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn etcds_user_gains_nothing_under_openrc() -> Result<()> {
     let lab = Builder::standard(&prefix("attack-rc")).only(&THREE);
     let lab = lab.system("a1", System::OpenRc).system("b1", System::OpenRc).up()?;

@@ -273,7 +273,7 @@ fn connected(status: &Value, from: &str, to: &str) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_change_goes_on_where_etcd_believes_a_peer_lost() -> Result<()> {
     let lab = Builder::standard(&prefix("believed")).only(&THREE).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
@@ -305,7 +305,7 @@ fn a_change_goes_on_where_etcd_believes_a_peer_lost() -> Result<()> {
 
 /// An etcd before 3.5.30 adds a member only where all are connected with the leader, as it counts.
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_is_added_where_etcd_believes_a_peer_lost() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = Builder::standard(&prefix("believed-add")).only(&four).up()?;

@@ -24,7 +24,7 @@ fn end(lab: &Lab, host: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
     let lab = lab("k3s-ended", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

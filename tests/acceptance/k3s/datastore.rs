@@ -35,7 +35,7 @@ impl WebServer {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
     let lab = lab("k3s-store", &HOSTS)?;
     let web = WebServer::start(&lab)?;
@@ -156,7 +156,7 @@ fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_with_all_endpoints_needs_no_member_of_its_own() -> Result<()> {
     const THREE: [&str; 3] = ["a1", "b1", "c1"];
     let lab = lab("k3s-all", &THREE)?;

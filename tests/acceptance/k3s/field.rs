@@ -10,7 +10,7 @@ use crate::outside::{nothing_left, on, with_stand_in};
 const THREE: [&str; 3] = ["a1", "a2", "b1"];
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_servers_at_two_homes() -> Result<()> {
     let lab = Builder::standard(&prefix("k3s-homes"))
         .only(&["a1", "a2"])
@@ -84,7 +84,7 @@ fn k3s_servers_at_two_homes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rotated_token_a_rebuilt_machine_and_a_version_too_far() -> Result<()> {
     let lab = lab("k3s-field", &THREE)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -150,7 +150,7 @@ fn the_translation_carries_wireguard_and_stays_under_another_program() -> Result
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_trusts_a_new_authority_before_its_datastore_uses_it() -> Result<()> {
     let lab = lab("k3s-trust", &["a1"])?;
     lab.give("a1", Trait::ReadOnlyUsr)?;

@@ -4,7 +4,7 @@ use super::*;
 use crate::firewalls::{allow_only, flows};
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_forms_and_grows_behind_firewalls_made_of_its_flows() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "b1", "a2"];
     let lab = lab("k3s-flows", &HOSTS)?;

@@ -17,7 +17,7 @@ fn go_on_from(lab: &Lab, host: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     let lab = lab("k3s-guide", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -56,6 +56,7 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     on(&lab, "b1", &next("shell")?)?;
     back.ends()?;
     go_on_from(&lab, "b1")?;
+    terraform.judge.forget_the_past();
     terraform.apply()?;
     terraform.nothing_to_do()?;
     one_cluster(&lab, &HOSTS)?;
@@ -65,6 +66,7 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     lab.power_off("a2")?;
     lab.power_off("b1")?;
     go_on_from(&lab, "a1")?;
+    terraform.judge.forget_the_past();
     let mut one = again;
     one.base.servers.retain(|name, _| name == "a1");
     terraform.write("main.tf", &one.render())?;

@@ -9,7 +9,7 @@ use crate::reinstall::{HostKey, reinstall};
 use crate::terraform::Terraform;
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn new_machines_do_not_found_the_k3s_cluster_again() -> Result<()> {
     let lab = lab("k3s-lost", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -34,7 +34,7 @@ fn new_machines_do_not_found_the_k3s_cluster_again() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replaced_instance_gets_its_k3s_in_the_same_apply() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = lab("k3s-instance", &hosts)?;

@@ -12,7 +12,7 @@ fn files(lab: &Lab) -> Result<Vec<String>> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
     let lab = lab("k3s-names", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -89,7 +89,7 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
     let lab = lab("k3s-objects", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -134,6 +134,7 @@ fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
         killed_in_between(&terraform, &inherited, round)?;
         if down {
             lab.power_off("b1")?;
+            terraform.judge.accept("machine-not-checked");
         }
         let said = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
         let said = said.ok()?;

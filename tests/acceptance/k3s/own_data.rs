@@ -20,7 +20,7 @@ fn on_disks(lab: &Lab) -> Result<(Terraform<'_>, K3s, String)> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_k3s_disk_that_is_not_mounted_is_not_lost_data() -> Result<()> {
     let lab = lab("k3s-unmounted", &HOSTS)?;
     let (terraform, three, before) = on_disks(&lab)?;
@@ -44,7 +44,7 @@ fn a_k3s_disk_that_is_not_mounted_is_not_lost_data() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn new_k3s_machines_go_on_with_the_old_volumes() -> Result<()> {
     let lab = lab("k3s-own-data", &HOSTS)?;
     let (terraform, _, before) = on_disks(&lab)?;

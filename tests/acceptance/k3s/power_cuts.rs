@@ -29,7 +29,7 @@ fn is_whole(lab: &Lab, terraform: &Terraform) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_founding_of_k3s_outlasts_a_cut() -> Result<()> {
     let lab = Builder::standard(&prefix("k3s-cut")).only(&HOSTS);
     let lab = lab.disk("a1", FileSystem::Ext4).disk("b1", FileSystem::Xfs).up()?;
@@ -48,7 +48,7 @@ fn a_founding_of_k3s_outlasts_a_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_repairs_empty_files_of_k3s() -> Result<()> {
     let lab = Builder::standard(&prefix("k3s-damage")).only(&HOSTS).up()?;
     let terraform = founded(&lab)?;

@@ -26,7 +26,7 @@ fn a_program_that_was_replaced_is_seen_and_mended() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_uploaded_program_that_was_replaced_is_installed_again() -> Result<()> {
     is_mended("k3s-sum-whole", Extent::Full)
 }
@@ -98,7 +98,7 @@ fn is_mended(name: &str, extent: Extent) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_users_k3s_stays_in_the_providers_folder() -> Result<()> {
     let lab = lab("k3s-own", &["a1"])?;
     let own = "/usr/local/lib/etcd-k3s/mine/k3s";

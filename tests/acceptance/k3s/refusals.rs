@@ -16,7 +16,7 @@ fn refused(terraform: &Terraform, words: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_of_each_refusal_leads_out() -> Result<()> {
     let lab = lab("k3s-refused", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -62,7 +62,7 @@ fn the_advice_of_each_refusal_leads_out() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_refused_restart_says_who_is_down_and_why() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     const FOUR: [&str; 4] = ["a1", "a2", "b1", "b2"];
@@ -94,7 +94,7 @@ fn a_refused_restart_says_who_is_down_and_why() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_first_of_a_list_is_taken_out_as_the_refusal_says() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     let lab = lab("k3s-list", &HOSTS)?;
@@ -116,7 +116,7 @@ fn the_first_of_a_list_is_taken_out_as_the_refusal_says() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_k3s_server_whose_clock_is_far_off_is_named() -> Result<()> {
     let lab = lab("k3s-clock", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.11")?;

@@ -39,7 +39,7 @@ fn clusters(lab: &Lab, hosts: &[&str]) -> Result<BTreeSet<String>> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     let lab = lab("k3s-copied", &HOSTS)?;
@@ -104,7 +104,7 @@ fn a_member_that_was_taken_out_joins_again_and_founds_nothing() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_that_were_taken_out_while_stopped_join_again() -> Result<()> {
     taken_out("k3s-removed-whole", Extent::Full)
 }

@@ -46,7 +46,7 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_are_upgraded_lost_damaged_and_replaced() -> Result<()> {
     come_and_go("k3s-go-whole", Extent::Full)
 }

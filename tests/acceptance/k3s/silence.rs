@@ -7,7 +7,7 @@ use crate::half_open::believed_lost::Pair;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_is_restarted_where_etcd_believes_a_peer_lost() -> Result<()> {
     let lab = lab("k3s-believed", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

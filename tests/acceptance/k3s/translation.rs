@@ -6,7 +6,7 @@ use crate::complaint::Complaint;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_with_the_same_address_are_one_cluster_through_thick_and_thin() -> Result<()> {
     let lab = lab("k3s", &HOSTS)?;
     let before = Fingerprint::take(&lab)?;

@@ -11,7 +11,7 @@ const BUSY_VOLUME: &str = "set -e
     mkdir -p '/var/lib/kubelet/pods/idle'; mount -t tmpfs tmpfs /var/lib/kubelet/pods/idle";
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_volume_in_use_outlives_the_data_of_its_server() -> Result<()> {
     let lab = lab("k3s-volumes", &["a1", "a2"])?;
     let terraform = Terraform::new(&lab, "1.11")?;

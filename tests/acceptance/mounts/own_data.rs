@@ -113,7 +113,7 @@ fn a_disk_that_is_not_mounted_is_not_lost_data() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn nothing_is_founded_or_destroyed_on_a_bare_mount_point() -> Result<()> {
     let lab = Builder::standard(&prefix("bare-point")).only(&["a1"]).up()?;
     let unit = "[Mount]\nWhat=/volume\nWhere=/var/lib/etcd\nType=none\nOptions=bind\n";
@@ -142,7 +142,7 @@ fn nothing_is_founded_or_destroyed_on_a_bare_mount_point() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn new_machines_go_on_with_the_old_volumes() -> Result<()> {
     let lab = Builder::standard(&prefix("volumes")).only(&THREE).up()?;
     let (terraform, _) = on_disks(&lab, &THREE)?;
@@ -174,7 +174,7 @@ fn new_machines_go_on_with_the_old_volumes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_volume_from_an_old_disk_snapshot_is_set_aside() -> Result<()> {
     let lab = Builder::standard(&prefix("old-volume")).only(&THREE).up()?;
     let (terraform, _) = on_disks(&lab, &THREE)?;
@@ -194,7 +194,7 @@ fn a_volume_from_an_old_disk_snapshot_is_set_aside() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_copy_of_a_volume_does_not_start_beside_its_original() -> Result<()> {
     let lab = Builder::standard(&prefix("two-volumes")).only(&["a1", "a2"]).up()?;
     let (terraform, one) = on_disks(&lab, &["a1"])?;
@@ -222,7 +222,7 @@ fn a_copy_of_a_volume_does_not_start_beside_its_original() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_empty_token_is_damage() -> Result<()> {
     let lab = Builder::standard(&prefix("empty-token")).only(&THREE).up()?;
     let (terraform, _) = on_disks(&lab, &THREE)?;
@@ -253,7 +253,7 @@ fn an_empty_token_is_damage() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn empty_permits_are_given_again_only_before_the_founding() -> Result<()> {
     let lab = Builder::standard(&prefix("empty-permit")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;

@@ -25,7 +25,7 @@ fn recovers(lab: &Lab, from: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_homes_outlast_their_lines() -> Result<()> {
     let lab = Builder::standard(&prefix("lines")).only(&["a1", "a2"]).site(Site::new(
         "D",
@@ -88,7 +88,7 @@ fn two_homes_outlast_their_lines() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
     let lab = Builder::standard(&prefix("link-keys"))
         .only(&["a1"])
@@ -140,7 +140,7 @@ fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "each night: tests/slow rare-cases"]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_relay_with_a_firewall_and_without_its_hosts_file_is_named() -> Result<()> {
     let lab = Builder::standard(&prefix("relay"))
         .only(&["a1"])

@@ -33,7 +33,7 @@ const BY_HAND: &str = "systemctl disable --now etcd-main.service etcd-hosts@main
 
 /// The servers of site B run their scripts, but their answers are lost.
 #[test]
-#[ignore = "each night: tests/slow cuts"]
+#[ignore = "in a slice: tests/slow cuts"]
 fn while_everything_is_destroyed() -> Result<()> {
     let lab = lab("cut-destroy")?;
     let scene = Scene::found(&lab, &FIVE)?;
