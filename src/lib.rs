@@ -5,6 +5,7 @@
 //! * [`topology`]: PURE. Servers, networks, and the addresses that each server uses for the others.
 //! * [`membership`]: PURE. Decides the next step from the observed and the desired state.
 //! * [`access`]: PURE. Users, roles and their keys: the calls from what there is to what is wanted.
+//! * [`input`]: PURE. Keys, certificates and paths as people save and paste them.
 //! * [`ambient`]: the wall clock and randomness.
 //! * [`platform`]: the differences between Linux, macOS and Windows.
 //! * [`plugin`]: Terraform's protocol. Knows nothing of etcd.
@@ -26,6 +27,7 @@ pub mod ephemeral;
 pub mod etcd;
 pub mod function;
 pub mod host;
+pub mod input;
 pub mod list;
 pub mod membership;
 pub mod platform;

@@ -185,7 +185,8 @@ fn allows_unreachable(config: &Value) -> bool {
 fn invalid(error: &ConfigError) -> Diagnostic {
     let ssh = PROVIDER.ssh().to_path();
     let at = match error {
-        ConfigError::Duration { name, .. } => ssh.join(**name),
+        ConfigError::KeyText(_) => ssh.join(SSH.private_key()),
+        ConfigError::Duration { name, .. } | ConfigError::NoPath { name, .. } => ssh.join(**name),
         ConfigError::KeyFile { .. } => ssh.join(SSH.private_key_file()),
         ConfigError::OpenSsh { .. } => ssh.join(SSH.config_file()),
         ConfigError::Value { .. } => ssh,

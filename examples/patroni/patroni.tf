@@ -1,7 +1,7 @@
+# It has no common name: with access control on, etcd's HTTP gateway refuses a certificate that has one.
 resource "etcd_client_certificate" "patroni" {
-  cluster     = etcd_cluster.main
-  common_name = "patroni"
-  depends_on  = [etcd_member.this]
+  cluster    = etcd_cluster.main
+  depends_on = [etcd_member.this]
 }
 
 locals {

@@ -88,6 +88,13 @@ pub enum AccessRefusal {
     #[error("the role \"root\" allows everything, whatever its permissions are. Give it none, or another name")]
     #[strum(serialize = "root-role-permissions")]
     RootAllows,
+    /// A member of 3.5 hashes a password before the others get it, and those of 3.4 store an empty one.
+    #[error(
+        "the cluster has members of etcd 3.4 and of 3.5, and those of 3.4 would store an empty password. The password was not set. Finish the \
+         upgrade, and apply again. With `depends_on = [etcd_member.<name>]` one apply does both"
+    )]
+    #[strum(serialize = "mixed-versions")]
+    MixedVersions,
 }
 
 /// The calls that give a role these permissions. `ours`: the role is known to belong to this configuration. A new role may exist with some of its

@@ -77,12 +77,12 @@ impl Snapshot {
         ));
         let store = self.connections.stores().of(&taken.file);
         let pruned = store
-            .prune(&place, &invocation.model.name, wanted.retention(), &taken.file)
+            .prune(&place, &invocation.model, wanted.retention(), &taken.file)
             .await;
-        for file in pruned.iter().flatten() {
+        for file in pruned.iter().flat_map(|pruned| &pruned.gone) {
             progress.say(format!("{file} is old and is deleted"));
         }
-        Ok(warnings(&taken, pruned.as_ref().err()))
+        Ok(warnings(&taken, &pruned))
     }
 }
 

@@ -13,9 +13,14 @@ use crate::plugin::value::Value;
 use crate::shared::schema::snapshot::check_directory;
 use crate::shared::servers::connections::Connections;
 use crate::shared::snapshot::store::Listed;
+use crate::shared::warnings::Warning;
 
 /// The state holds each one.
 const SHOWN: usize = 1000;
+/// The revision of a cluster that was never written to.
+const EMPTY: i64 = 1;
+/// Servers name a snapshot when it begins, by their own clocks. So the revisions of one cluster may be out of order within this time.
+const AT_ONCE: time::Duration = time::Duration::minutes(15);
 
 attributes! {
     /// The data source.
@@ -26,7 +31,7 @@ attributes! {
         cluster_name: String [required],
         /// Up to 1000 snapshots, the newest first.
         snapshots: Vec<Stored> [computed],
-        /// The first of `snapshots`. Null if there is none.
+        /// The first of `snapshots`. Those of an empty cluster are passed over if an older one has data. Null if there is none.
         newest: Stored [computed],
     }
 
@@ -65,6 +70,27 @@ fn value(listed: &Listed) -> Value {
     })
 }
 
+/// The warning if the latest snapshot can't be a later one of the cluster that took an older one.
+fn dropped(oldest_first: &[Listed]) -> Option<Diagnostic> {
+    let latest = oldest_first.last()?;
+    let folder = |one: &'_ Listed| one.file.rsplit_once('/').map(|(folder, _)| folder.to_owned());
+    let is_before = |one: &&Listed| {
+        latest.name.revision == EMPTY
+            || folder(one) == folder(latest)
+            || one.name.taken_at + AT_ONCE < latest.name.taken_at
+    };
+    let before = oldest_first
+        .iter()
+        .filter(is_before)
+        .rfind(|one| one.name.revision > latest.name.revision)?;
+    let warning = Warning::SnapshotRevisionDropped {
+        newest: &latest.file,
+        before: &before.file,
+        taken: latest.name.revision > EMPTY,
+    };
+    Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
+}
+
 #[async_trait]
 impl DataSource for Snapshots {
     fn name(&self) -> &'static str {
@@ -86,7 +112,9 @@ impl DataSource for Snapshots {
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
         match store.list(folder, cluster, clock::now()).await {
             Ok(listed) => {
-                state.set(SNAPSHOTS.newest(), listed.last().map(value));
+                let newest = listed.iter().rfind(|one| one.name.revision > EMPTY).or(listed.last());
+                state.set(SNAPSHOTS.newest(), newest.map(value));
+                diagnostics.append(dropped(&listed).into_iter().collect());
                 state.set(
                     SNAPSHOTS.snapshots(),
                     listed.iter().rev().take(SHOWN).map(value).collect::<Vec<_>>(),

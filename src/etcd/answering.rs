@@ -66,7 +66,7 @@ impl Names for Naming {
 
 fn verifier(authority_pem: &str, names: Naming) -> Option<Verifier<Naming>> {
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authority_pem.as_bytes()) {
+    for certificate in CertificateDer::pem_slice_iter(crate::input::tidy(authority_pem).as_bytes()) {
         roots.add(certificate.ok()?).ok()?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

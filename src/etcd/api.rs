@@ -13,10 +13,11 @@ mod reason;
 mod snapshots;
 mod transport;
 mod upkeep;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmType, Client, Error, GetOptions, MemberAddOptions};
@@ -65,6 +66,10 @@ pub struct Status {
     pub raft_index: u64,
     pub raft_applied_index: u64,
     pub version: String,
+    /// The minor version whose format its data has. etcd tells it from 3.6 on.
+    pub storage_minor: Option<u64>,
+    /// The minor version that the cluster is being downgraded to, likewise.
+    pub downgrade_minor: Option<u64>,
     /// Size of the backend in bytes, if it says one that there can be.
     pub db_size: Option<u64>,
     /// Bytes of it that are in use, likewise.
@@ -111,8 +116,12 @@ impl std::fmt::Display for Alarm {
 #[derive(Clone)]
 pub struct Api {
     client: Client,
+    /// For the calls that `client` lacks.
+    channel: tonic::transport::Channel,
     dialler: Dialler,
     member: String,
+    /// Set once the cluster was seen to have no member of 3.4.
+    past_3_4: Arc<OnceLock<()>>,
 }
 
 impl Api {
@@ -147,22 +156,23 @@ impl Api {
                 .connect_with_connector(connector)
                 .await
                 .map_err(|error| errors::of_transport(&member, &error))?;
-            Client::from_channel(bounds::bounded(channel), None)
-                .await
-                .map_err(|error| unusable(&error))
+            let client = Client::from_channel(bounds::bounded(channel.clone()), None).await;
+            client.map(|client| (client, channel)).map_err(|error| unusable(&error))
         };
         let late = |_| ApiError::Timeout {
             member: member.clone(),
             call: "connect".to_owned(),
             waited: timeout,
         };
-        let client = tokio::time::timeout(timeout, connecting.boxed())
+        let (client, channel) = tokio::time::timeout(timeout, connecting.boxed())
             .await
             .map_err(late)??;
         Ok(Self {
             client,
+            channel,
             dialler,
             member,
+            past_3_4: Arc::default(),
         })
     }
 
@@ -198,6 +208,9 @@ impl Api {
             raft_index: answer.raft_index(),
             raft_applied_index: answer.raft_applied_index(),
             version: said::name(answer.version()),
+            storage_minor: versions::minor_of(answer.storage_version()),
+            downgrade_minor: { answer.downgrade_info().filter(|info| info.enabled()) }
+                .and_then(|info| versions::minor_of(info.target_version())),
             db_size: u64::try_from(answer.db_size()).ok(),
             db_size_in_use: u64::try_from(answer.raft_used_db_size()).ok(),
             is_learner: answer.is_learner(),

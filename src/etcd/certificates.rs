@@ -21,6 +21,7 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::pem::Pem;
 
 use super::version::Minor;
+use crate::input::{flaw, tidy};
 use crate::topology::{ClusterName, Domain, Server, ServerName};
 pub use parse::{CertificateInfo, count, ended, have_ended, parse, parse_all};
 pub use revocation::{Serial, revocation_list};
@@ -76,10 +77,10 @@ pub enum CertificateError {
 pub struct PrivateKeyPem(String);
 
 impl PrivateKeyPem {
-    /// Takes a text as a private key, as it is.
+    /// Takes a text as a private key, however it was saved.
     #[must_use]
     pub fn new(text: String) -> Self {
-        Self(text)
+        Self(tidy(&text))
     }
 
     /// The text, for the one place that writes it to where it belongs.
@@ -160,13 +161,13 @@ impl Ca {
         }
         let key = KeyPair::from_pem(key_pem.expose()).map_err(|why| CertificateError::UnreadableKey {
             subject: subject.clone(),
-            why: why.to_string(),
+            why: flaw(key_pem.expose()).map_or_else(|| why.to_string(), |flaw| flaw.to_string()),
         })?;
         if rcgen::PublicKeyData::subject_public_key_info(&key) != info.public_key {
             return Err(CertificateError::OtherKey { subject });
         }
         Ok(Self {
-            cert_pem: cert_pem.to_owned(),
+            cert_pem: tidy(cert_pem),
             key_pem: key_pem.clone(),
             info,
         })
@@ -414,7 +415,11 @@ pub fn needs_renewal(
 fn params(common_name: &str, now: OffsetDateTime, not_after: OffsetDateTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    match common_name {
+        // A certificate without further names needs some subject (RFC 5280, 4.1.2.6).
+        "" => params.distinguished_name.push(DnType::OrganizationName, "etcd client"),
+        name => params.distinguished_name.push(DnType::CommonName, name),
+    }
     params.not_before = now - CLOCK_SKEW;
     params.not_after = not_after;
     params

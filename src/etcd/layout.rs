@@ -233,6 +233,12 @@ impl Layout {
         self.etc.join("founding.yaml")
     }
 
+    /// When the cluster was founded empty, in RFC 3339. Snapshots from before are those of an earlier cluster. `root:<group>`, 0644.
+    #[must_use]
+    pub fn founded_empty_file(&self) -> ServerPath {
+        self.etc.join("founded-empty")
+    }
+
     /// The configuration for a joining member's first start: the current members, and the state `existing`. `root:<group>`, 0640.
     #[must_use]
     pub fn joining_file(&self) -> ServerPath {

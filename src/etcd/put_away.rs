@@ -1,42 +1,93 @@
 //! The command that takes away by hand what this provider made on a server that it did not reach. The data is set aside there.
+//!
+//! It names everything that a server can have, since a state may not know what this one has. A test compares it with the provider's own removal.
 
 use super::layout::Layout;
-use super::scheduled;
 use crate::host::by_hand;
-use crate::host::hosts_file::{self, look_up, watcher};
+use crate::host::hosts_file::{self, watcher};
 
-/// Timers that a server can have in addition to its member.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Further {
-    /// A timer that looks up the names of other servers.
-    pub look_up: bool,
-    /// A timer that takes snapshots.
-    pub snapshots: bool,
+/// The services and timers, with `@` for `@<cluster>`. A timer ends before its service.
+const UNITS: [&str; 7] = [
+    "etcd-hosts@.path",
+    "etcd-hosts@.service",
+    "etcd-look-up@.timer",
+    "etcd-look-up@.service",
+    "etcd-snapshot@.timer",
+    "etcd-snapshot@.service",
+    "etcd-snapshot-copy@.service",
+];
+/// The services of links. They end last, since the user may be logged in through one.
+const LINK_UNITS: [&str; 2] = ["etcd-link*@.service", "etcd-reach-*@.service"];
+
+fn of_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
+    patterns
+        .iter()
+        .map(|pattern| pattern.replace('@', &format!("@{cluster}")))
+        .collect()
+}
+
+/// The part of a command that takes away the links of this name, their keys, and their user if no other links need it.
+pub fn links(name: &str) -> String {
+    format!(
+        "rm -rf --one-file-system /etc/etcd-links/{name}; {}; rmdir /etc/etcd-links 2>/dev/null && userdel etcd-link",
+        by_hand::remove(&of_cluster(&LINK_UNITS, name))
+    )
 }
 
 /// The command, on one line. A later apply that has the server in the cluster again finds nothing in the way.
-pub fn command(layout: &Layout, further: Further) -> String {
+pub fn command(layout: &Layout) -> String {
     let cluster = layout.cluster();
-    let (mut units, mut files) = (vec![layout.unit_name(), watcher::path_name(cluster)], Vec::new());
-    files.extend([layout.etc_dir().to_string(), layout.unit_file().to_string()]);
-    files.extend(watcher::paths(cluster));
-    if further.look_up {
-        units.push(look_up::timer_name(cluster));
-        files.extend(look_up::units(cluster));
-    }
-    if further.snapshots {
-        units.push(scheduled::timer_name(cluster));
-        files.extend([scheduled::timer_file(cluster), scheduled::service_file(cluster)]);
-    }
+    let files = [
+        layout.etc_dir().to_string(),
+        layout.unit_file().to_string(),
+        format!("/var/lib/etcd-restore/{cluster}"),
+        format!("/var/lib/etcd-metrics/{cluster}.*.prom"),
+        format!("/etc/sysctl.d/60-etcd-{cluster}.conf"),
+    ];
     // Within the data directory, which may be a disk of its own.
     let data = format!("{}/member", layout.data_dir());
     format!(
-        "{}; mv -T {data} {data}.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; {} 2>/dev/null; \
-         userdel {}; {}",
-        by_hand::retire(&units),
+        "{}; {}; mv -T {data} {data}.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {} 2>/dev/null || true",
+        by_hand::retire(&[layout.unit_name(), watcher::path_name(cluster)]),
+        by_hand::remove(&of_cluster(&UNITS, cluster.as_str())),
         files.join(" "),
-        by_hand::RELOAD,
         layout.user(),
         hosts_file::remove_by_hand(cluster),
+        links(cluster.as_str()),
+        by_hand::RELOAD,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::ClusterName;
+
+    #[test]
+    fn the_command_names_what_the_providers_own_removal_does() {
+        let removal = [
+            include_str!("../shared/scripts/remove_member.sh"),
+            include_str!("../shared/scripts/scheduled_snapshots.sh"),
+            include_str!("../shared/scripts/tcp_retries.sh"),
+            include_str!("../shared/linking/forget.sh"),
+            include_str!("../host/hosts_file/look_up/forget.sh"),
+        ];
+        let removal = removal.concat().replace("$links_of", "main").replace("$1", "main");
+        let command = command(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap());
+        let words = removal.split(|character: char| character.is_whitespace() || "\";=()".contains(character));
+        // Locks in /run, data and snapshots stay. All in the cluster's folder goes with that.
+        let stays = [
+            "/run/",
+            "/var/lib/etcd/",
+            "/var/lib/etcd-snapshots/",
+            "/etc/etcd/main/",
+            "etcd-link-*",
+        ];
+        let own = words.filter(|word| (word.starts_with('/') || word.starts_with("etcd-")) && word.contains("main"));
+        let own: Vec<&str> = own
+            .filter(|word| !stays.iter().any(|start| word.starts_with(start)))
+            .collect();
+        let missing: Vec<_> = own.iter().filter(|word| !command.contains(**word)).collect();
+        assert!(own.len() > 10 && missing.is_empty(), "{missing:?} of {own:?}");
+    }
 }

@@ -93,6 +93,8 @@ pub enum VersionChange {
     /// Another patch level of the same minor version, in either direction.
     Patch,
     NextMinor,
+    /// Whether that works depends on the cluster.
+    PreviousMinor,
 }
 
 /// Why a member's version must not change so.
@@ -100,10 +102,24 @@ pub enum VersionChange {
 #[strum(serialize_all = "kebab-case", prefix = "version-")]
 pub enum VersionRefusal {
     #[error(
-        "etcd {to} does not start on the data of {from}, and this provider does not go back a minor version. Set `version` to {from} again, and \
-         apply"
+        "the cluster has converted its data for etcd {}, or can't be asked about that. etcd {to} does not start on such data. Set `version` to {from} \
+         again, and apply. {}",
+        .from.minor(),
+        match (.from.number().1.abs_diff(.to.number().1), .from.minor()) {
+            (_, Minor::V3_4 | Minor::V3_5) => "etcd can't downgrade a cluster to 3.4",
+            (1, _) => "To have etcd downgrade the cluster, set the older `version` and `allow_downgrade = true` on all members",
+            _ => "A downgrade takes one minor version at a time",
+        }
     )]
     Downgrade { from: Version, to: Version },
+    /// The cluster has data of etcd's second API. `curl` is a command that reaches the member on its server, and `url` is its URL there.
+    #[error(
+        "the cluster has keys or users of etcd's v2 API, and etcd 3.6 does not start with them. Keep `version` at 3.5, with `enable-v2 = true` in \
+         `config`. Move the clients of that API to v3. Then list its keys on a server, as root, and delete each one:\n\n  {curl} {url}/v2/keys/\n  \
+         {curl} -X DELETE '{url}/v2/keys/KEY?recursive=true'\n\nThen take `enable-v2` out, set the new `version`, and apply"
+    )]
+    #[strum(serialize = "has-v2-data")]
+    OldApi { curl: String, url: String },
     /// More than one minor version at once.
     #[error("etcd upgrades one minor version at a time: go from {from} to the latest {next} first, then on to {to}")]
     SkipsMinor {
@@ -203,6 +219,9 @@ impl Version {
             return Ok(VersionChange::Patch);
         }
         let (from, to) = (self.clone(), to.clone());
+        if (to_line.0, to_line.1 + 1) == from_line {
+            return Ok(VersionChange::PreviousMinor);
+        }
         if to_line < from_line {
             return Err(VersionRefusal::Downgrade { from, to });
         }
@@ -291,6 +310,7 @@ mod tests {
         assert!(said("3.5.25", "3.6.14").contains("Set `version` to 3.5.26 or a later"));
         assert!(said("3.6.10", "3.7.1").contains("Set `version` to 3.6.11 or a later"));
         assert!(said("3.5.33", "3.7.1").contains("to the latest 3.6 first"));
-        assert!(said("3.7.1", "3.6.14").contains("Set `version` to 3.7.1 again"));
+        assert_eq!(v("3.7.1").change_to(&v("3.6.14")), Ok(VersionChange::PreviousMinor));
+        assert!(said("3.7.1", "3.5.33").contains("Set `version` to 3.7.1 again"));
     }
 }

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use super::errors::ConnectError;
 use super::host_certificate::HostCertificate;
+use super::identity::Identity;
 use super::known_hosts::{self, HostKey, Known, Verdict};
 use super::link::{Attempt, Fault, Methods, Session, Transport};
 use super::methods;
 use super::said::one_line;
 use super::target::{Credential, Target};
 use crate::ambient::clock;
+use crate::input;
 use crate::platform::Socket;
 use changed_key::Expected;
 
@@ -103,7 +105,7 @@ fn known_keys(target: &Target, seen_before: Option<&HostKey>) -> Result<Known, C
 
 fn pinned_key(target: &Target) -> Result<Option<HostKey>, ConnectError> {
     let parse = |line| {
-        HostKey::from_line(line).ok_or_else(|| ConnectError::HostKeySource {
+        HostKey::from_line(&input::tidy(line)).ok_or_else(|| ConnectError::HostKeySource {
             server: target.to_string(),
             detail: format!("the pinned host key is not a line like `ssh-ed25519 AAAA…`: {line}"),
         })
@@ -119,21 +121,34 @@ pub(super) fn fits_pin(target: &Target, key: &HostKey) -> Result<(), ConnectErro
     }
 }
 
-/// The algorithms of the known keys first: a machine has several keys, and shows the one that is asked for.
+/// The algorithms of the known keys first: a machine has several keys, and shows the one that is asked for. A machine may have only a certificate
+/// to show. Without an authority, the key in that is judged like any other.
 fn host_key_preference(known: &Known) -> Vec<&'static str> {
     let algorithms = known.algorithms();
     let is_known = |method: &&str| {
-        algorithms
-            .iter()
-            .any(|known| known == method || (*known == "ssh-rsa" && method.starts_with("rsa-")))
+        let plain = method.trim_end_matches("-cert-v01@openssh.com");
+        { algorithms.iter() }.any(|known| *known == plain || (*known == "ssh-rsa" && plain.starts_with("rsa-")))
     };
-    let (first, then): (Vec<&str>, Vec<&str>) = methods::HOST_KEYS.iter().copied().partition(is_known);
-    let certificates = if known.authorities().is_empty() {
-        &[]
-    } else {
-        methods::HOST_CERTIFICATES
-    };
-    [&first, certificates, &then].concat()
+    let split =
+        |all: &[&'static str]| -> (Vec<&'static str>, Vec<&'static str>) { all.iter().copied().partition(is_known) };
+    let ((keys, other_keys), (certified, other_certified)) =
+        (split(methods::HOST_KEYS), split(methods::HOST_CERTIFICATES));
+    match known.authorities() {
+        [] => [keys, certified, other_keys, other_certified].concat(),
+        _ => [keys, certified, other_certified, other_keys].concat(),
+    }
+}
+
+/// Says that none of the known_hosts files exists, if that is so.
+fn missing_files(target: &Target) -> Vec<String> {
+    let files = target.host_keys.known_hosts();
+    let is_expected = target.key_origin.file_is_named || !target.host_keys.accepts_new();
+    match is_expected && !files.iter().any(|file| file.exists()) {
+        true => { files.iter() }
+            .map(|file| format!("{}: there is no such file", file.display()))
+            .collect(),
+        false => Vec::new(),
+    }
 }
 
 /// Whether the machine may be believed; with the lines that could have said more.
@@ -141,12 +156,12 @@ fn judge(target: &Target, known: &Known, key: &HostKey) -> Result<Vec<String>, C
     let (server, seen) = (target.to_string(), Box::new(key.clone()));
     match known.judge(key) {
         Verdict::Right => Ok(Vec::new()),
-        Verdict::Unknown { unused } if target.host_keys.accepts_new() => Ok(unused),
+        Verdict::Unknown { unused } if target.host_keys.accepts_new() => Ok([unused, missing_files(target)].concat()),
         Verdict::Unknown { unused } => Err(ConnectError::HostKeyUnknown {
             server,
             name: target.known_name(),
             seen,
-            unused,
+            unused: [unused, missing_files(target)].concat(),
         }),
         Verdict::Changed { expected, known_from } => {
             let source = match known_from.as_str() {
@@ -220,16 +235,31 @@ fn authenticate(
     broken: impl FnOnce(Fault) -> ConnectError,
 ) -> Result<(), ConnectError> {
     let (mut tried, mut known, mut asked) = (Vec::new(), Vec::new(), 0);
-    for attempt in target
-        .credentials
-        .iter()
-        .flat_map(|credential| session.offer(&target.user, credential))
-    {
+    let mut judged = Vec::new();
+    let offer = |credential: &Credential| {
+        let attempts = session.offer(&target.user, credential, &judged);
+        // Each refusal counts towards `MaxAuthTries`, so an agent does not offer the key of a file again.
+        if let (Credential::PrivateKey { key, certificates, .. }, Some(Attempt::Refused(_))) =
+            (credential, attempts.last())
+        {
+            judged.extend(Identity::of_private(key.expose()));
+            judged.extend(certificates.iter().filter_map(|text| Identity::of_public(text)));
+        }
+        attempts
+    };
+    for attempt in target.credentials.iter().flat_map(offer) {
         let was_asked = !matches!(attempt, Attempt::Unusable(_));
         match attempt {
             Attempt::In => return Ok(()),
             Attempt::Known(key) => known.push(key),
             Attempt::Refused(why) | Attempt::Unusable(why) => tried.push(why),
+            Attempt::Unanswered(key) => {
+                tried.push(format!(
+                    "{key}: the server ended the connection, so no further key was offered"
+                ));
+                asked += 1;
+                break;
+            }
             // sshd ends a connection after `MaxAuthTries` refusals. fail2ban counts that as a refused login too.
             Attempt::Broken(Fault::Broken(why)) if asked > 1 => {
                 tried.push(format!("then the connection ended ({why})"));
@@ -279,7 +309,11 @@ mod tests {
     fn known_algorithms_come_first() {
         let ed25519 = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
         let known = Known::default().pinned(HostKey::from_line(ed25519).expect("a key"), "test");
-        assert!(host_key_preference(&known).join(",").starts_with("ssh-ed25519,ecdsa"));
+        assert!(
+            host_key_preference(&known)
+                .join(",")
+                .starts_with("ssh-ed25519,ssh-ed25519-cert")
+        );
         let mut blob = b"\0\0\0\x07ssh-rsa".to_vec();
         blob.extend([0; 8]);
         let known = Known::default().pinned(HostKey::from_blob(&blob).expect("a key"), "test");

@@ -245,10 +245,14 @@ impl ConnectError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RootError {
     /// Not root, and sudo is not to be used.
-    #[error("the user isn't root and sudo is switched off")]
+    #[error(
+        "the user isn't root and sudo is switched off. Set `ssh.user` to root, or take `ssh.sudo.enabled = false` out"
+    )]
     NotRoot,
     /// There is neither `sudo` nor `doas` on the machine.
-    #[error("the user isn't root and the machine has neither sudo nor doas")]
+    #[error(
+        "the user isn't root and the machine has neither sudo nor doas. Install one of them there, or set `ssh.user` to root"
+    )]
     NoSudo,
     /// doas has no rule that lets this user become root without a password.
     #[error("the machine has no sudo, and its doas refuses: {said}. Add `permit nopass` for this user to doas.conf")]
@@ -257,9 +261,13 @@ pub enum RootError {
     #[error("sudo doesn't let the user become root: {said}")]
     NoSudoRights { said: String },
     /// sudo wants a password and none was given.
-    #[error("sudo asks for a password and none is configured")]
+    #[error(
+        "sudo asks for a password and none is configured. Set `ssh.sudo.password` of the provider, or ETCD_SSH_SUDO_PASSWORD"
+    )]
     SudoPasswordNeeded,
-    #[error("sudo did not accept the password")]
+    #[error(
+        "sudo did not accept the password. Set the right one in `ssh.sudo.password` of the provider, or in ETCD_SSH_SUDO_PASSWORD"
+    )]
     SudoPasswordWrong,
     /// `Defaults requiretty`.
     #[error("sudo wants a terminal (`Defaults requiretty` in the sudoers file): switch that off for this user")]

@@ -32,6 +32,25 @@ impl Identity {
         HostKey::from_blob(take(&mut rest)?).map(Self)
     }
 
+    /// Whether a private key in any form needs a passphrase.
+    pub(super) fn is_encrypted(text: &str) -> bool {
+        let cipher = |block: pem::Pem| Some(take(&mut block.contents().strip_prefix(MAGIC)?)? != b"none");
+        pem::parse(text)
+            .ok()
+            .and_then(cipher)
+            .unwrap_or_else(|| text.contains("ENCRYPTED"))
+    }
+
+    /// Whether it is a certificate, and no plain key.
+    pub(super) fn is_certificate(&self) -> bool {
+        self.0.algorithm().ends_with("-cert-v01@openssh.com")
+    }
+
+    /// Whether this wire form is the key, or a certificate for it.
+    pub(super) fn is_or_certified(&self, blob: &[u8]) -> bool {
+        self.is(blob) || HostKey::from_blob(blob).is_some_and(|other| self.is_certified_by(&other.line()))
+    }
+
     /// Whether a FIDO device holds its private part.
     pub fn is_of_security_key(&self) -> bool {
         self.0.is_of_security_key()
@@ -57,7 +76,11 @@ impl Identity {
         };
         let certificate = HostKey::from_line(certificate.trim());
         certificate
-            .filter(|certificate| certificate.algorithm().starts_with(self.0.algorithm()))
+            .filter(|certificate| {
+                certificate
+                    .algorithm()
+                    .starts_with(self.0.algorithm().trim_end_matches("@openssh.com"))
+            })
             .and_then(|certificate| own(certificate.blob(), 2))
             .is_some_and(|parts| parts.starts_with(&key))
     }

@@ -9,6 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use sha2::{Digest as _, Sha256};
 
+use crate::input;
+
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct HostKey {
     algorithm: String,
@@ -203,6 +205,8 @@ fn matches(pattern: &str, name: &str) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct Known {
     right: Vec<(HostKey, String)>,
+    /// The keys of the same host at port 22. OpenSSH accepts them at another port of which it knows no key.
+    at_usual_port: Vec<HostKey>,
     authorities: Vec<(HostKey, String)>,
     revoked: Vec<(HostKey, String)>,
     unused: Vec<String>,
@@ -257,12 +261,13 @@ impl Known {
             // A key that was lost is lost at every port.
             let revokes = matches!(entry.says, Says::Revoked(_)) && (about || entry.is_about(&without_port));
             // OpenSSH falls back to the name without its port.
-            let elsewhere = matches!(entry.says, Says::Authority(_)) && entry.is_about(&without_port);
+            let elsewhere = port != 22 && entry.is_about(&without_port);
             let origin = entry.origin;
             match entry.says {
                 Says::MayRevoke(problem) => return Err(UnreadableRevocation { origin, problem }),
                 Says::Revoked(key) if revokes => known.revoked.push((key, origin)),
                 Says::Right(key) if about => known.right.push((key, origin)),
+                Says::Right(key) if elsewhere => known.at_usual_port.push(key),
                 Says::Unused(reason) if about => known.unused.push(format!("{origin}: {reason}")),
                 Says::Authority(key) if about || elsewhere => known.authorities.push((key, origin)),
                 Says::Authority(_) | Says::Revoked(_) | Says::Right(_) | Says::Unused(_) => {}
@@ -282,7 +287,10 @@ impl Known {
 
     /// The algorithms of the right keys, to be preferred in the handshake: else a machine with several keys looks changed.
     pub fn algorithms(&self) -> Vec<&str> {
-        self.right.iter().map(|(key, _)| key.algorithm()).collect()
+        match self.right.as_slice() {
+            [] => self.at_usual_port.iter().map(HostKey::algorithm).collect(),
+            right => right.iter().map(|(key, _)| key.algorithm()).collect(),
+        }
     }
 
     /// The authorities that may vouch for the machine, each with its file and line.
@@ -299,6 +307,9 @@ impl Known {
             };
         }
         if self.right.iter().any(|(key, _)| key == seen) {
+            return Verdict::Right;
+        }
+        if self.right.is_empty() && self.at_usual_port.contains(seen) {
             return Verdict::Right;
         }
         if self.right.is_empty() {
@@ -326,7 +337,10 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<Entry>, (PathBuf, io::Error)> {
     let mut entries = Vec::new();
     for path in paths {
         match std::fs::read(path) {
-            Ok(bytes) => entries.extend(parse(&String::from_utf8_lossy(&bytes), path)),
+            Ok(bytes) => {
+                let text = input::decode(&bytes).map_err(|flaw| (path.clone(), io::Error::other(flaw)))?;
+                entries.extend(parse(&text, path));
+            }
             // HOME may be no folder (`/dev/null`) where nothing is meant to be read.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
             Err(error) => return Err((path.clone(), error)),

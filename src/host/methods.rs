@@ -10,7 +10,7 @@ pub(super) const HOST_KEYS: &[&str] = &[
     "rsa-sha2-256",
 ];
 
-/// The same with certificates. They are asked for only if a known_hosts file has an authority for the machine.
+/// The same with certificates.
 pub(super) const HOST_CERTIFICATES: &[&str] = &[
     "ssh-ed25519-cert-v01@openssh.com",
     "ecdsa-sha2-nistp256-cert-v01@openssh.com",

@@ -38,6 +38,8 @@ pub struct KeyOrigin {
     pub is_of_bastion: bool,
     /// Whether an earlier run has pinned the key, and not the configuration.
     pub is_in_state: bool,
+    /// Whether the user has named the known_hosts file, so that it should exist.
+    pub file_is_named: bool,
 }
 
 impl Target {
@@ -99,7 +101,9 @@ pub enum Credential {
     Agent {
         /// The agent's socket. `None`: the one that `SSH_AUTH_SOCK` names.
         socket: Option<PathBuf>,
-        /// The keys that may be offered. `None`: every key that the agent has.
+        /// The keys and certificates that the user has named. They are offered before the agent's others.
+        first: Vec<Identity>,
+        /// The keys that may be offered, with their certificates. `None`: every key that the agent has.
         only: Option<Vec<Identity>>,
     },
     /// A private key in PEM or OpenSSH form (the text, not a path).
@@ -107,11 +111,13 @@ pub enum Credential {
         key: Secret,
         /// The passphrase of an encrypted key.
         passphrase: Option<Secret>,
-        /// The key's certificate: the text of a file such as `id_ed25519-cert.pub`.
-        certificate: Option<String>,
+        /// The key's certificates: each the text of a file such as `id_ed25519-cert.pub`.
+        certificates: Vec<String>,
     },
     /// A password; given to `keyboard-interactive` too.
     Password(Secret),
+    /// A file that is configured and can't be read. Only the error of a failed login has this text.
+    Missing(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

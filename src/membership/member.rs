@@ -9,6 +9,7 @@ mod own_data;
 mod peer_url;
 mod refusal;
 mod step;
+mod versions;
 
 pub use adoption::Adoption;
 pub use memory::Memory;
@@ -16,6 +17,7 @@ pub use own_data::{Ids, Inquiry, is_damaged_token};
 pub use peer_url::PeerUrl;
 pub use refusal::MemberRefusal;
 pub use step::{Operation, Start, Step};
+pub use versions::{Says, Versions, WayBack};
 
 use super::{may_pause, quorum};
 
@@ -71,7 +73,7 @@ pub struct Observed {
     pub authority_ended: bool,
     /// Another process that has one of the member's ports.
     pub port_taken: Option<(u16, String)>,
-    /// The minor version of etcd that a member which does not run ran last, as far as that is known: its data was written by that.
+    /// The minor version of etcd that a member which does not run ran last, as far as that is known.
     pub last_minor: Option<u64>,
     /// How far it has come, if the member ran under another service and is being adopted from it.
     pub adoption: Option<Adoption>,
@@ -173,6 +175,8 @@ pub struct Desired {
     pub verify: bool,
     /// The minor version of etcd: 5 for 3.5.
     pub minor: u64,
+    /// Whether the user asks for a downgrade of the cluster, if going back needs one.
+    pub may_downgrade: bool,
     /// Whether peers, or it itself, have another address than before.
     pub peers_moved: bool,
     /// Whether the member list may have another peer URL of it than the wanted one.
@@ -278,7 +282,11 @@ pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Ste
 /// joins again.
 fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
     let minor = desired.minor;
-    let unfit = observed.last_minor.filter(|last| minor < *last || minor > last + 1);
+    let way_back = memory.way_back(desired);
+    let goes_back = matches!(way_back, Some(WayBack::Open | WayBack::StartFirst));
+    let unfit = observed
+        .last_minor
+        .filter(|last| (minor < *last && !goes_back) || minor > last + 1);
     match (memory.cluster, unfit) {
         (None, _) => Step::LookAtCluster,
         // Two processes would have one ID, and vote twice.
@@ -288,7 +296,9 @@ fn resume(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
         (Some(Cluster::Lives(lives)), None) if lives.peer_url == PeerUrl::Other => Step::Perform(Operation::AddUrl),
         // The others know only its old peer URL, and changing that needs a quorum.
         (Some(Cluster::NoQuorum), None) if observed.other_peer_url => Step::Install(Start::AsItIs),
-        (Some(_), None) if memory.old_entries == Some(true) => Step::Install(Start::AsItIs),
+        (Some(_), None) if memory.old_entries == Some(true) || way_back == Some(WayBack::StartFirst) => {
+            Step::Install(Start::AsItIs)
+        }
         // One that is listed as never started may have been cut off before it said its name: the data is its own.
         (Some(_), None) => Step::Install(Start::Resume),
     }
@@ -312,8 +322,25 @@ fn restart(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
     if let Some((port, process)) = &observed.port_taken {
         return Step::Refuse(MemberRefusal::PortTaken(*port, process.clone()));
     }
-    let first = before_restart(memory, desired).or_else(|| peer_url::before_restart(memory));
+    let first = before_restart(memory, desired).or_else(|| before_other_version(memory, desired));
+    let first = first.or_else(|| peer_url::before_restart(memory));
     first.unwrap_or_else(|| Step::Install(restart_kind(memory)))
+}
+
+/// The step that must come before a running member is restarted with another minor version.
+fn before_other_version(memory: &Memory, desired: &Desired) -> Option<Step> {
+    let minor = desired.minor;
+    match memory.way_back(desired) {
+        None if memory.versions.as_ref()?.hold_below(minor) && !memory.downgrade_set => {
+            Some(Step::Perform(Operation::CancelDowngrade))
+        }
+        None | Some(WayBack::Open) => None,
+        Some(WayBack::Downgrade) if !memory.downgrade_set => Some(Step::Perform(Operation::BeginDowngrade)),
+        Some(WayBack::Downgrade | WayBack::Wait | WayBack::StartFirst) => {
+            Some(Step::Refuse(MemberRefusal::DowngradeNotReady))
+        }
+        Some(WayBack::Closed) => Some(Step::Refuse(MemberRefusal::Version { minor, last: minor + 1 })),
+    }
 }
 
 /// The step that must come before a running member is restarted; `None` if it may restart now.

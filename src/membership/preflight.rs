@@ -122,6 +122,8 @@ pub struct Pair {
     /// Where: address or name, and port.
     pub address: String,
     pub port: u16,
+    /// Whether the address is a private one, and the servers' public addresses differ. They may be at two sites then.
+    pub may_be_apart: bool,
     /// Whether that is the near end of a link.
     pub linked: bool,
     /// The addresses that it may come from, the likeliest first.
@@ -148,6 +150,15 @@ pub enum Outcome {
         /// The last message of ssh, or another cause.
         why: String,
     },
+    /// The link does not work for a reason that no firewall has.
+    LinkUnusable {
+        keeper: String,
+        relay: String,
+        /// The cause, and what to do.
+        why: String,
+    },
+    /// This DNS name has no IPv4 address on the server that connects. Members use no other.
+    Unresolved(String),
     /// Something that is no server of the cluster answered.
     Stranger,
     /// Another server of the cluster answered.

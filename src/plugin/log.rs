@@ -19,6 +19,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::text;
 use crate::ambient::clock;
+use crate::input::redact;
 
 /// Terraform reads lines of up to 64 KiB; one field may take this many bytes, and all of them twice as many.
 const LONGEST_FIELD: usize = 24 * 1024;
@@ -155,8 +156,8 @@ impl Fields {
     fn text(&mut self, field: &Field, text: String) {
         // Terraform writes messages as they are, and fields of several lines with a mark before each.
         let mut text = match field.name() {
-            "message" => text::clean(&text).replace(['\n', '\t'], " "),
-            _ => text::clean(&text),
+            "message" => text::clean(&redact(&text)).replace(['\n', '\t'], " "),
+            _ => text::clean(&redact(&text)),
         };
         if text.len() > LONGEST_FIELD {
             let end = (0..=LONGEST_FIELD)

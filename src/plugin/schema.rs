@@ -77,6 +77,8 @@ pub struct Attribute {
     pub requires_replace: bool,
     /// A computed value stays as it is when others change.
     pub use_state: bool,
+    /// Its computed value is made of the configuration's text and is read again, so it is not cleaned for a terminal.
+    pub verbatim: bool,
     /// Checks its value in a configuration.
     pub check: Option<Check>,
 }
@@ -96,6 +98,7 @@ impl Attribute {
             default: None,
             requires_replace: false,
             use_state: false,
+            verbatim: false,
             check: None,
         }
     }
@@ -208,6 +211,13 @@ impl Attribute {
     #[must_use]
     pub fn use_state(mut self) -> Self {
         self.use_state = true;
+        self
+    }
+
+    /// The same, but its computed value keeps every byte.
+    #[must_use]
+    pub fn verbatim(mut self) -> Self {
+        self.verbatim = true;
         self
     }
 

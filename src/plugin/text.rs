@@ -7,6 +7,7 @@ use serde_json::Value as Json;
 
 use super::schema::{Attribute, Kind, Presence};
 use super::value::Value;
+use crate::input::redact;
 
 /// The most characters of a single line: a summary, or an action's progress.
 const LONGEST_LINE: usize = 1000;
@@ -35,6 +36,7 @@ const TERRAFORMS_OWN: [&str; 14] = [
 /// One line: line breaks and tabs are spaces, and what is too long is cut, and says so.
 #[must_use]
 pub fn line(text: &str) -> String {
+    let text = redact(text);
     let mut characters = text.chars();
     let mut line: String = { characters.by_ref() }
         .take(LONGEST_LINE)
@@ -53,6 +55,7 @@ pub fn line(text: &str) -> String {
 /// Cleans several lines. Indents those that look like Terraform's own, and truncates long text with a note.
 #[must_use]
 pub fn lines(text: &str) -> String {
+    let text = redact(text);
     let end = (0..=LONGEST_DETAIL.min(text.len()))
         .rev()
         .find(|at| text.is_char_boundary(*at));
@@ -109,6 +112,7 @@ pub fn clean_computed(attributes: &[Attribute], state: &mut Value) {
             continue;
         };
         match (&one.kind, one.presence) {
+            _ if one.verbatim => {}
             // Terraform writes it behind what it does, as it is.
             (_, Presence::Computed) if one.name == "id" => {
                 if let Value::String(text) = value {
@@ -159,7 +163,8 @@ fn clean_all(value: &mut Value) {
 
 /// Terraform shows a text that is JSON as what it means, and the texts in it as they are. So escapes in it count too.
 fn clean_shown(text: &str) -> String {
-    let cleaned = clean(text);
+    // A file from a server may have Windows' line ends, and is read again from the state.
+    let cleaned = clean(&text.replace("\r\n", "\n"));
     if !cleaned.starts_with(['[', '{']) || !cleaned.contains('\\') {
         return cleaned;
     }
@@ -253,6 +258,7 @@ mod tests {
             Attribute::string("given"),
             Attribute::string("default").default("x"),
             Attribute::string("id").computed(),
+            Attribute::string("read again").computed().verbatim(),
             Attribute::list("computed", Type::String).computed(),
             Attribute::map_of(
                 "nested",
@@ -266,6 +272,7 @@ mod tests {
                 ("given", hostile()),
                 ("default", hostile()),
                 ("id", id.into()),
+                ("read again", hostile()),
                 ("computed", Value::List(vec![computed])),
                 ("nested", Value::object([("a1", nested)])),
             ])

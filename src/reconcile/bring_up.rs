@@ -287,6 +287,7 @@ impl<B: Backend> Run<'_, B> {
             // The same entries are looked for again, now that it can be made to write a snapshot.
             Start::AsItIs => (memory.old_entries, memory.started_as_it_was) = (None, true),
             Start::Snapshot => memory.old_entries = Some(false),
+            Start::Restart | Start::Resume => memory.changes_from = None,
             _ => {}
         }
         // The state records the verification of an earlier start, perhaps on another machine.

@@ -56,6 +56,18 @@ struct Facts {
     said: BTreeSet<String>,
     /// The servers on which this run has left the mark that the cluster was founded, or does.
     marked: BTreeSet<String>,
+    restore: Option<Restore>,
+    /// The refresh has reached all servers, and none has a member's data.
+    no_data: bool,
+}
+
+/// The snapshot that a cluster is to be founded from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// In bytes.
+    pub size: u64,
+    /// The oldest minor version that reads it, if the snapshot says.
+    pub needs_minor: Option<u64>,
 }
 
 impl Session {
@@ -77,6 +89,7 @@ impl Session {
         (facts.all_data_gone, facts.absent) = (false, Absent::default());
         facts.founded = facts.founded.filter(|founded| *founded);
         (facts.failed, facts.refused) = (None, None);
+        (facts.restore, facts.no_data) = (None, false);
         facts.said.clear();
         facts.marked.clear();
     }
@@ -275,6 +288,23 @@ impl Session {
     /// Whether this run's refresh reached all servers of the founded cluster, and found no data.
     pub fn is_all_data_gone(&self) -> bool {
         self.facts().all_data_gone
+    }
+
+    pub fn note_no_data(&self, no_data: bool) {
+        self.facts().no_data = no_data;
+    }
+
+    /// Whether this run's refresh has seen that no server has data, whether the cluster was founded or not.
+    pub fn has_no_data(&self) -> bool {
+        self.facts().no_data
+    }
+
+    pub fn note_restore(&self, restore: Option<Restore>) {
+        self.facts().restore = restore;
+    }
+
+    pub fn restore(&self) -> Option<Restore> {
+        self.facts().restore
     }
 
     /// Notes that a member was not changed because others were missing. Returns the first such member of the cluster, if that is another one.

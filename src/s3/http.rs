@@ -1,6 +1,8 @@
 //! HTTP for `object_store`, with bounds on the size and the time of each answer.
 
 use std::error::Error;
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,6 +14,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::PART;
+use super::ranges::{self, Rest};
 
 /// The time of a request grows by a second for so many bytes.
 const SLOWEST: usize = 20_000;
@@ -31,6 +34,10 @@ struct Client {
     /// Whether it asks this machine's metadata service for a key.
     for_key: bool,
     stop: CancellationToken,
+    /// The answer of a store that sends a whole object for each range.
+    rest: Mutex<Option<Rest>>,
+    /// Why the given authorities are none.
+    flaw: Option<crate::input::Flaw>,
 }
 
 impl Connector {
@@ -43,7 +50,7 @@ impl Connector {
             false => builder.https_only(true).connect_timeout(Duration::from_secs(10)),
         };
         if let Some(authorities) = &self.authorities {
-            let authorities = reqwest::Certificate::from_pem_bundle(authorities.as_bytes())?;
+            let authorities = reqwest::Certificate::from_pem_bundle(crate::input::tidy(authorities).as_bytes())?;
             builder = { authorities.into_iter() }.fold(builder, reqwest::ClientBuilder::add_root_certificate);
         }
         builder.build()
@@ -58,7 +65,13 @@ impl HttpConnector for Connector {
             source: error.into(),
         })?;
         let stop = self.stop.clone();
-        Ok(HttpClient::new(Client { client, for_key, stop }))
+        Ok(HttpClient::new(Client {
+            client,
+            for_key,
+            stop,
+            rest: Mutex::default(),
+            flaw: self.authorities.as_deref().and_then(crate::input::flaw),
+        }))
     }
 }
 
@@ -70,11 +83,54 @@ enum Failure {
     Slow(#[from] tokio::time::error::Elapsed),
     #[error("its answer is too long")]
     Endless,
+    #[error("its answer ends too early")]
+    Short,
     #[error("stopped on request")]
     Stopped,
 }
 
 impl Client {
+    /// Answers as a store that knows ranges. The bytes before a range are passed over, so the time counts for each piece.
+    async fn read_range(&self, mut rest: Rest, range: &Range<u64>) -> Result<HttpResponse, Failure> {
+        let (began, mut body) = (tokio::time::Instant::now(), Vec::new());
+        let time = ANSWER + Duration::from_secs(range.end / SLOWEST as u64);
+        while let Some(piece) = timeout(ANSWER.min(time.saturating_sub(began.elapsed())), rest.next(range)).await?? {
+            body.extend_from_slice(&piece);
+        }
+        if body.len() as u64 != range.end - range.start {
+            return Err(Failure::Short);
+        }
+        let mut response = HttpResponse::new(body.into());
+        *response.status_mut() = http::StatusCode::PARTIAL_CONTENT;
+        *response.headers_mut() = rest.headers(range);
+        *self.rest.lock().unwrap_or_else(PoisonError::into_inner) = Some(rest);
+        Ok(response)
+    }
+
+    /// What to set, if the store's certificate was refused.
+    fn advice(&self, failure: &Failure) -> String {
+        let Failure::Connection(error) = failure else {
+            return String::new();
+        };
+        // An error of input and output does not give the one inside as its source.
+        let inner = |error: &'_ (dyn Error + 'static)| -> bool {
+            let mut error = error;
+            while let Some(next) = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+                error = next;
+            }
+            matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
+        };
+        let is_refused = std::iter::successors(error.source(), |error| (*error).source()).any(inner);
+        match (is_refused, self.flaw) {
+            (false, _) => String::new(),
+            (true, None) => {
+                ". Set `s3.ca_certificate` of the provider to the authority that signed the store's certificate"
+                    .to_owned()
+            }
+            (true, Some(flaw)) => format!(". `s3.ca_certificate` of the provider can't be read: {flaw}"),
+        }
+    }
+
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (head, body) = request.into_parts();
         let query = head.uri.query().unwrap_or_default();
@@ -84,9 +140,22 @@ impl Client {
         let (began, sent) = (tokio::time::Instant::now(), body.content_length());
         let left =
             |bytes: usize| (patience + Duration::from_secs((bytes / SLOWEST) as u64)).saturating_sub(began.elapsed());
-        let request = self.client.request(head.method, head.uri.to_string());
+        let (url, range) = (
+            head.uri.to_string(),
+            ranges::asked(&head.headers).filter(|range| !range.is_empty()),
+        );
+        let rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let (Some(rest), Some(range)) = (rest, &range)
+            && rest.continues(&url, range)
+        {
+            return self.read_range(rest, range).await;
+        }
+        let request = self.client.request(head.method, url);
         let request = request.headers(head.headers).body(reqwest::Body::wrap(body));
         let mut answer = timeout(left(sent), request.send()).await??;
+        if let Some(range) = range.filter(|_| answer.status() == http::StatusCode::OK) {
+            return self.read_range(Rest::new(answer, &range), &range).await;
+        }
         let mut body = Vec::new();
         while let Some(piece) = timeout(left(sent + body.len()), answer.chunk()).await?? {
             body.extend_from_slice(&piece);
@@ -118,7 +187,7 @@ impl HttpService for Client {
         // The kind decides whether `object_store` repeats the request.
         let kind = match &failure {
             Failure::Connection(error) if error.is_connect() => HttpErrorKind::Connect,
-            Failure::Connection(_) => HttpErrorKind::Interrupted,
+            Failure::Connection(_) | Failure::Short => HttpErrorKind::Interrupted,
             Failure::Slow(_) => HttpErrorKind::Timeout,
             Failure::Endless | Failure::Stopped => HttpErrorKind::Decode,
         };
@@ -126,7 +195,7 @@ impl HttpService for Client {
             true => format!(
                 "no key is set, and this machine has no instance profile ({failure}). Set the key in the provider's `s3`"
             ),
-            false => format!("the request to {host} failed: {failure}"),
+            false => format!("the request to {host} failed: {failure}{}", self.advice(&failure)),
         };
         Err(HttpError::new_boxed(kind, text.into()))
     }

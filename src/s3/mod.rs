@@ -2,6 +2,7 @@
 
 mod http;
 mod location;
+mod ranges;
 
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 //! Each server gets its keys first, then its files and services. Then the provider waits until the links are up.
 
 mod files;
+pub(crate) mod way_in;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -11,15 +12,16 @@ use std::time::Duration;
 
 use crate::host::{FileSpec, Host, MOUNTS, PRIVILEGE, RunError, Script, said};
 use crate::membership::preflight::{Findings, Outcome};
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::server::ServerModel;
+use crate::shared::ownership::other_aliases::is_told_to_destroy;
 use crate::shared::servers::connections::Connections;
 use crate::shared::servers::each::{Each, StepError, on_each};
 use crate::shared::servers::ports;
 use crate::shared::warnings::Warning;
-use crate::topology::links::{Links, Traffic, links, relays};
+use crate::topology::links::{Links, Traffic, links, near_end, relays};
 use crate::topology::{Endpoint, ServerName, Topology};
 use files::{FOLDER, Keys, Kind, authorized_keys, keeps_unit, keys_in, public_key, reaches_unit, sshd_config, units};
 
@@ -37,6 +39,8 @@ pub(crate) struct Linking<'a> {
     pub rotation: Option<&'a str>,
     /// The servers that had links before.
     pub before: BTreeSet<String>,
+    /// The links of servers that leave, which relays still take.
+    pub kept: way_in::Kept,
     pub within: Duration,
 }
 
@@ -52,6 +56,8 @@ pub(crate) struct Down {
     pub relay: String,
     pub at: Endpoint,
     pub why: String,
+    /// Whether a firewall may be the cause. Otherwise `why` says what to do.
+    pub may_be_blocked: bool,
 }
 
 /// The value of `links`: which server carries which.
@@ -66,6 +72,12 @@ pub(crate) fn value(topology: &Topology) -> Value {
     } else {
         Value::Map(taken)
     }
+}
+
+/// Refuses a plan of a cluster that cuts Terraform off from a server.
+pub(crate) fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
+    let said = way_in::check_plan(prior, planned, connections.bastion().as_deref());
+    said.into_iter().filter(|_| !is_told_to_destroy()).collect()
 }
 
 /// The name in the folder and the units. No cluster's name has an underscore.
@@ -116,7 +128,10 @@ impl Linking<'_> {
     ///
     /// Keys are replaced in two rounds. All servers accept the next keys, before any server uses them.
     pub(crate) async fn make(&self) -> Vec<Down> {
-        let all = links(self.topology, self.traffic);
+        let mut all = links(self.topology, self.traffic);
+        for (relay, keepers) in &self.kept {
+            all.entry(relay.clone()).or_default().takes.extend(keepers.clone());
+        }
         let unlinked =
             self.servers(|name| self.before.contains(name) && all.keys().all(|linked| linked.as_str() != name));
         on_each(self.connections, &unlinked, self.within, false, |_, host| async move {
@@ -126,6 +141,15 @@ impl Linking<'_> {
         match self.round(&all, false).await {
             (down, true) if down.is_empty() => self.round(&all, true).await.0,
             (down, _) => down,
+        }
+    }
+
+    /// Ends the links that were kept for servers that leave, unless one of these is still the cluster's.
+    pub(crate) async fn end_kept(&self, remaining: &BTreeSet<String>) {
+        let mut keepers = self.kept.values().flat_map(BTreeMap::keys);
+        if !self.kept.is_empty() && !keepers.any(|keeper| remaining.contains(keeper.as_str())) {
+            let (before, kept) = (self.before.clone(), way_in::Kept::new());
+            Linking { before, kept, ..*self }.make().await;
         }
     }
 
@@ -152,7 +176,7 @@ impl Linking<'_> {
             put.extend(on_each(self.connections, servers, self.within, false, work).await);
         }
         for servers in [&relays, &keepers] {
-            let work = |name, host| async move { Self::down(&host, of[name].1).await };
+            let work = |name, host| async move { self.down(&host, of[name].1).await };
             down.extend(on_each(self.connections, servers, self.within, false, work).await);
         }
         let accepted = put.values().flatten().count() == all.len()
@@ -294,14 +318,28 @@ impl Linking<'_> {
         host.run_checked(&script).await.map(drop)
     }
 
-    /// The near ends that don't listen on a server.
-    async fn down(host: &Host, links: &Links) -> Result<BTreeSet<SocketAddr>, RunError> {
+    /// The servers whose SSH a relay leads to, each with the near end for that.
+    fn ssh_ends<'l>(&self, links: &'l Links) -> Vec<(&'l ServerName, SocketAddr)> {
+        let end = |name| Some((name, near_end(self.topology.servers().get(name)?.ssh_near_end()?)));
+        let keepers = links.takes.keys().filter(|name| links.near_ends.contains_key(*name));
+        keepers.filter_map(end).collect()
+    }
+
+    /// The near ends that don't listen on a server, or lead to no SSH server.
+    async fn down(&self, host: &Host, links: &Links) -> Result<BTreeSet<SocketAddr>, RunError> {
         let places: Vec<String> = links.near_ends.values().map(ToString::to_string).collect();
         if places.is_empty() {
             return Ok(BTreeSet::new());
         }
+        let ssh_places: Vec<String> = self
+            .ssh_ends(links)
+            .iter()
+            .map(|(_, place)| place.to_string())
+            .collect();
         let script = Script::new("waiting for links")
             .set("places", places.join(" "))
+            .set("ssh_places", ssh_places.join(" "))
+            .line(PRIVILEGE)
             .line(include_str!("linking/await.sh"));
         let output = host.run_checked(&script).await?;
         Ok(output.values("down").filter_map(|place| place.parse().ok()).collect())
@@ -315,7 +353,7 @@ impl Linking<'_> {
         put: &Each<()>,
         down: &Each<BTreeSet<SocketAddr>>,
     ) -> Vec<Down> {
-        let mut missing = Vec::new();
+        let (mut missing, mut without_ssh) = (Vec::new(), Vec::new());
         // A server that is down keeps no link, which is no fault of the link.
         let is_reached = |name: &str| !matches!(keys.get(name), Some(Err(StepError::Connections(_))));
         for (from, links) in all {
@@ -346,11 +384,30 @@ impl Linking<'_> {
                     relay: relay.to_string(),
                     at: route.at.clone(),
                     why: String::new(),
+                    may_be_blocked: true,
                 });
+            }
+            for (to, place) in self.ssh_ends(links) {
+                let route = all.get(to).and_then(|links| links.keeps.get(from));
+                let is_only_ssh = places.contains(&place) && !places.contains(&links.near_ends[to]);
+                if let Some(route) = route.filter(|_| is_only_ssh && is_reached(to.as_str())) {
+                    without_ssh.push(Down {
+                        to: to.to_string(),
+                        from: from.to_string(),
+                        keeper: to.to_string(),
+                        relay: from.to_string(),
+                        at: route.at.clone(),
+                        why: format!(
+                            "the link is up, and no SSH server answers through it at {place}. Have the SSH server of {to} listen at its private_address, \
+                             or set ssh_link = false"
+                        ),
+                        may_be_blocked: false,
+                    });
+                }
             }
         }
         if missing.is_empty() {
-            return missing;
+            return without_ssh;
         }
         let said = &self.said(&missing).await;
         for one in &mut missing {
@@ -365,14 +422,15 @@ impl Linking<'_> {
             let taken = || {
                 let process = keys.get(&one.relay)?.as_ref().ok()?.port_holder.as_ref()?;
                 Some(format!(
-                    "{process} already has that port on {}. A server takes links of only one cluster",
+                    "{process} already has that port on {}. A server takes links of only one cluster. Give this cluster other servers with a \
+                     public_address, or end that process",
                     one.relay
                 ))
             };
-            let why = failed(&one.keeper)
-                .or_else(|| failed(&one.relay))
-                .or_else(taken)
-                .or_else(heard);
+            let known = failed(&one.keeper).or_else(|| failed(&one.relay)).or_else(taken);
+            let may_be_blocked = known.is_none();
+            let why = known.or_else(heard);
+            one.may_be_blocked = may_be_blocked;
             one.why = format!(
                 "no link: {}",
                 why.unwrap_or_else(|| "it did not come up within 10 s".to_owned())
@@ -385,7 +443,7 @@ impl Linking<'_> {
                 );
             }
         }
-        missing
+        [missing, without_ssh].concat()
     }
 
     fn unit_of(&self, down: &Down) -> String {
@@ -434,7 +492,13 @@ impl Linking<'_> {
 pub(crate) fn note(down: &[Down], findings: &mut Findings) {
     for pair in &mut findings.pairs {
         let link = down.iter().find(|one| one.from == pair.from && one.to == pair.to);
-        if let Some(link) = link {
+        if let Some(link) = link.filter(|link| !link.may_be_blocked) {
+            pair.outcome = Outcome::LinkUnusable {
+                keeper: link.keeper.clone(),
+                relay: link.relay.clone(),
+                why: link.why.clone(),
+            };
+        } else if let Some(link) = link {
             pair.outcome = Outcome::Unlinked {
                 keeper: link.keeper.clone(),
                 relay: link.relay.clone(),

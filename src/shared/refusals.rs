@@ -37,6 +37,11 @@ pub(crate) enum Code {
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum SharedRefusal<'a> {
+    BastionRelayChanged {
+        home: &'a str,
+        relay: &'a str,
+        way: String,
+    },
     ClusterDeletionProtected {
         block: &'a str,
         name: &'a str,
@@ -83,6 +88,13 @@ impl From<SharedRefusal<'_>> for Diagnostic {
     fn from(refusal: SharedRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
+            SharedRefusal::BastionRelayChanged { home, relay, way } => {
+                let detail = format!(
+                    "Terraform reaches server {home} through its link to {relay}. This plan removes that relay, or gives it another address or \
+                     machine. Only an apply that reaches {home} can make a new link. Nothing was changed. {way}."
+                );
+                Diagnostic::error(format!("Terraform would lose its way to server {home}"), detail)
+            }
             SharedRefusal::ClusterDeletionProtected { block, name } => {
                 let detail = format!(
                     "Its `deletion_protection` is true. Nothing was changed. If the cluster is to go, set \

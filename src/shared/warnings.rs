@@ -126,6 +126,21 @@ pub(crate) enum Warning<'a> {
         member: &'a str,
         revision: i64,
     },
+    BastionRelayMayChange {
+        home: &'a str,
+        relay: &'a str,
+        way: String,
+    },
+    EarlierSnapshotsStay {
+        file: &'a str,
+        count: usize,
+    },
+    /// `newest` has a lower revision than the older snapshot `before`. `taken`: the data source gives the newest all the same.
+    SnapshotRevisionDropped {
+        newest: &'a str,
+        before: &'a str,
+        taken: bool,
+    },
     #[strum(serialize = "old-snapshots-not-deleted")]
     OldSnapshotsStay {
         file: &'a str,
@@ -393,6 +408,37 @@ impl From<Warning<'_>> for Diagnostic {
                      to revision {revision}; others may have more."
                 );
                 Diagnostic::warning(code, "The snapshot may be old", detail).at(SNAPSHOT.member())
+            }
+            Warning::BastionRelayMayChange { home, relay, way } => {
+                let detail = format!(
+                    "Terraform reaches server {home} through its link to {relay}, which may be a new machine after this apply. A new machine has \
+                     no link, and the apply would wait for {home} in vain. {way}."
+                );
+                Diagnostic::warning(code, format!("Terraform may lose its way to server {home}"), detail)
+            }
+            Warning::EarlierSnapshotsStay { file, count } => {
+                let detail = format!(
+                    "The folder of {file} has {count} snapshots from before this cluster was founded empty. They are those of an earlier cluster \
+                     with the same name, so `keep` and `max_age` do not apply to them. Move or delete them when you no longer need them."
+                );
+                Diagnostic::warning(code, "Snapshots of an earlier cluster stay", detail)
+            }
+            Warning::SnapshotRevisionDropped { newest, before, taken } => {
+                let choice = match taken {
+                    true => {
+                        "`newest` is that snapshot. If you need the earlier data, write the older one's path into `restore.snapshot_file`."
+                    }
+                    false => "It is of an empty cluster, so `newest` is the last snapshot that has data.",
+                };
+                let detail = format!(
+                    "The latest snapshot, {newest}, has a lower revision than the older {before}. So the cluster was founded again or restored \
+                     between the two. {choice}"
+                );
+                Diagnostic::warning(
+                    code,
+                    "The latest snapshot is of another cluster than older ones",
+                    detail,
+                )
             }
             Warning::OldSnapshotsStay { file, error } => {
                 let detail = format!(

@@ -34,6 +34,34 @@ impl Address {
         }
     }
 
+    /// Says what to write, if the text is an address or a name with something around it, as other programs print them.
+    #[must_use]
+    pub fn slip(text: &str) -> Option<String> {
+        type Strip = fn(&str) -> Option<&str>;
+        let ways: [(&str, Strip); 6] = [
+            ("blanks or line breaks", |text| {
+                Some(text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
+            }),
+            ("a scheme", |text| Some(text.split_once("://")?.1.trim_end_matches('/'))),
+            ("a prefix length", |text| Some(text.split_once('/')?.0)),
+            ("a port", |text| {
+                let host = text.rsplit_once(':')?.0;
+                (host.ends_with(']') || !host.contains(':')).then_some(host)
+            }),
+            ("brackets", |text| text.strip_prefix('[')?.strip_suffix(']')),
+            ("a dot at its end", |text| text.strip_suffix('.')),
+        ];
+        let (mut bare, mut found) = (text, Vec::new());
+        for (what, strip) in ways {
+            if let Some(shorter) = strip(bare).filter(|shorter| *shorter != bare) {
+                bare = shorter;
+                found.push(what);
+            }
+        }
+        let is_right = bare.parse::<IpAddr>().is_ok() || HostName::parse(bare).is_ok();
+        (is_right && !found.is_empty()).then(|| format!("{text:?} has {}. Write {bare:?}", found.join(" and ")))
+    }
+
     /// The same, with an IPv4 address that is written as an IPv6 one as what it is.
     #[must_use]
     pub fn canonical(&self) -> Self {
@@ -58,10 +86,12 @@ impl FromStr for Address {
             Ok(address) => Ok(Self::Ip(address)),
             Err(_) => match HostName::parse(text) {
                 Ok(name) => Ok(Self::Name(name)),
-                Err(error) => Err(format!(
-                    "{text:?} is neither an IPv4 or IPv6 address nor a DNS name: {}",
-                    error.why
-                )),
+                Err(error) => Err(Self::slip(text).unwrap_or_else(|| {
+                    format!(
+                        "{text:?} is neither an IPv4 or IPv6 address nor a DNS name: {}",
+                        error.why
+                    )
+                })),
             },
         }
     }
@@ -111,6 +141,24 @@ impl fmt::Display for Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_with_something_around_it_is_told_what_to_be() {
+        for (text, bare) in [
+            ("[2001:db8::1]", "2001:db8::1"),
+            ("[2001:db8::1]:2380", "2001:db8::1"),
+            ("2001:db8::1/128", "2001:db8::1"),
+            ("203.0.113.1/32", "203.0.113.1"),
+            ("203.0.113.1\r\n", "203.0.113.1"),
+            (" 203.0.113.1", "203.0.113.1"),
+            ("203.0.113.1.", "203.0.113.1"),
+            ("home.example.com.", "home.example.com"),
+            ("https://home.example.com:2380/", "home.example.com"),
+        ] {
+            let error = text.parse::<Address>().unwrap_err();
+            assert!(error.ends_with(&format!("Write {bare:?}")), "{error}");
+        }
+    }
 
     #[test]
     fn an_address_or_a_name_survives_a_round_trip() {

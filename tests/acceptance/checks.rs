@@ -57,6 +57,7 @@ fn follows_changes(lab: &Lab, program: &str) -> Result<()> {
     // The plan sees a healthy cluster, and the apply leaves a server without its member.
     apply("a member is removed", &three.clone().members_on(&THREE[..2]), "fail")?;
     apply("it returns", &three, "pass")?;
+    terraform.judge.accept("server-unreached");
     lab.power_off("c1")?;
     apply("a server is down", &three, "fail")
 }

@@ -34,6 +34,10 @@ fn dns(lab: &Lab, address: Ipv4Addr) -> Result<Serving> {
         "--bind-interfaces",
         &format!("--listen-address={}", lab.controller_address()),
         &format!("--host-record={HOME},{ALIAS},{address}"),
+        // No server answers at this IPv6 address.
+        &format!("--host-record=both.example.net,{address},2001:db8:dead::1"),
+        "--host-record=six.example.net,2001:db8:dead::1",
+        "--local=/example.net/",
     ]))?;
     eventually("DNS has the address", || {
         Ok(on(lab, "a1", &format!("getent ahostsv4 {HOME} || true"))?.contains(&address.to_string()))
@@ -213,4 +217,34 @@ fn changes_its_address(lab: Builder, extent: Extent) -> Result<()> {
         ensure!(left.is_empty(), "{host} has {left}");
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_preflight_dials_the_address_that_members_use_for_a_name() -> Result<()> {
+    let lab = Builder::standard(&prefix("two-records")).only(&HOSTS).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let folder = tempfile::tempdir()?;
+    ask_it(&lab, &terraform, folder.path())?;
+    let address = lab.public_address("b1")?.context("no address")?;
+    let _serving = dns(&lab, address)?;
+    for host in ["a1", "a2"] {
+        // IPv6 is preferred, and its packets get no answer.
+        on(&lab, host, "ip link add hole type veth peer name other; ip link set hole up; ip link set other up
+            ip -6 address add 2001:db8:beef::1/64 dev hole nodad; ip -6 neighbour add 2001:db8:dead::1 lladdr 02:00:00:00:00:01 dev hole
+            ip -6 route add 2001:db8:dead::/48 dev hole")?;
+    }
+    let named = |name: &str| {
+        let ssh = format!("{{ host = \"{address}\", host_key = {:?} }}", lab.host_key("b1")?);
+        let all = Configuration::new(&lab, &HOSTS, "3.6.16")?.server("b1", "ssh", ssh);
+        Ok::<_, anyhow::Error>(all.server("b1", "public_address", format!("{name:?}")).render())
+    };
+    terraform.configure(&named("six.example.net")?)?;
+    let said = terraform.apply_fails()?;
+    ensure!(
+        said.contains("name-without-ipv4") && !said.contains("peer-port-closed"),
+        "{said}"
+    );
+    terraform.write("main.tf", &named("both.example.net")?)?;
+    terraform.apply().map(drop)
 }

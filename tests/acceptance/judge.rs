@@ -52,7 +52,7 @@ impl Run<'_> {
 /// Whether a command is to leave whole clusters, or none.
 pub(crate) fn is_judged(arguments: &[&str]) -> bool {
     let in_part = |one: &&str| {
-        ["-target", "-refresh-only", "-invoke"]
+        ["-target", "-refresh-only", "-refresh=false", "-invoke"]
             .iter()
             .any(|option| one.starts_with(option))
     };

@@ -95,6 +95,7 @@ mod status;
 mod stolen;
 mod store;
 mod stripped;
+mod successors;
 mod terraform;
 mod test_runs;
 mod trials;
@@ -104,6 +105,7 @@ mod unpacked;
 mod untouched;
 mod upgrades;
 mod user;
+mod versions;
 mod writer;
 
 /// The prefix of a test's lab. `ACCEPTANCE_PREFIX` keeps two runs apart that share a machine.

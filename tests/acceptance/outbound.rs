@@ -13,6 +13,7 @@ use crate::terraform::Terraform;
 use crate::writer::Writer;
 
 mod trials;
+mod way_in;
 
 const ETCD: &str = "3.6.16";
 /// How long a link may take to come back, and the members behind it to find each other again.

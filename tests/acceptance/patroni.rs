@@ -23,20 +23,27 @@ fn sql(lab: &Lab, host: &str, query: &str) -> Result<String> {
 }
 
 fn until(lab: &Lab, host: &str, query: &str, answer: &str) -> Result<()> {
-    eventually(query, || Ok(sql(lab, host, query)? == answer))
-        .with_context(|| on(lab, host, "journalctl -u patroni -n 40 -o cat").unwrap_or_default())
+    eventually(query, || Ok(sql(lab, host, query)? == answer)).with_context(|| journal(lab, host))
 }
 
-fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str) -> Result<()> {
+fn journal(lab: &Lab, host: &str) -> String {
+    on(lab, host, "journalctl -u patroni -n 60 -o cat").unwrap_or_default()
+}
+
+fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str, logs_in: bool) -> Result<()> {
     unpacked::install(lab, host, "patroni")?;
     for (path, text) in terraform.output("files")?.as_object().context("no files")? {
         lab.write_file(host, path, text.as_str().context("no text")?.as_bytes())?;
     }
     let address = lab.public_address(host)?.context("no public address")?;
+    let mut etcd3 = terraform.output("etcd3")?[lab.spec().site_of(host)?].clone();
+    if logs_in {
+        (etcd3["username"], etcd3["password"]) = ("patroni".into(), "its-password".into());
+    }
     let configuration = json!({
         "scope": "db",
         "name": host,
-        "etcd3": terraform.output("etcd3")?[lab.spec().site_of(host)?],
+        "etcd3": etcd3,
         "restapi": { "listen": "0.0.0.0:8008", "connect_address": format!("{address}:8008") },
         "bootstrap": { "dcs": { "synchronous_mode": true } },
         "postgresql": {
@@ -61,7 +68,18 @@ fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_fails_over_while_members_roll() -> Result<()> {
-    let lab = Builder::standard(&prefix("patroni")).up()?;
+    fails_over("patroni", ["3.5.30", "3.6.16"], false)
+}
+
+/// Debian's Patroni does not understand how etcd 3.6 says that a token has ended.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn patroni_logs_in_and_fails_over_with_access_control() -> Result<()> {
+    fails_over("patroni-auth", ["3.5.16", "3.5.30"], true)
+}
+
+fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let with = |version: &str, round: u32| -> Result<String> {
@@ -71,19 +89,30 @@ fn patroni_fails_over_while_members_roll() -> Result<()> {
             .render())
     };
     terraform.write("patroni.tf", include_str!("../../examples/patroni/patroni.tf"))?;
-    terraform.configure(&with("3.5.30", 0)?)?;
+    let guide = include_str!("../../docs/guides/patroni.md")
+        .split("## With access control")
+        .nth(1);
+    let access = guide
+        .and_then(|text| text.split("```").nth(1)?.strip_prefix("terraform"))
+        .context("no example")?;
+    let rest = "variable \"patroni_password\" { default = \"its-password\" }\n\
+                resource \"etcd_auth\" \"main\" {\ncluster = etcd_cluster.main\ndepends_on = [etcd_user.patroni]\n}\n";
+    if logs_in {
+        terraform.write("access.tf", &format!("{access}{rest}"))?;
+    }
+    terraform.configure(&with(old, 0)?)?;
     terraform.apply()?;
-    start(&lab, &terraform, "a2")?;
+    start(&lab, &terraform, "a2", logs_in)?;
     until(&lab, "a2", "select pg_is_in_recovery()", "f")?;
-    start(&lab, &terraform, "b2")?;
+    start(&lab, &terraform, "b2", logs_in)?;
     until(&lab, "a2", "select sync_state from pg_stat_replication", "sync")?;
     sql(&lab, "a2", "create table written (number int)")?;
 
     // An upgrade of etcd causes no failover, and no write fails.
-    terraform.write("main.tf", &with("3.6.16", 0)?)?;
+    terraform.write("main.tf", &with(new, 0)?)?;
     let (mut upgrade, mut written) = (terraform.start(&["apply", "-auto-approve"])?, 0);
     while !upgrade.ended()? {
-        sql(&lab, "a2", "insert into written values (1)")?;
+        sql(&lab, "a2", "insert into written values (1)").with_context(|| journal(&lab, "a2"))?;
         written += 1;
     }
     upgrade.wait()?.ok()?;
@@ -92,7 +121,7 @@ fn patroni_fails_over_while_members_roll() -> Result<()> {
     // The primary dies after the first member of the next change has restarted.
     let processes = || MEMBERS.map(|host| on(&lab, host, "systemctl show -p MainPID etcd-main").ok());
     let before = processes();
-    terraform.write("main.tf", &with("3.6.16", 1)?)?;
+    terraform.write("main.tf", &with(new, 1)?)?;
     let mut roll = terraform.start(&["apply", "-auto-approve"])?;
     eventually("a member restarts", || Ok(processes() != before))?;
     ensure!(!roll.ended()?);
@@ -105,7 +134,7 @@ fn patroni_fails_over_while_members_roll() -> Result<()> {
         if roll.ended()? {
             roll.wait()?.ok()?;
             round += 1;
-            terraform.write("main.tf", &with("3.6.16", round)?)?;
+            terraform.write("main.tf", &with(new, round)?)?;
             roll = terraform.start(&["apply", "-auto-approve"])?;
         }
     }

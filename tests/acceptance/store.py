@@ -30,10 +30,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 class Store(Handler):
-    def authorization(self, *more):
+    def authorization(self, *more, without=TOKEN):
         """The request's signature, with these headers in place of its session token. The server behind takes no token."""
         scope, names = re.search("store-id/(.*?), ?SignedHeaders=(.*?),", self.headers["Authorization"]).groups()
-        names = sorted(set(names.split(";")) - {TOKEN} | set(more))
+        names = sorted(set(names.split(";")) - {TOKEN, without} | set(more))
         path, _, query = self.path.partition("?")
         lines = [self.command, path, "&".join(sorted(query.split("&"))), *(f"{name}:{self.headers[name]}" for name in names)]
         asked = "\n".join([*lines, "", ";".join(names), self.headers["x-amz-content-sha256"]])
@@ -64,6 +64,8 @@ class Store(Handler):
         headers = {name.lower(): value for name, value in self.headers.items() if name not in ("Expect", TOKEN)}
         if signed:
             headers["authorization"] = self.authorization()
+        if now == "knows-no-ranges" and headers.pop("range", None):
+            headers["authorization"] = self.authorization(without="range")
         if now == "cuts" and writes:
             behind.request(self.command, self.path, body[: len(body) // 2], headers)
             return behind.close()
@@ -79,7 +81,7 @@ class Store(Handler):
         if answer.status == 206 and now == "cuts-once":
             fault.write_text("")
             body = body[:100]
-        self.answer(answer.status, body, answer.getheaders())
+        self.answer(200 if now == "ranges-with-200" and answer.status == 206 else answer.status, body, answer.getheaders())
 
 
 class Metadata(Handler):

@@ -26,13 +26,13 @@ enum What {
     List,
 }
 
-struct Block {
+pub(crate) struct Block {
     what: What,
-    name: &'static str,
-    schema: Schema,
+    pub name: &'static str,
+    pub schema: Schema,
 }
 
-fn blocks() -> Vec<Block> {
+pub(crate) fn blocks() -> Vec<Block> {
     let provider = provider();
     let block = |what, name, schema| Block { what, name, schema };
     let mut all = vec![block(What::Provider, "provider", provider.schema())];
@@ -45,11 +45,11 @@ fn blocks() -> Vec<Block> {
 }
 
 /// The way to every text that a user may write, through nested objects.
-fn texts(attributes: &[Attribute]) -> Vec<Vec<&'static str>> {
+pub(crate) fn texts(attributes: &[Attribute]) -> Vec<Vec<&'static str>> {
     leaves(attributes, &Type::String)
 }
 
-fn leaves(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static str>> {
+pub(crate) fn leaves(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static str>> {
     let mut all = Vec::new();
     for one in attributes.iter().filter(|one| one.presence != Presence::Computed) {
         match &one.kind {
@@ -69,7 +69,7 @@ fn leaves(attributes: &[Attribute], of: &Type) -> Vec<Vec<&'static str>> {
 }
 
 /// A configuration with this text at the end of the way, and otherwise as little as possible.
-fn with(attributes: &[Attribute], way: &[&str], value: impl Into<Value>) -> Value {
+pub(crate) fn with(attributes: &[Attribute], way: &[&str], value: impl Into<Value>) -> Value {
     with_value(attributes, way, &value.into())
 }
 
@@ -88,7 +88,7 @@ fn with_value(attributes: &[Attribute], way: &[&str], given: &Value) -> Value {
     Value::Map(entries.collect())
 }
 
-async fn validated(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
+pub(crate) async fn validated(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
     let config = Some(encode(config, &attributes_type(&block.schema.attributes)).unwrap());
     let name = block.name.to_owned();
     match block.what {
@@ -167,7 +167,7 @@ async fn validated(client: &mut Client, block: &Block, config: &Value) -> Vec<pb
 }
 
 /// The diagnostics from planning the block, if it has a plan, or from configuring the provider.
-async fn planned(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
+pub(crate) async fn planned(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
     let r#type = attributes_type(&block.schema.attributes);
     let encoded = |value: &Value| Some(encode(value, &r#type).unwrap());
     match block.what {

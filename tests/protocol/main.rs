@@ -10,6 +10,7 @@ mod others;
 mod passing;
 mod process;
 mod remembered;
+mod saved_files;
 mod terraform;
 mod things;
 mod upgrades;

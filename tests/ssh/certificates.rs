@@ -9,6 +9,11 @@ use crate::sshd::{Sshd, make_key, succeed};
 
 /// Connects with `accept_new` to a server whose key was signed with these options. `AUTHORITY` and `SIGNED` in `known` are replaced with the keys.
 async fn outcome(kind: &str, options: &str, known: &str) -> Result<(), String> {
+    outcome_with("", kind, options, known).await
+}
+
+/// The same with a further line in the server's configuration.
+async fn outcome_with(further: &str, kind: &str, options: &str, known: &str) -> Result<(), String> {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name);
     let read = |name: &str| std::fs::read_to_string(at(name)).expect("read");
@@ -22,7 +27,7 @@ async fn outcome(kind: &str, options: &str, known: &str) -> Result<(), String> {
             .arg(at("host.pub")),
     );
     let server = Sshd::start(&format!(
-        "HostKey {0}\nHostCertificate {0}-cert.pub",
+        "{further}\nHostKey {0}\nHostCertificate {0}-cert.pub",
         at("host").display()
     ));
     let file = server.known_hosts(known);
@@ -102,5 +107,13 @@ async fn a_host_without_a_certificate_is_told_how_to_be_pinned() {
             error.contains(&words) && error.contains(&format!("host_key = \"{key}\"")),
             "{error}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_host_that_shows_only_its_certificate_is_reached_by_its_pinned_key() {
+    let only = "HostKeyAlgorithms ssh-ed25519-cert-v01@openssh.com";
+    for known in [TRUSTED, "HOST SIGNED", ""] {
+        assert_eq!(outcome_with(only, "ed25519", RIGHT, known).await, Ok(()), "{known}");
     }
 }

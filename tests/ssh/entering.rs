@@ -91,6 +91,7 @@ async fn credentials() {
     target.credentials = vec![
         other.user_key(),
         Credential::Agent {
+            first: Vec::new(),
             socket: Some(server.path("no-agent")),
             only: None,
         },
@@ -113,7 +114,7 @@ async fn credentials() {
     target.credentials = vec![Credential::PrivateKey {
         key: Secret::new("nonsense"),
         passphrase: None,
-        certificate: None,
+        certificates: Vec::new(),
     }];
     // No waiting makes a text a key: the patience for new machines does not apply.
     let began = Instant::now();
@@ -127,7 +128,7 @@ async fn credentials() {
         .expect_err("refused")
         .to_string();
     assert!(
-        error.contains("is it a private key") && error.contains("nothing to log in with"),
+        error.contains("is it a whole private key") && error.contains("nothing to log in with"),
         "{error}"
     );
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
@@ -136,7 +137,7 @@ async fn credentials() {
         target.credentials = vec![Credential::PrivateKey {
             key: key.clone(),
             passphrase: None,
-            certificate: None,
+            certificates: Vec::new(),
         }];
         assert!(connect(&target).await.is_err(), "{kind} without passphrase");
         target.credentials = vec![
@@ -144,7 +145,7 @@ async fn credentials() {
             Credential::PrivateKey {
                 key,
                 passphrase: Some(Secret::new("open sesame")),
-                certificate: None,
+                certificates: Vec::new(),
             },
         ];
         connect(&target).await.unwrap_or_else(|error| panic!("{kind}: {error}"));
@@ -295,6 +296,7 @@ async fn an_agent_with_a_certificate() {
             let folder = tempfile::tempdir().expect("a folder");
             let agent = Agent::start(folder.path(), std::slice::from_ref(&key));
             target.credentials = vec![Credential::Agent {
+                first: Vec::new(),
                 socket: Some(agent.socket.clone()),
                 only: None,
             }];
@@ -337,6 +339,7 @@ async fn a_login_that_ends_after_too_many_keys_counts_as_refused() {
     let _agent = Agent::start(server.folder.path(), &keys);
     let mut target = server.target();
     target.credentials = vec![Credential::Agent {
+        first: Vec::new(),
         socket: Some(server.path("agent")),
         only: None,
     }];

@@ -62,6 +62,7 @@ async fn a_security_key_in_an_agent_logs_in() {
     });
     let mut target = server.target();
     target.credentials = vec![Credential::Agent {
+        first: Vec::new(),
         socket: Some(server.path("agent")),
         only: None,
     }];

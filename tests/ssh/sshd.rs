@@ -155,7 +155,7 @@ impl Sshd {
         Credential::PrivateKey {
             key: Secret::new(self.read("user")),
             passphrase: None,
-            certificate: None,
+            certificates: Vec::new(),
         }
     }
 

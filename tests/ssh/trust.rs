@@ -209,6 +209,7 @@ async fn only_the_named_key_of_an_agent_is_offered() {
     let agent = Agent::start(server.folder.path(), &keys);
     let mut target = server.target();
     let only = |name: &str| Credential::Agent {
+        first: Vec::new(),
         socket: Some(agent.socket.clone()),
         only: Some(vec![
             Identity::of_public(&server.read(&format!("{name}.pub"))).expect("a key"),
@@ -235,6 +236,7 @@ async fn only_the_named_key_of_an_agent_is_offered() {
     assert!(!server.has_logged(&[&fingerprint("private")]), "private was offered");
     // Without a name, all are.
     target.credentials = vec![Credential::Agent {
+        first: Vec::new(),
         socket: Some(agent.socket.clone()),
         only: None,
     }];

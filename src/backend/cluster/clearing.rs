@@ -89,6 +89,7 @@ impl Clear for Previous<'_> {
             traffic: Traffic::Peers,
             rotation: None,
             before: BTreeSet::new(),
+            kept: BTreeMap::new(),
             within: self.within,
         };
         linking.unmake(gone).await;

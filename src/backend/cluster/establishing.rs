@@ -73,8 +73,17 @@ impl<'a> Establishing<'a> {
         nonce: String,
     ) -> Self {
         let before = previous.as_ref().map(|previous| linked(&previous.before.topology));
+        let kept = previous.as_ref().map(|previous| {
+            crate::shared::linking::way_in::of_leaving(
+                &previous.before.cluster,
+                &previous.before.topology,
+                Traffic::Peers,
+                cluster,
+            )
+        });
         Self {
             linking: Linking {
+                kept: kept.unwrap_or_default(),
                 connections,
                 cluster,
                 topology,
@@ -135,6 +144,11 @@ impl<'a> Establishing<'a> {
         self.down.get().map_or(&[], Vec::as_slice)
     }
 
+    /// Ends the links of the servers that have left. `remaining` are those that have not.
+    pub(crate) async fn end_links(&self, remaining: &BTreeSet<String>) {
+        self.linking.end_kept(remaining).await;
+    }
+
     /// Puts the links back as they were.
     async fn unlink(&self) {
         if self.down.get().is_none() {
@@ -149,6 +163,7 @@ impl<'a> Establishing<'a> {
                 topology: &before.topology,
                 rotation: ca_rotation(&before.cluster),
                 before: linked(self.topology),
+                kept: BTreeMap::new(),
                 ..self.linking
             };
             previous.make().await;
@@ -320,9 +335,16 @@ impl Backend for Establishing<'_> {
         let mut written = with_causes(written.await);
         for link in down {
             let why = format!(
-                "the member on {} is not reached from {}: {}",
-                link.to, link.from, link.why
+                "the link from {} to {} does not work: {}",
+                link.keeper, link.relay, link.why
             );
+            let why = match link.may_be_blocked {
+                true => format!(
+                    "the member on {} is not reached from {}: {}",
+                    link.to, link.from, link.why
+                ),
+                false => why,
+            };
             let failure = Failure {
                 cause: Cause::Failed,
                 why,

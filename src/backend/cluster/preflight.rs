@@ -244,6 +244,13 @@ impl<'a> Preflight<'a> {
                 address: place.to_string(),
                 port: place.port,
                 linked: place.socket().is_some_and(|place| place.ip().is_loopback()),
+                may_be_apart: {
+                    self.cluster
+                        .servers
+                        .get(from)
+                        .zip(self.cluster.servers.get(to.as_str()))
+                }
+                .is_some_and(|(one, other)| one.network == other.network && one.public_address != other.public_address),
                 expected_sources: self.sources(from, to),
                 outcome,
             });
@@ -278,8 +285,8 @@ impl<'a> Preflight<'a> {
         let script = Script::new("trying the network")
             .set("probes", dialling::script_argument(probes))
             .set("nonce", &self.nonce)
-            .set("seconds", DIALLING.to_string())
-            .line(network::PROBE);
+            .set("seconds", DIALLING.to_string());
+        let script = dialling::resolving(script, probes, "probes").line(network::PROBE);
         dialling::append_with(script, plain, "$plain", DIALLING, 1).line("wait")
     }
 

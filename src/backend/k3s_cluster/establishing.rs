@@ -87,6 +87,15 @@ impl Establishing<'_> {
         leaving
     }
 
+    /// Ends the links of the servers that have left. `remaining` are those that have not.
+    pub(crate) async fn end_links(&self, remaining: &BTreeSet<String>) {
+        if let Some(before) = self.before {
+            self.decoded
+                .end_links(self.connections(), &before.decoded, self.previous.within, remaining)
+                .await;
+        }
+    }
+
     async fn observe_all(&self, of: &K3sClusterModel) -> Each<Observation> {
         on_each(
             self.connections(),

@@ -16,7 +16,17 @@ impl Decoded {
         before: Option<&Self>,
         within: Duration,
     ) -> Option<Linking<'a>> {
+        let kept = before.and_then(|before| {
+            let traffic = before.translation.as_ref()?.traffic();
+            Some(linking::way_in::of_leaving(
+                &before.etcd,
+                &before.topology,
+                traffic,
+                &self.etcd,
+            ))
+        });
         Some(Linking {
+            kept: kept.unwrap_or_default(),
             connections,
             cluster: &self.etcd,
             topology: &self.topology,
@@ -40,9 +50,27 @@ impl Decoded {
             .unmake(|name| before.is_none_or(|before| !before.cluster.servers.contains_key(name)))
             .await;
         if let Some(previous) = before.and_then(|before| before.linking(connections, Some(self), within)) {
-            previous.make().await;
+            Linking {
+                kept: linking::way_in::Kept::new(),
+                ..previous
+            }
+            .make()
+            .await;
         }
         down
+    }
+
+    /// Ends the links of the servers that have left. `remaining` are those that have not.
+    pub(super) async fn end_links(
+        &self,
+        connections: &Connections,
+        before: &Self,
+        within: Duration,
+        remaining: &BTreeSet<String>,
+    ) {
+        if let Some(linking) = self.linking(connections, Some(before), within) {
+            linking.end_kept(remaining).await;
+        }
     }
 
     pub(crate) async fn unlink(&self, connections: &Connections, within: Duration, on: impl Fn(&str) -> bool) {

@@ -59,6 +59,8 @@ pub(crate) struct BringUp<'a> {
     pub etcd_client: OnceLock<EtcdClient<'a>>,
     /// Says that the member is about to start with the other founders.
     pub founding: Notify,
+    /// A snapshot of an earlier cluster that the bucket had when this one was founded empty.
+    pub earlier_snapshot: OnceLock<String>,
 }
 
 impl BringUp<'_> {

@@ -6,6 +6,7 @@ use super::binary::BinaryError;
 use super::observe::Setting;
 use super::wanted::WantedError;
 use crate::etcd::layout::PathError;
+use crate::etcd::version::VersionRefusal;
 use crate::host::RunError;
 use crate::membership::member::MemberRefusal;
 use crate::reconcile::bring_up::{MOST_INSTALLS, Obstacle};
@@ -128,8 +129,8 @@ pub(crate) enum BringUpError {
     InDoubt { server: String },
     /// The snapshot that it is to start with is of a newer etcd.
     #[error(
-        "the member of server {server} is to start with a snapshot of etcd 3.{needs}, which etcd {version} can't read. Use etcd 3.{needs} or \
-         later. Nothing was changed on this server"
+        "the member of server {server} is to start with a snapshot of etcd 3.{needs}, which etcd {version} can't read. Set `version` to \
+         3.{needs}, or give `restore` another snapshot, and apply again. Nothing was changed on this server"
     )]
     OldForSnapshot {
         server: String,
@@ -137,6 +138,18 @@ pub(crate) enum BringUpError {
         /// The minor version that it takes.
         needs: u64,
     },
+    /// Its data does not fit the wanted version.
+    #[error("server {server}: {refusal}. The member still runs its version")]
+    Version {
+        server: String,
+        refusal: Box<VersionRefusal>,
+    },
+    /// It would join with a quota that stops the writes of the whole cluster. Both are in bytes.
+    #[error(
+        "server {server}: the cluster's database has {size} bytes, and this member's quota is {quota}. The whole cluster would refuse writes. The \
+         member was not added. Set `quota-backend-bytes` in its `config` as on the other members, and apply again"
+    )]
+    Quota { server: String, quota: u64, size: u64 },
     /// It can't be adopted from the service that runs it.
     #[error("the member can't be adopted from {service} on server {server}: {why}. Nothing was changed on this server")]
     Adoption {
@@ -171,6 +184,9 @@ impl BringUpError {
         let obstacle = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::AsAnother { code, .. } | Self::Adoption { code: Some(code), .. } => return code,
+            Self::Version { refusal, .. } => return refusal.as_ref().into(),
+            Self::Quota { .. } => return "quota-below-size",
+            Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
             Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
             Self::Halted { failed, .. } => Obstacle::Halted(failed.clone()),
@@ -201,6 +217,7 @@ impl BringUpError {
             | Self::Halted { .. }
             | Self::AsAnother { .. }
             | Self::Clock(_)
+            | Self::Version { .. }
             | Self::Scheduled { .. }
             | Self::Copied { .. }
             | Self::Configuration { .. } => true,

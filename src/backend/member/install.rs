@@ -71,7 +71,7 @@ impl BringUp<'_> {
     }
 
     /// The version that the running member reports.
-    async fn running_version(&self) -> Option<String> {
+    pub(super) async fn running_version(&self) -> Option<String> {
         let (_, status) = self.etcd_client().ok()?.ask(&self.member.server, QUESTION).await.ok()?;
         Some(status.version)
     }
@@ -205,6 +205,7 @@ impl BringUp<'_> {
             .write_file(&pending);
         let script = file.put(guard_file(self.layout).put(script, self.layout), self.layout);
         host.run_checked(&script.line(include_str!("snapshot.sh"))).await?;
+        Box::pin(self.has_v2_traces(host, seen, true)).await?;
         Ok(self.observe(host).await?)
     }
 
@@ -238,7 +239,10 @@ impl BringUp<'_> {
     ) -> Result<Seen, BringUpError> {
         let as_it_is = start == Start::AsItIs;
         if !as_it_is {
-            scheduled::try_bucket(host, self.member, plan.scheduled.as_ref(), self.layout, seen).await?;
+            let earlier = scheduled::try_bucket(host, self.member, plan.scheduled.as_ref(), self.layout, seen).await?;
+            if let Some(file) = earlier.filter(|_| start == Start::Found) {
+                self.earlier_snapshot.get_or_init(|| file);
+            }
         }
         let bring = !as_it_is && self.program.is_to_be_brought(self.version, seen);
         if bring {

@@ -26,6 +26,7 @@ mod scheduled;
 mod service_files;
 mod textfile;
 pub(crate) mod verify;
+pub(crate) mod versions;
 mod waiting;
 pub(crate) mod wanted;
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use crate::etcd::layout::Layout;
 use crate::etcd::scheduled;
 use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
+use crate::etcd::version::VersionRefusal;
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::survey::{Survey, survey_as};
 use crate::shared::model::durations::MEMBER_RENEWAL;
@@ -18,7 +19,36 @@ use crate::topology::Topology;
 /// The option of etcd that the attribute `metrics` sets.
 pub(crate) const METRICS_OPTION: &str = "listen-metrics-urls";
 
+/// The option of etcd that limits the size of its database.
+pub(crate) const QUOTA_OPTION: &str = "quota-backend-bytes";
+
+/// The quota in bytes that a value of [`QUOTA_OPTION`] means. etcd takes 2 GiB for none and for 0.
+pub(crate) fn quota_of(option: Option<&str>) -> u64 {
+    let bytes = option.and_then(|text| text.parse().ok());
+    bytes.filter(|bytes| *bytes != 0).unwrap_or(2 << 30)
+}
+
 impl MemberModel {
+    /// In bytes.
+    pub(crate) fn quota(&self) -> u64 {
+        let option = self.config.as_ref().and_then(|options| options.get(QUOTA_OPTION));
+        quota_of(option.map(String::as_str))
+    }
+
+    /// The refusal of 3.6 for data of etcd's second API, with commands for this member's server.
+    pub(crate) fn v2_refusal(&self, layout: &Layout) -> VersionRefusal {
+        let (pki, port) = (layout.pki_dir(), self.server().map_or(0, |server| server.client_port));
+        let (curl, scheme) = match self.cluster.tls_enabled() {
+            true => (
+                format!("curl --cacert {pki}/client-ca.crt --cert {pki}/operator.crt --key {pki}/operator.key"),
+                "https",
+            ),
+            false => ("curl".to_owned(), "http"),
+        };
+        let url = format!("{scheme}://localhost:{port}");
+        VersionRefusal::OldApi { curl, url }
+    }
+
     /// Asks all members of its cluster. `None` if none of them answers as one that has a leader.
     pub(crate) async fn survey(&self, etcd_client: &EtcdClient<'_>, topology: &Topology) -> Option<Survey> {
         survey_as(etcd_client, &self.server, self.id(), topology).await

@@ -20,6 +20,8 @@ pub(crate) struct Up {
     pub cluster_id: Option<ClusterId>,
     /// Whether it has answered as one of a quorum.
     pub answered: bool,
+    /// That answer.
+    pub status: Option<Status>,
     pub configuration: String,
     /// The SHA-256 of its program.
     pub binary_sum: Option<String>,

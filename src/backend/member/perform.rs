@@ -24,7 +24,7 @@ use crate::host::Host;
 use crate::membership::damage::Damage;
 use crate::membership::identity::{ClusterId, MemberId};
 use crate::membership::incarnation::Incarnation;
-use crate::membership::member::{Answer, Desired, Inquiry, MemberRefusal, Observed, PeerUrl, Start};
+use crate::membership::member::{Answer, Desired, Inquiry, MemberRefusal, Observed, PeerUrl, Start, Versions};
 use crate::membership::member_list::MemberList;
 use crate::reconcile::bring_up::{self, Backend, DesiredState, Links, Obstacle};
 use crate::reconcile::limits::Limits;
@@ -97,6 +97,7 @@ impl BringUp<'_> {
             founder: self.member.is_founder(),
             verify: self.verify,
             minor: self.version.number().1,
+            may_downgrade: self.member.allow_downgrade == Some(true),
             peers_moved: !self.moved.is_nothing(),
             peer_url_differs: self.moved.peer_url,
             ids: self.expected_ids(),
@@ -146,7 +147,7 @@ impl BringUp<'_> {
     /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
     fn up(&self, up: bring_up::Up<Reached<'_, '_>>, left: Vec<String>, accepted: Option<Accepted>) -> Up {
         let answered = up.status.is_some();
-        let (member_id, cluster_id) = match (up.status, accepted) {
+        let (member_id, cluster_id) = match (&up.status, accepted) {
             (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
             (None, Some(Accepted { ids, .. })) => (Some(MemberId(ids.member)), Some(ClusterId(ids.cluster))),
             (None, None) => self.founding_ids(),
@@ -156,6 +157,7 @@ impl BringUp<'_> {
             member_id,
             cluster_id,
             answered,
+            status: up.status,
             configuration: plan.configuration,
             binary_sum: seen.binary_sum,
             arch: Arch::from_uname(&seen.machine),
@@ -414,7 +416,24 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
     }
 
     async fn has_old_entries(&self, sight: &Sight) -> Result<bool, BringUpError> {
-        self.member.has_old_entries(self.host, &sight.seen).await
+        let has_traces = Box::pin(self.member.has_v2_traces(self.host, &sight.seen, false)).await?;
+        Ok(has_traces || self.member.has_old_entries(self.host, &sight.seen).await?)
+    }
+
+    async fn present_minor(&self, sight: &Sight) -> Option<u64> {
+        Some(self.member.present_version(&sight.seen).await?.number().1)
+    }
+
+    async fn versions(&self, from: Option<u64>) -> Result<Versions, BringUpError> {
+        Ok(self
+            .member
+            .examined(self.host)
+            .versions(self.member.topology, from)
+            .await?)
+    }
+
+    async fn set_downgrade(&self, begins: bool) -> Result<(), BringUpError> {
+        self.member.set_downgrade(begins).await
     }
 
     async fn inquire(&self, sight: &Sight, survey: Option<&Survey>) -> Result<Inquiry, BringUpError> {
@@ -459,6 +478,11 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
     }
 
     async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
+        let (quota, size) = (self.member.member.quota(), survey.largest_database().unwrap_or(0));
+        if quota <= size {
+            let server = self.member.member.server.clone();
+            return Err(BringUpError::Quota { server, quota, size });
+        }
         self.member.add_learner(survey).await
     }
 

@@ -80,7 +80,13 @@ pub(super) fn wanted(
             s3.secret_key.as_ref()?.expose().into(),
         ))
     });
-    let authority = s3.and_then(|s3| Some(file(authority_file(layout), 0o600, s3.ca_certificate.clone()?)));
+    let authority = s3.and_then(|s3| {
+        Some(file(
+            authority_file(layout),
+            0o600,
+            crate::input::tidy(s3.ca_certificate.as_ref()?),
+        ))
+    });
     let mut files: Vec<WantedFile> = secret.into_iter().chain(authority).collect();
     if let Some(bucket) = &what.bucket {
         files.push(file(copy_script, 0o700, bucket.script(layout, &what)));
@@ -113,6 +119,7 @@ fn left_over(wanted: Option<&Wanted>, layout: &Layout) -> Vec<String> {
 }
 
 /// Has the server write to the bucket, if its settings for that are to change. An outage of the store must not block other repairs.
+/// Returns a snapshot there that is older than a cluster which was founded empty.
 ///
 /// # Errors
 /// If it can't.
@@ -122,7 +129,7 @@ pub(super) async fn try_bucket(
     wanted: Option<&Wanted>,
     layout: &Layout,
     seen: &Seen,
-) -> Result<(), BringUpError> {
+) -> Result<Option<String>, BringUpError> {
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
     let settings = [
         copying::script_file(layout),
@@ -132,15 +139,18 @@ pub(super) async fn try_bucket(
     let mut files = wanted.iter().flat_map(|wanted| &wanted.files);
     let changes = files.any(|file| settings.contains(&file.path) && !file.is_there(seen));
     let Some(s3) = s3.filter(|_| changes) else {
-        return Ok(());
+        return Ok(None);
     };
-    match s3.try_out(host, &member.cluster.name, &member.server).await? {
+    let output = s3.try_out(host, &member.cluster, &member.server).await?;
+    match output.value("s3").map(str::to_owned) {
         Some(why) => Err(BringUpError::Scheduled {
             server: member.server.clone(),
             at: Setting::Bucket,
             why,
         }),
-        None => Ok(()),
+        None => Ok(output
+            .value("earlier")
+            .map(|key| format!("s3://{}/{}", s3.bucket, crate::host::said::one_line(key)))),
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) fn service_files(
     layout: &Layout,
     version: &Version,
     seen: &Seen,
-) -> Result<[WantedFile; 4], BringUpError> {
+) -> Result<Vec<WantedFile>, BringUpError> {
     let (_, server) = topology.find(&member.server)?;
     let spec = UnitSpec {
         binary: binary::executable(member, version, seen)?,
@@ -40,7 +40,15 @@ pub(super) fn service_files(
         mode: 0o644,
         contents: contents.into(),
     });
-    Ok([guard_file(layout), unit, service, path])
+    let founded_empty = member.cluster.founded_empty_at.as_ref().map(|time| WantedFile {
+        path: layout.founded_empty_file().to_string(),
+        mode: 0o644,
+        contents: format!("{time}\n").into(),
+    });
+    Ok([guard_file(layout), unit, service, path]
+        .into_iter()
+        .chain(founded_empty)
+        .collect())
 }
 
 pub(super) fn guard_file(layout: &Layout) -> WantedFile {

@@ -405,6 +405,7 @@ pub(crate) fn compared_files(layout: &Layout) -> Vec<String> {
     ];
     files.extend(watcher::paths(layout.cluster()));
     files.push(layout.founding_file().to_string());
+    files.push(layout.founded_empty_file().to_string());
     files.push(layout.revoked_file().to_string());
     files.push(textfile::member_file(layout.cluster()));
     files.extend(snapshot_paths(layout));

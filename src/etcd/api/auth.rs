@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_client::{Permission, PermissionType, RoleRevokePermissionOptions, UserAddOptions};
 
 use super::reason::Reason;
-use super::{Api, ApiError};
+use super::{Api, ApiError, bounds};
 use crate::access::{Access, Call, KeyRange, Permissions};
 use crate::host::Secret;
 
@@ -18,12 +18,40 @@ fn access_of(kind: i32) -> Access {
     }
 }
 
+/// `AuthStatusResponse` of etcd's API, which `etcd_client` lacks.
+#[derive(Clone, PartialEq, prost::Message)]
+struct AuthStatus {
+    #[prost(bool, tag = "2")]
+    enabled: bool,
+}
+
 impl Api {
-    /// Whether access control is on. Asks by logging in with an empty name, which works in all versions from 3.4 on.
+    /// Whether access control is on.
     ///
     /// # Errors
     /// [`ApiError`].
     pub async fn auth_enabled(&self, timeout: Duration) -> Result<bool, ApiError> {
+        // AuthStatus goes through the log of all members, and one of 3.4 panics at an entry that it does not know.
+        if !self.is_past_3_4(timeout).await? {
+            return self.is_login_checked(timeout).await;
+        }
+        let mut client = tonic::client::Grpc::new(bounds::bounded(self.channel.clone()));
+        let asked = async {
+            let unready = |error: tower::BoxError| tonic::Status::unavailable(error.to_string());
+            client.ready().await.map_err(|error| unready(error.into()))?;
+            let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/AuthStatus");
+            let codec = tonic_prost::ProstCodec::<(), AuthStatus>::default();
+            Ok(client
+                .unary(tonic::Request::new(()), path, codec)
+                .await?
+                .into_inner()
+                .enabled)
+        };
+        self.call("auth status", timeout, asked).await
+    }
+
+    /// Logs in with an empty name. The member logs that as a failed login.
+    async fn is_login_checked(&self, timeout: Duration) -> Result<bool, ApiError> {
         let mut client = self.client().auth_client();
         match self
             .call(

@@ -31,11 +31,12 @@ impl Pages {
     /// # Errors
     /// If the certificates can't be used.
     pub fn new(host: &Host, target: &ApiTarget) -> Result<Self, ApiError> {
-        Ok(Self {
-            dialler: Dialler::new(host, target)?,
-            member: target.server_name.clone(),
-            open: Mutex::default(),
-        })
+        Ok(Self::over(Dialler::new(host, target)?, target.server_name.clone()))
+    }
+
+    pub(super) fn over(dialler: Dialler, member: String) -> Self {
+        let open = Mutex::default();
+        Self { dialler, member, open }
     }
 
     /// Connects, TLS included, if there is no connection. Other callers wait for this one.

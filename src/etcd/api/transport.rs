@@ -277,7 +277,7 @@ fn configuration(
 }
 
 fn certificates(pem: &str, whose: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(crate::input::tidy(pem).as_bytes()).collect();
     let certificates = certificates.map_err(|error| format!("{whose} certificate: {error}"))?;
     if certificates.is_empty() {
         Err(format!("{whose} certificate: no certificate in PEM"))

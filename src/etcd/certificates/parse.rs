@@ -12,6 +12,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::Pem;
 
 use super::{CertificateError, Serial};
+use crate::input::{flaw, tidy};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
@@ -63,7 +64,7 @@ impl CertificateInfo {
 /// # Errors
 /// [`CertificateError::NotACertificate`].
 pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
-    let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|e| unreadable(e.to_string()))?;
+    let (_, block) = x509_parser::pem::parse_x509_pem(tidy(pem).as_bytes()).map_err(|e| flawed(pem, &e))?;
     read(&block)
 }
 
@@ -72,11 +73,11 @@ pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
 /// # Errors
 /// [`CertificateError::NotACertificate`] if one of them is none, or if there is none.
 pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
-    let blocks =
-        Pem::iter_from_buffer(pem.as_bytes()).map(|block| read(&block.map_err(|e| unreadable(e.to_string()))?));
+    let text = tidy(pem);
+    let blocks = Pem::iter_from_buffer(text.as_bytes()).map(|block| read(&block.map_err(|e| flawed(pem, &e))?));
     let all: Vec<CertificateInfo> = blocks.collect::<Result<_, _>>()?;
     if all.is_empty() {
-        return Err(unreadable("it is empty".to_owned()));
+        return Err(flawed(pem, &"it has no line -----BEGIN CERTIFICATE-----"));
     }
     Ok(all)
 }
@@ -84,7 +85,7 @@ pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
 /// Whether one of these authorities signed the first certificate of `pem`. The signature is checked, if its algorithm is known.
 #[must_use]
 pub(super) fn is_signed_by_any(pem: &str, authorities: &str) -> bool {
-    let Ok((_, block)) = x509_parser::pem::parse_x509_pem(pem.as_bytes()) else {
+    let Ok((_, block)) = x509_parser::pem::parse_x509_pem(tidy(pem).as_bytes()) else {
         return false;
     };
     let Ok(certificate) = block.parse_x509() else {
@@ -98,7 +99,7 @@ pub(super) fn is_signed_by_any(pem: &str, authorities: &str) -> bool {
                 outcome => outcome.is_ok(),
             })
     };
-    Pem::iter_from_buffer(authorities.as_bytes())
+    Pem::iter_from_buffer(tidy(authorities).as_bytes())
         .flatten()
         .any(|block| signed(&block))
 }
@@ -122,9 +123,15 @@ pub fn ended<'p>(
 /// How many certificates a PEM text has. An unreadable block counts as one.
 #[must_use]
 pub fn count(pem: &str) -> usize {
-    let blocks = Pem::iter_from_buffer(pem.as_bytes());
+    let text = tidy(pem);
+    let blocks = Pem::iter_from_buffer(text.as_bytes());
     let certificates = blocks.filter(|block| block.as_ref().map_or(true, |block| block.label == "CERTIFICATE"));
     certificates.count()
+}
+
+/// A usual mistake says more than the parser's message.
+fn flawed(pem: &str, otherwise: &dyn std::fmt::Display) -> CertificateError {
+    unreadable(flaw(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()))
 }
 
 fn unreadable(why: String) -> CertificateError {

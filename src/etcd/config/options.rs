@@ -62,11 +62,12 @@ pub fn check_option(key: &str, value: &str, version: &Version) -> Result<Value, 
             key: key.to_owned(),
             owned: *owned,
         }),
-        Some(option) if option.is_for_users(minor) => typed(option.kind, value).map_err(|wanted| OptionError::Value {
-            key: key.to_owned(),
-            value: value.to_owned(),
-            wanted,
-        }),
+        Some(option) if option.is_for_users(minor) || option.is_backported_to(version) => typed(option.kind, value)
+            .map_err(|wanted| OptionError::Value {
+                key: key.to_owned(),
+                value: value.to_owned(),
+                wanted,
+            }),
         None if version.is_newer_than_known() => Ok(guessed(value)),
         _ => Err(OptionError::Unknown {
             key: key.to_owned(),
@@ -104,6 +105,10 @@ fn hint(key: &str, value: &str, known: Option<&EtcdOption>, minor: Minor) -> Str
         return format!("; use {renamed}");
     }
     match known {
+        Some(EtcdOption {
+            backported: Some(patch),
+            ..
+        }) => format!("; use 3.4.{patch} or later"),
         Some(option) if option.since > minor => format!("; it came with {}", option.since),
         Some(EtcdOption {
             removed: Some(removed), ..
@@ -123,6 +128,14 @@ fn guessed(value: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_releases_of_3_4_have_some_options_of_3_5() {
+        for key in ["tls-min-version", "tls-max-version", "listen-client-http-urls"] {
+            let takes = |version: &str| check_option(key, "x", &version.parse().unwrap()).is_ok();
+            assert!(takes("3.4.45") && !takes("3.4.23"), "{key}");
+        }
+    }
 
     fn v(text: &str) -> Version {
         Version::parse(text).unwrap()

@@ -3,9 +3,12 @@
 //! An option without `removed` is in every later version. So a new minor version needs the options that it brings and those that it removes, and
 //! nothing for the others. `tests/etcd_configuration.rs` compares the table with real etcd.
 
-use super::super::version::Minor;
+use super::super::version::{Minor, Version};
 use Minor::{V3_4, V3_5, V3_6, V3_7};
 use OptionKind::{Bool, Duration, Integer, List, Section, Text};
+
+/// A patch level of 3.4 that has the options which came to it from 3.5.
+const LATE_3_4: u64 = 26;
 
 /// The type that an option has in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub struct EtcdOption {
     pub kind: OptionKind,
     /// The first minor version that has it.
     pub since: Minor,
+    /// The first patch level of 3.4 that has it, although `since` is later.
+    pub backported: Option<u64>,
     /// The first minor version that does not have it any more.
     pub removed: Option<Minor>,
     /// Why the provider sets it; `None` if users do.
@@ -60,6 +65,17 @@ impl EtcdOption {
     pub fn is_for_users(&self, minor: Minor) -> bool {
         let is_gate = self.gate.is_some() && minor >= V3_6;
         self.is_in(minor) && self.owned.is_none() && !is_gate
+    }
+
+    /// Whether this is a late release of 3.4 that has it.
+    #[must_use]
+    pub fn is_backported_to(&self, version: &Version) -> bool {
+        version.minor() == V3_4 && self.backported.is_some_and(|patch| version.triple().2 >= patch)
+    }
+
+    const fn backported(mut self, patch: u64) -> Self {
+        self.backported = Some(patch);
+        self
     }
 
     const fn removed(mut self, minor: Minor) -> Self {
@@ -89,6 +105,7 @@ const fn user(key: &'static str, kind: OptionKind, since: Minor) -> EtcdOption {
         key,
         kind,
         since,
+        backported: None,
         removed: None,
         owned: None,
         read_once: false,
@@ -249,7 +266,7 @@ pub const OPTIONS: &[EtcdOption] = &[
     ours("initial-cluster-token", Text, V3_4, TOKEN).read_once(),
     user("initial-election-tick-advance", Bool, V3_4),
     ours("key-file", Text, V3_4, CERTIFICATES),
-    user("listen-client-http-urls", Text, V3_5),
+    user("listen-client-http-urls", Text, V3_5).backported(LATE_3_4),
     ours("listen-client-urls", Text, V3_4, CLIENT_URLS),
     user("listen-metrics-urls", Text, V3_4),
     ours("listen-peer-urls", Text, V3_4, PEER_URLS),
@@ -293,8 +310,8 @@ pub const OPTIONS: &[EtcdOption] = &[
     user("snapshot-catchup-entries", Integer, V3_6),
     user("snapshot-count", Integer, V3_4),
     ours("strict-reconfig-check", Bool, V3_4, STRICT),
-    user("tls-max-version", Text, V3_5),
-    user("tls-min-version", Text, V3_5),
+    user("tls-max-version", Text, V3_5).backported(LATE_3_4),
+    user("tls-min-version", Text, V3_5).backported(LATE_3_4),
     ours("trusted-ca-file", Text, V3_4, CERTIFICATES),
     user("unsafe-no-fsync", Bool, V3_4),
     user("v2-deprecation", Text, V3_5),

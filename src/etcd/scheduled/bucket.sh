@@ -93,7 +93,11 @@ request() { # METHOD PATH QUERY FILE SECONDS
 # Prints why the last request failed.
 why_not() {
   case $status in
-    000) grep -m 1 "^curl: " "$errors" || echo "the store's answer is too long" ;;
+    000)
+      said=$(grep -m 1 "^curl: " "$errors") || said="the store's answer is too long"
+      case $said in 'curl: (60)'* | 'curl: (77)'*) said="$said. Set snapshots.s3.ca_certificate to the authority that signed the store's certificate" ;; esac
+      printf '%s\n' "$said"
+      ;;
     keyless) echo "access_key is not set, and the server has no instance profile" ;;
     lost) echo "the store accepted the object, and does not list all of it" ;;
     *) echo "the store answers $status $(tr '<' '\n' <"$answer" | sed -n 's/^Code>\([A-Za-z0-9]\{1,60\}\)$/\1/p' | head -n 1)" ;;
@@ -103,9 +107,34 @@ why_not() {
 # Whether another try of the last request may succeed.
 may_pass() { case $status in 000 | 408 | 429 | 5?? | keyless | lost) ;; *) return 1 ;; esac }
 
-# The store lists up to 1000 objects, in the order of their names.
-list_objects() { # BEGINNING
-  request GET "/$s3_bucket/" "list-type=2&prefix=$(printf '%s/%s' "$s3_folder" "$1" | sed 's|/|%2F|g')" '' 60
+# Prints a text for a query: all but letters, digits and `-._~` as %XX.
+# shellcheck disable=SC2059 # the format is the bytes
+encoded() { # TEXT
+  bytes=
+  for byte in $(printf %s "$1" | od -An -v -tx1 | tr a-f A-F); do
+    case $byte in
+      2[DE] | 3[0-9] | [46][1-9A-F] | 5[0-9AF] | 7[0-9AE]) bytes="$bytes\\$((0x$byte / 64))$((0x$byte / 8 % 8))$((0x$byte % 8))" ;;
+      *) bytes="$bytes%%$byte" ;;
+    esac
+  done
+  printf "$bytes"
+}
+
+# The store lists up to 1000 objects, in the order of their keys.
+list_objects() { # BEGINNING [TOKEN]
+  request GET "/$s3_bucket/" "${2:+continuation-token=$(encoded "$2")&}list-type=2&prefix=$(encoded "$1")" '' 60
+}
+
+# Prints the keys of all pages, up to $most_pages: a store could send pages without end.
+list_keys() { # BEGINNING
+  next= pages=0
+  while [ $pages -lt "${most_pages:-200}" ]; do
+    list_objects "$1" "$next"
+    [ "$status" = 200 ] || return 1
+    tr '<' '\n' <"$answer" | sed -n 's|^Key>||p'
+    next=$(tr '<' '\n' <"$answer" | sed -n 's|^NextContinuationToken>||p' | head -n 1 | head -c 2000) pages=$((pages + 1))
+    if [ -z "$next" ]; then break; fi
+  done
 }
 
 # Writes an object, whole or not at all: the store compares it with the checksum. Then checks that the store lists it.
@@ -113,7 +142,7 @@ put_object() { # FILE NAME SECONDS
   length=$(stat -c %s "$1")
   request PUT "/$s3_bucket/$s3_folder/$2" '' "$1" "$3"
   [ "$status" = 200 ] || return 1
-  list_objects "$2"
+  list_objects "$s3_folder/$2"
   # A key that may only write is the safest one, and enough if nothing is to be deleted.
   if [ "$status" = 403 ] && [ -z "$s3_keep$s3_max_age" ]; then return 0; fi
   [ "$status" = 200 ] || return 1
@@ -123,15 +152,20 @@ put_object() { # FILE NAME SECONDS
 }
 
 # Deletes the snapshots of $cluster in the folder that are too many or too old. Only those before NEWEST count, so that one always stays.
+# Those of an earlier cluster stay too. $listing is a file for the keys.
 delete_objects() { # NEWEST
   if [ -z "$s3_keep$s3_max_age" ]; then return 0; fi
-  list_objects "$cluster-"
-  [ "$status" = 200 ] || return 1
+  list_keys "$s3_folder/$cluster-" >"$listing" || return 1
+  since=$(snapshots_since "$cluster")
   earlier=$({
     echo "$1"
-    tr '<' '\n' <"$answer" | sed -n "s|^Key>$s3_folder/||p" | while IFS= read -r listed; do
-      if is_snapshot "$cluster" "$listed"; then echo "$listed"; fi
-    done
+    others=0
+    while IFS= read -r listed; do
+      listed=${listed#"$s3_folder/"}
+      is_snapshot "$cluster" "$listed" || continue
+      if is_earlier "$cluster" "$listed" "$since"; then others=$((others + 1)); else echo "$listed"; fi
+    done <"$listing"
+    if [ $others != 0 ]; then echo "$others snapshots in the bucket are of an earlier cluster, and are never deleted" >&2; fi
   } | sort -u | sed "/^$1\$/,\$d")
   beyond=0 limit=0
   if [ -n "$s3_keep" ]; then beyond=$(($(printf '%s\n' "$earlier" | grep -c .) + 1 - s3_keep)); fi

@@ -32,8 +32,8 @@ if [ -n "$loose" ]; then
   echo "another user than root can change the files in $directory ($loose)" >&2
   exit 1
 fi
-errors=$(mktemp) answer=$(mktemp)
-trap 'rm -f "$errors" "$answer" "$sealed"' EXIT
+errors=$(mktemp) answer=$(mktemp) listing=$(mktemp)
+trap 'rm -f "$errors" "$answer" "$listing" "$sealed"' EXIT
 trap 'exit 0' TERM INT
 # A copy in another place, or for other keys, does not count.
 goal="$s3_endpoint/$s3_bucket/$s3_folder $s3_recipients"

@@ -103,8 +103,16 @@ file=$directory/$(snapshot_name "$cluster" "$stamp" "$revision")
 replace_file "$draft" "$file" || none 1 "$file can't be written"
 
 # The one that was just taken counts as the newest, whatever the clock said before.
-others=$(snapshot_files "$cluster" "$directory" | grep -cvxF "$file")
-snapshot_files "$cluster" "$directory" | grep -vxF "$file" | while read -r old; do
+since=$(snapshots_since "$cluster")
+own_files() {
+  snapshot_files "$cluster" "$directory" | grep -vxF "$file" | while read -r old; do
+    is_earlier "$cluster" "${old##*/}" "$since" || printf '%s\n' "$old"
+  done
+}
+others=$(own_files | grep -c .)
+earlier=$(($(snapshot_files "$cluster" "$directory" | grep -cvxF "$file") - others))
+if [ $earlier != 0 ]; then echo "$earlier snapshots in $directory are of an earlier cluster, and are never deleted"; fi
+own_files | while read -r old; do
   if [ "$others" -lt "$keep" ]; then break; fi
   rm -f "$old" && echo "deleted $old"
   others=$((others - 1))

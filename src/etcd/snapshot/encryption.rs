@@ -7,6 +7,7 @@ use std::path::Path;
 use age::{DecryptError, Decryptor, Encryptor, IdentityFile, Recipient};
 
 use crate::host::Secret;
+use crate::input::{self, Flaw};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
 /// In bytes: room for forty post-quantum recipients. The library would read a header of any length into memory.
@@ -20,6 +21,8 @@ pub enum DecryptionError {
         "`age_identity` is not a private key of age. It needs lines that begin with AGE-SECRET-KEY-, as age-keygen writes them"
     )]
     InvalidKey,
+    #[error("`age_identity` (or ETCD_AGE_IDENTITY) can't be read: {0}")]
+    Flawed(Flaw),
     #[error("it is encrypted for other keys than those in `age_identity`")]
     OtherKey,
     #[error("it is damaged or cut off, so it can't be decrypted. Use an earlier snapshot")]
@@ -77,7 +80,11 @@ pub fn encrypt(from: &Path, into: impl Write, recipients: &[String]) -> io::Resu
 /// # Errors
 /// [`DecryptionError`]. `into` may have a part of the contents then.
 pub fn decrypt(from: &Path, mut into: impl Write, identity: Option<&Secret>) -> Result<(), DecryptionError> {
-    let keys = IdentityFile::from_buffer(identity.ok_or(DecryptionError::NoKey)?.expose().trim().as_bytes());
+    let identity = identity.ok_or(DecryptionError::NoKey)?.expose();
+    if let Some(flaw) = input::flaw(identity) {
+        return Err(DecryptionError::Flawed(flaw));
+    }
+    let keys = IdentityFile::from_buffer(io::Cursor::new(input::tidy(identity)));
     let keys = keys.ok().and_then(|file| file.into_identities().ok());
     let keys = keys.ok_or(DecryptionError::InvalidKey)?;
     Decryptor::new_buffered(head(from)?.as_slice()).map_err(|_| DecryptionError::Damaged)?;

@@ -21,3 +21,16 @@ snapshot_files() {
     if is_snapshot "$1" "${name_file##*/}"; then printf '%s\n' "$name_file"; fi
   done
 }
+
+# snapshots_since CLUSTER: when the cluster was founded empty, as snapshot_time prints times. 0 if it continues the snapshots that were there.
+snapshots_since() {
+  name_rest=$(head -c 100 "/etc/etcd/$1/founded-empty" 2>/dev/null | tr -cd 0-9)
+  printf '%s\n' "${name_rest:-0}"
+}
+
+# is_earlier CLUSTER NAME SINCE: whether the snapshot is from before that time, and so of an earlier cluster.
+is_earlier() {
+  name_rest=${2#"$1"-}
+  name_rest=${name_rest%%Z*}
+  [ "${name_rest%T*}${name_rest#*T}" -lt "$3" ]
+}

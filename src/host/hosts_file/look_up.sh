@@ -31,7 +31,7 @@ all_known() {
     echo "there is no program getent on this server to look up $unknown with" >&2
     exit 1
   fi
-  echo "$unknown has no IPv4 address on this server. Check the name (public_address), and this server's DNS: \`getent ahostsv4 $unknown\`" >&2
+  echo "$unknown has no IPv4 address on this server: it needs an A record. Check the name (public_address), and this server's DNS: \`getent ahostsv4 $unknown\`" >&2
   exit 1
 }
 # at_present PLACE...: prints the places (ADDRESS:PORT) with the addresses that /etc/hosts has for names.

@@ -48,6 +48,16 @@ pub fn retire(units: &[String]) -> String {
     )
 }
 
+/// Stops the units that match these patterns for good, and deletes their files. Those that a server does not have are passed over.
+pub fn remove(patterns: &[String]) -> String {
+    format!(
+        "(cd {} && for f in {}; do [ -e \"$f\" ] || continue; {}; rm -f \"$f\"; done)",
+        unit_path(""),
+        patterns.join(" "),
+        retire(&["$f".to_owned()])
+    )
+}
+
 /// Prints the part of a service's main command that follows this argument.
 pub fn arguments_after(argument: &str, unit: &str) -> String {
     format!("sed -n 's/^ExecStart=.* {argument} //p' {}", unit_path(unit))

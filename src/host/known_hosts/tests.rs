@@ -45,7 +45,8 @@ fn plain_ports_patterns_and_negation() {
         ("host1", 22, Verdict::Right),
         ("HOST1", 22, Verdict::Right),
         ("10.0.0.1", 22, Verdict::Right),
-        ("host1", 2222, unknown()),
+        // As OpenSSH has it.
+        ("host1", 2222, Verdict::Right),
         ("host2", 2222, Verdict::Right),
         ("host2", 22, unknown()),
         ("a.example.org", 22, Verdict::Right),

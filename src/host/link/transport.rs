@@ -5,6 +5,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use super::{Command, Fate, Wire};
+use crate::host::identity::Identity;
 use crate::host::target::Credential;
 use crate::platform::Socket;
 
@@ -16,8 +17,8 @@ pub(crate) trait Transport: Sized + Send + 'static {
     /// The key that the server showed, in the form of RFC 4253, 6.6.
     fn host_key(&self) -> Option<&[u8]>;
 
-    /// Offers a credential in each of its forms, until the server lets the user in.
-    fn offer(&self, user: &str, credential: &Credential) -> Vec<Attempt>;
+    /// Offers a credential in each of its forms, until the server lets the user in. An agent leaves out the keys in `judged`.
+    fn offer(&self, user: &str, credential: &Credential, judged: &[Identity]) -> Vec<Attempt>;
 
     /// Asks how the login may continue. That costs a round trip.
     fn next_methods(&self, user: &str) -> Methods;
@@ -39,6 +40,8 @@ pub(crate) enum Attempt {
     /// The server knows the key of this name, and did not let the user in for its signature.
     Known(String),
     Refused(String),
+    /// The server ended the connection at the key of this name, as sshd does after `MaxAuthTries` refusals.
+    Unanswered(String),
     /// The server was not asked.
     Unusable(String),
     Broken(Fault),

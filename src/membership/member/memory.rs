@@ -1,6 +1,6 @@
 //! A run's memory of one member. It begins empty, and ends with the run: the next one observes again.
 
-use super::{Answer, Cluster, Inquiry};
+use super::{Answer, Cluster, Desired, Inquiry, Versions, WayBack};
 use crate::membership::damage::Damage;
 
 /// The answers and completed operations of this run.
@@ -35,4 +35,21 @@ pub struct Memory {
     pub returned: bool,
     /// The leader has shown that this data is such a copy.
     pub stale: bool,
+    /// The minor version that the member has, if the wanted one is next to it.
+    pub changes_from: Option<u64>,
+    /// The members' answers about their versions, if [`Self::changes_from`] is set. They count as long as `cluster` does.
+    pub versions: Option<Versions>,
+    /// The run has begun or cancelled a downgrade of the cluster.
+    pub downgrade_set: bool,
+}
+
+impl Memory {
+    /// `None` unless the member is to go back one minor version.
+    pub(super) fn way_back(&self, desired: &Desired) -> Option<WayBack> {
+        let versions = self
+            .versions
+            .as_ref()
+            .filter(|_| self.changes_from == Some(desired.minor + 1))?;
+        Some(versions.way_back(desired.minor, desired.may_downgrade))
+    }
 }

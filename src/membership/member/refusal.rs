@@ -65,7 +65,9 @@ pub enum MemberRefusal {
     /// Its data is another server's member's, or another server runs as this one.
     #[strum(serialize = "data-copied")]
     Copied,
-    /// It does not run, and its data was written by a minor version that the wanted one can't go on from.
+    /// The cluster can't begin its downgrade, or its members have not converted their data yet.
+    DowngradeNotReady,
+    /// Its data has the format of a minor version that the wanted one can't go on from.
     #[strum(serialize = "version-incompatible")]
     Version {
         /// The minor version that is wanted.
@@ -109,6 +111,7 @@ impl MemberRefusal {
                 | Self::ClusterLost
                 | Self::StartedOnly
                 | Self::Unsettled
+                | Self::DowngradeNotReady
                 | Self::NoRoom { .. }
                 | Self::Quorum { .. }
                 | Self::K3s(NotNow::Apart | NotNow::InDoubt | NotNow::UnresponsiveLearner | NotNow::Differs(..))
@@ -210,8 +213,12 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::Copied => f.write_str("it has another member's data, or another one has its data and runs"),
             MemberRefusal::Version { minor, last } if minor < last => write!(
                 f,
-                "etcd 3.{minor} is wanted, and its data was last written by 3.{last}, on which an older one does not start. Set `version` \
-                 to a release of 3.{last} again, and apply. This provider does not go back a minor version"
+                "etcd 3.{minor} is wanted, and the cluster has converted its data for 3.{last}, on which an older one does not start. Set `version` \
+                 to a release of 3.{last} again, and apply. To go back one minor version from 3.6 or later, set `allow_downgrade = true` on all members"
+            ),
+            MemberRefusal::DowngradeNotReady => f.write_str(
+                "the cluster is not ready for its downgrade. That needs all members to answer, and to convert their data, which takes some seconds. \
+                 This member was not changed. Bring back the members that are down, and apply again",
             ),
             MemberRefusal::Version { minor, last } => write!(
                 f,

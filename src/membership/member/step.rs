@@ -75,6 +75,10 @@ pub enum Operation {
     /// Dial the peers that moved at their new addresses.
     Redial,
     CountFounders,
+    /// Have etcd validate and begin the downgrade of the cluster to the wanted version.
+    BeginDowngrade,
+    /// End a downgrade that would keep the cluster below the wanted version.
+    CancelDowngrade,
     /// Look at the cluster, and ask whether the member whose data the server has runs on another machine.
     Inquire,
     /// Write the cluster's token, and give the data to the member's user. The server has no data, or the member's own.

@@ -41,6 +41,10 @@ pub fn read(pair: &mut Pair, answers: &dyn Answers, machine: Option<&str>, plain
     if let Some(outcome) = probed(answers, &pair.to, machine.unwrap_or_default()).or(plain) {
         pair.outcome = outcome;
     }
+    if answers.one(&format!("unresolved.{}", pair.to)).is_some() {
+        let name = pair.address.rsplit_once(':').map_or("", |(name, _)| name);
+        pair.outcome = Outcome::Unresolved(name.to_owned());
+    }
     if let Outcome::Open(trip) = &mut pair.outcome {
         if pair.linked {
             // So near is only the end of the link, and the member sees its own server.

@@ -16,6 +16,14 @@ fn judge(pair: &Pair, verdict: &mut Verdict) {
     if let Some(note) = note(pair) {
         verdict.note(note);
     }
+    if pair.may_be_apart && matches!(pair.outcome, Outcome::Closed(_) | Outcome::Stranger | Outcome::Other(_)) {
+        let (one, other) = ((&pair.from).min(&pair.to), (&pair.from).max(&pair.to));
+        let text = format!(
+            "{one} and {other} have the same `network`, so they connect by private address. If they are at two sites, give each site a \
+             `network` of its own."
+        );
+        verdict.note(Note::new("network-may-be-two", Severity::Error, text));
+    }
 }
 
 /// The findings of this check are the variants of [`Outcome`].
@@ -44,6 +52,18 @@ fn note(pair: &Pair) -> Option<Note> {
                 "link-down",
                 Row([keeper.clone(), relay.clone(), at.clone(), why.clone(), remedy]),
             )
+        }
+        Outcome::LinkUnusable { keeper, relay, why } => Note::new(
+            "link-down",
+            Severity::Error,
+            format!("{keeper}: its link to {relay} does not work: {why}."),
+        ),
+        Outcome::Unresolved(name) => {
+            let text = format!(
+                "{to}: its public_address {name} has no A record, as {from} sees it (`getent ahostsv4 {name}`). Members use only the IPv4 address \
+                 of a name. Add an A record, or write the IPv6 address itself into public_address."
+            );
+            Note::new("name-without-ipv4", Severity::Error, text)
         }
         Outcome::Stranger => Note::row("stranger-answers", leads_elsewhere("something else")),
         Outcome::Other(name) => Note::row("other-server-answers", leads_elsewhere(name)),

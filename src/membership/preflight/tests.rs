@@ -22,6 +22,7 @@ fn pair(from: &str, to: &str, outcome: Outcome) -> Pair {
         address: "203.0.113.21:2380".to_owned(),
         port: 2380,
         linked: false,
+        may_be_apart: false,
         expected_sources: vec!["203.0.113.11".parse().unwrap()],
         outcome,
     }
@@ -250,4 +251,18 @@ fn findings_have_codes() {
         ["peer-port-closed", "stranger-answers"].into()
     );
     assert_eq!(verdict.codes(Severity::Warning), ["round-trip-long"].into());
+}
+
+#[test]
+fn two_sites_in_one_network_are_told_to_use_two() {
+    let codes = |may_be_apart| {
+        let closed = pair("a1", "b1", Outcome::Closed("no answer".to_owned()));
+        let pairs = vec![Pair { may_be_apart, ..closed }];
+        judge(&Findings {
+            pairs,
+            ..Findings::default()
+        })
+        .codes(Severity::Error)
+    };
+    assert!(codes(true).contains("network-may-be-two") && !codes(false).contains("network-may-be-two"));
 }

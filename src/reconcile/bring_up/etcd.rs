@@ -6,8 +6,8 @@ use async_trait::async_trait;
 
 use super::{DesiredState, Kind, Obstacle, Run, Up};
 use crate::membership::member::{
-    Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, goes_on_out_of_turn,
-    next_step,
+    Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, Versions,
+    goes_on_out_of_turn, next_step,
 };
 use crate::membership::quorum;
 use crate::reconcile::limits::Limits;
@@ -20,6 +20,12 @@ pub trait Backend: super::Backend {
     async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
     /// Whether the member's log holds entries that the wanted version can't read.
     async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
+    /// The minor version that the member runs, or ran last.
+    async fn present_minor(&self, seen: &Self::Seen) -> Option<u64>;
+    /// Asks all members about their versions. `from`: the minor version that this member is to go back from.
+    async fn versions(&self, from: Option<u64>) -> Result<Versions, Self::Error>;
+    /// Begins the cluster's downgrade to the wanted version, or cancels the one that has begun.
+    async fn set_downgrade(&self, begins: bool) -> Result<(), Self::Error>;
     /// Asks other machines about the member whose data the server has.
     async fn inquire(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Inquiry, Self::Error>;
     /// Gives the data to the member's user, and writes the cluster's token. `has_quorum`: a quorum has confirmed the data's IDs.
@@ -69,6 +75,7 @@ impl<B: Backend> Kind<B> for Etcd {
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
         let observed = run.prepared().await?;
         run.memory.others_wait = run.others_wait();
+        run.ask_versions().await?;
         let step = next_step(&observed, &run.memory, &run.desired.member);
         if step == Step::LookAtCluster && run.glance(&observed).await? {
             return Ok(next_step(&observed, &run.memory, &run.desired.member));
@@ -95,6 +102,11 @@ impl<B: Backend> Kind<B> for Etcd {
                 let survey = run.use_survey();
                 run.seen = backend.adopt(&run.seen, survey.as_ref()).await?;
                 run.memory.answers = None;
+            }
+            Operation::BeginDowngrade | Operation::CancelDowngrade => {
+                run.use_survey();
+                backend.set_downgrade(operation == Operation::BeginDowngrade).await?;
+                run.memory.downgrade_set = true;
             }
             Operation::Rename => run.rename().await?,
             Operation::Redial => {
@@ -145,15 +157,34 @@ impl<B: Backend> Run<'_, B> {
                 observed = self.backend.observed(&self.seen);
             }
         } else if observed.last_minor.is_none() {
+            self.memory.changes_from = None;
             return Ok(observed);
         }
         // A member that is adopted keeps its minor version.
         if observed.adoption.is_some() {
             self.memory.old_entries = Some(false);
         } else if self.memory.old_entries.is_none() {
+            let (wanted, present) = (self.desired.member.minor, self.backend.present_minor(&self.seen).await);
+            // A member that has just been started may not answer yet.
+            let present = present.or(self.memory.changes_from);
+            self.memory.changes_from = present.filter(|present| present.abs_diff(wanted) == 1);
             self.memory.old_entries = Some(self.backend.has_old_entries(&self.seen).await?);
         }
         Ok(observed)
+    }
+
+    /// A running member is asked under the lock. A stopped one may start without its turn.
+    async fn ask_versions(&mut self) -> Result<(), Obstacle<B::Error>> {
+        let is_due = self.memory.cluster.is_some() || self.backend.observed(&self.seen).service != Service::Running;
+        self.memory.versions = match self.memory.changes_from.filter(|_| is_due) {
+            Some(from) => Some(
+                self.backend
+                    .versions((from > self.desired.member.minor).then_some(from))
+                    .await?,
+            ),
+            None => None,
+        };
+        Ok(())
     }
 
     async fn write_token(&mut self) -> Result<(), Obstacle<B::Error>> {

@@ -112,6 +112,7 @@ impl BringUp {
             founder: self.founders.contains(&self.server),
             verify: self.verify,
             minor: self.wanted.minor,
+            may_downgrade: true,
             peers_moved: self.peers_moved,
             peer_url_differs: self.peer_url_differs,
             ids: None,

@@ -5,6 +5,7 @@ mod changes;
 mod k3s;
 mod starting;
 mod survey;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -372,6 +373,7 @@ impl World {
             self.machines[server].tombstone = self.k3s;
             self.machines[server].end(process);
         }
+        self.agree_on_version(history);
         for id in nameless {
             self.commit(history, |list| {
                 if let Some(own) = list.get_mut(&id) {

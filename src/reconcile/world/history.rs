@@ -55,6 +55,10 @@ pub(super) struct History {
     pub led: bool,
     /// Whether nothing is left of it, by accident or on request.
     pub over: bool,
+    /// The minor version whose format its members' data has, once a leader has set it.
+    pub version: Option<u64>,
+    /// The minor version that it is being downgraded to.
+    pub downgrade: Option<u64>,
     /// The process that has the lock in it.
     pub lock: Option<u32>,
     /// The objects of Terraform's that members belong to, as far as the cluster was told.
@@ -82,6 +86,8 @@ impl History {
             leader: None,
             led: false,
             over: false,
+            version: None,
+            downgrade: None,
             lock: None,
             objects: BTreeMap::new(),
         }

@@ -33,7 +33,7 @@ pub(super) struct Log {
     pub id: Id,
     /// How much of the history it holds.
     pub length: usize,
-    /// The newest minor version that has written to it: an older one does not start.
+    /// The minor version whose format it has: an older one does not start.
     pub minor: u64,
     /// It holds entries of 3.5, which 3.7 can't read.
     pub old_entries: bool,

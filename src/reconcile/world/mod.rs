@@ -79,6 +79,7 @@ const WANTED: &[&str] = &[
     "left running",
     "started out of turn",
     "another port",
+    "downgrade",
     "another address",
     "connected again",
     "kept in the map",
@@ -429,15 +430,24 @@ fn a_member_that_can_not_read_its_copy_is_replaced() {
         parallelism: 1,
         ..Act::default()
     };
-    let copies = Act {
-        without: 1,
-        parallelism: 3,
-        faults: vec![(56, Fault::Stop(4)), (7, Fault::Copy(4, 5))],
-        ..upgrades.clone()
+    // The member has to stop in the middle of the upgrade, and that moment moves with each step that the loop gets.
+    let is_replaced = |(seed, moment)| {
+        let copies = Act {
+            without: 1,
+            parallelism: 3,
+            faults: vec![(moment, Fault::Stop(4)), (7, Fault::Copy(4, 5))],
+            ..upgrades.clone()
+        };
+        let story = story(
+            seed,
+            7,
+            vec![founds.clone(), upgrades.clone(), adopts.clone(), copies],
+        );
+        let mut stage = Stage::new(&story);
+        let end = stage.play(&story);
+        assert!(end.is_ok(), "{moment}: {end:?}");
+        end == Ok(End::Converged) && stage.world.lock().seen.contains_key("copy too old for its member")
     };
-    let story = story(798_606_569_358_693_054, 7, vec![founds, upgrades, adopts, copies]);
-    let mut stage = Stage::new(&story);
-    assert_eq!(stage.play(&story), Ok(End::Converged));
-    let replaced = stage.world.lock().seen.contains_key("copy too old for its member");
-    assert!(replaced || only_rules(), "the story did not come to that");
+    let mut tries = (0..40).flat_map(|seed| (20..140).step_by(4).map(move |moment| (seed, moment)));
+    assert!(tries.any(is_replaced) || only_rules(), "no story came to that");
 }

@@ -233,11 +233,25 @@ impl Stage {
         let world = self.world.lock();
         let installed = world.machines.iter().enumerate();
         let mut installed = installed.filter_map(|(server, machine)| Some((server, machine.files?)));
+        let present = config.wanted.minor;
+        // A change that has stopped half-way is taken back.
+        let other = installed
+            .clone()
+            .map(|(_, files)| files.minor)
+            .find(|minor| *minor != present);
+        let next = match other {
+            _ if world.k3s => (present + 1).min(7),
+            Some(other) => other,
+            None if present == 7 || (present == 6 && act.roll) => present - 1,
+            None => present + 1,
+        };
         let all_fit = installed.all(|(server, files)| {
-            known.contains(&server) && files.minor == config.wanted.minor && !world.unfit.contains(&files.options)
+            known.contains(&server)
+                && (files.minor == present || (files.minor == next && !world.k3s))
+                && !world.unfit.contains(&files.options)
         });
         if act.upgrade && all_fit && !act.renamed && !self.state.has_deposed() {
-            config.wanted.minor = (config.wanted.minor + 1).min(7);
+            config.wanted.minor = next;
         }
     }
 

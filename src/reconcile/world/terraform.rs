@@ -230,7 +230,7 @@ impl Run {
                 if same && prior.wanted == planned.wanted && prior.runs && prior.verified && !prior.drift {
                     continue;
                 }
-                if config.wanted.minor < prior.running_minor || config.wanted.minor > prior.running_minor + 1 {
+                if config.wanted.minor.abs_diff(prior.running_minor) > 1 {
                     return Err(PlanRefused::Version);
                 }
                 verify = !(prior.runs && prior.verified) || prior.joins_again;

@@ -7,6 +7,7 @@ use time::OffsetDateTime;
 use super::warnings::Warning;
 use crate::ambient::clock;
 use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
+use crate::input::tidy;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::field::Field;
@@ -35,10 +36,12 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
     }
     let now = clock::now();
     diagnostics.append(authority_checks::check(prior, planned, now));
+    let mut prior = prior.clone();
+    repair(&mut prior);
     let before = prior.get(CLUSTER.certificate_authorities());
     if before.is_null() {
         let first = |given: &Value| match given {
-            Value::String(certificate) => steady(certificate.as_str().into(), Value::Null),
+            Value::String(certificate) => steady(tidy(certificate).into(), Value::Null),
             _ => Value::Unknown,
         };
         let authorities = KINDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
@@ -97,6 +100,34 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagn
     planned.set(CLUSTER.rotation(), rotation);
 }
 
+/// A state may have U+FFFD where the files of its authorities had carriage returns. No member can read such a certificate, so a rotation to it has
+/// not reached its second step.
+pub(super) fn repair(state: &mut Value) {
+    for (kind, _) in KINDS {
+        let mut all = state.get(CLUSTER.certificate_authorities()).clone();
+        let mut authority = all.get(kind).clone();
+        for text in [
+            AUTHORITY.certificate(),
+            AUTHORITY.trusted(),
+            AUTHORITY.next_certificate(),
+        ] {
+            let damaged = authority
+                .known(text)
+                .filter(|pem| pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-"));
+            if let Some(repaired) = damaged.map(tidy) {
+                authority.set(text, repaired);
+            }
+        }
+        if authority != *all.get(kind) {
+            all.set(kind, authority);
+            state.set(CLUSTER.certificate_authorities(), all);
+            if state.known(CLUSTER.rotation()) == Some(TRUSTED) {
+                state.set(CLUSTER.rotation(), TRUSTING);
+            }
+        }
+    }
+}
+
 fn steady(certificate: Value, private_key: Value) -> Value {
     object!(AUTHORITY {
         trusted: certificate.clone(),
@@ -113,6 +144,7 @@ fn begin(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Va
     match given {
         Value::String(certificate) if is_same(before.known(AUTHORITY.certificate()), certificate) => {}
         Value::String(certificate) => {
+            let certificate = &tidy(certificate);
             after.set(AUTHORITY.next_certificate(), certificate.as_str());
             after.set(
                 AUTHORITY.trusted(),
@@ -154,7 +186,7 @@ fn is_same(before: Option<&str>, given: &str) -> bool {
     let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
     let one = count(given) < 2;
     before.is_some_and(|before| {
-        before == given || (one && fingerprint(before).is_some_and(|of| Some(of) == fingerprint(given)))
+        tidy(before) == tidy(given) || (one && fingerprint(before).is_some_and(|of| Some(of) == fingerprint(given)))
     })
 }
 
@@ -212,7 +244,7 @@ fn completed(
 ) -> Result<Authority, String> {
     let value = planned.get(CLUSTER.certificate_authorities()).get(kind);
     let made = || match planned.get(CLUSTER.tls()).known(attribute) {
-        Some(given) => Ok((given.to_owned(), None)),
+        Some(given) => Ok((tidy(given), None)),
         None => Ca::generate(name, purpose, clock::now())
             .map(|ca| (ca.cert_pem().to_owned(), Some(ca.key_pem().expose().to_owned())))
             .map_err(|error| error.to_string()),

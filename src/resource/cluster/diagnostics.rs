@@ -12,7 +12,7 @@ use crate::backend::cluster::clearing::Before;
 use crate::backend::cluster::establishing::Establishing;
 use crate::backend::cluster::restoring::Restoring;
 use crate::etcd::layout::Layout;
-use crate::etcd::put_away::{self, Further};
+use crate::etcd::put_away;
 use crate::host::by_hand;
 use crate::membership::whereabouts::Misplaced;
 use crate::membership::{founding, vacating};
@@ -98,7 +98,7 @@ fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> D
             "Server {server} has a member of another cluster of this name, whose token is {token:?}."
         );
     }
-    let command = Layout::new(cluster, None).map(|layout| put_away::command(&layout, Further::default()));
+    let command = Layout::new(cluster, None).map(|layout| put_away::command(&layout));
     let _ = write!(
         detail,
         "\nThat can be this cluster as it was before its `recovery`. If that member is still in use, give the server another machine's addresses. \

@@ -183,6 +183,7 @@ impl ClusterResource {
             }
             return refused(diagnostics);
         }
+        backend.end_links(&remaining(&established.left)).await;
         let found = &established.findings;
         diagnostics.append(measured::complete(&mut state, &prior, found, &topology, &config));
         measured::remember(&self.connections, &state);
@@ -279,6 +280,11 @@ impl ClusterResource {
         let refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
         let session = self.connections.session(cluster.token());
         diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));
+        session.note_no_data(
+            observed
+                .values()
+                .all(|seen| seen.as_ref().is_ok_and(|seen| seen.holding.data.is_none())),
+        );
         let machines = observed.iter().map(|(name, seen)| {
             let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
                 holding if holding.data.is_some() => Holds::Data,
@@ -299,6 +305,7 @@ fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Dia
         cluster.token = Some(random_text()?);
     }
     planned.set(CLUSTER.token(), cluster.token());
+    restoring::complete(&mut planned);
     let failed = |error: &dyn std::fmt::Display| {
         Diagnostic::error("The certificate authorities could not be made", error.to_string())
     };
@@ -364,7 +371,7 @@ impl Resource for ClusterResource {
             diagnostics.append(replacing::judge_plan(&session, &request.prior, &planned));
         }
         diagnostics.append(self.refuse_token_of_lost(&request.prior, &planned));
-        diagnostics.append(restoring::refine(&self.connections.stores(), &known, &mut planned).await);
+        let starts_over = restoring::refine(&self.connections, &known, &mut planned, &mut diagnostics).await;
         if let Some(name) = planned.known(CLUSTER.name()) {
             let AuthorityKeys {
                 peer_private_key: peer,
@@ -380,6 +387,7 @@ impl Resource for ClusterResource {
         }
         let (before, after) = (blind::servers_of(&request.prior), blind::servers_of(&planned));
         diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));
+        diagnostics.append(linking::check_plan(&self.connections, &request.prior, &planned));
         let (recovery, refused) = recovering::refine(&request.prior, &mut planned, &request.config);
         diagnostics.append(refused);
         if let Some(recovery) = &recovery {
@@ -409,8 +417,10 @@ impl Resource for ClusterResource {
         if recovery.is_none() {
             plan::note_founded(&request.prior, &mut planned, founded);
         }
+        let mut requires_replace = plan::another_cluster(&request.prior, &planned, &request.config, recovery.is_some());
+        requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
         PlanResponse {
-            requires_replace: plan::another_cluster(&request.prior, &planned, &request.config, recovery.is_some()),
+            requires_replace,
             planned,
             private: request.private,
             diagnostics,
@@ -421,7 +431,8 @@ impl Resource for ClusterResource {
         (private, refounding::goes(&self.connections, refounding::ETCD, prior))
     }
 
-    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+    async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
+        authorities::repair(&mut request.state);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);
         let unwritten = ClusterPrivateState::read(&request.private).unwritten;

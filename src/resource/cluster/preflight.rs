@@ -69,6 +69,7 @@ mod tests {
             address: "203.0.113.21:2380".to_owned(),
             port: 2380,
             linked: false,
+            may_be_apart: false,
             expected_sources: vec!["203.0.113.11".parse().unwrap()],
             outcome: Outcome::Closed("no answer within 5 s".to_owned()),
         };

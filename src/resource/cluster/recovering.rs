@@ -10,7 +10,7 @@ use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::cluster::survivor::Recovering;
 use crate::etcd::layout::Layout;
-use crate::etcd::put_away::{self, Further};
+use crate::etcd::put_away;
 use crate::membership::recovery::{RecoveryRefusal, Wanted, acknowledgement};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -132,6 +132,11 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
     }
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
         let wanted = &recovery.wanted;
+        if wanted.lost.len() >= crate::membership::quorum(before.len()) {
+            let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
+            let lost = wanted.lost.iter().map(String::as_str).collect();
+            diagnostics.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
+        }
         if !before.contains(&wanted.survivor) {
             let (name, at) = (wanted.survivor.as_str(), CLUSTER.recovery().survivor().to_path());
             diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name, at }.into());
@@ -229,7 +234,7 @@ fn of_another(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<S
     Some(format!(
         "\n\n{ours}If the data on {server} is not needed, run there as root:\n\n  {}\n\nThen apply again. The data is set aside there, and not \
          deleted.",
-        put_away::command(&layout, Further::default())
+        put_away::command(&layout)
     ))
 }
 
@@ -316,9 +321,10 @@ mod tests {
             let config = planned.clone();
             let refounding = plan::refuse_refounding(&prior, &planned, false);
             let (_, diagnostics) = refine(&prior, &mut planned, &config);
+            assert!(diagnostics.iter().any(|one| one.code == Some("recovery-leaves-quorum")));
             assert_eq!(
                 refounding.iter().chain(diagnostics.iter()).count(),
-                complaints,
+                complaints + 1,
                 "{token}"
             );
         }

@@ -84,8 +84,8 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
             }
             ClusterRefusal::ClusterRestoreChanged => {
                 let summary = "A cluster that is being founded can't be founded from something else";
-                let detail = "Its servers know what to found it from, and may have begun. Put `restore` back as it was \
-                     and apply. Nothing was changed.";
+                let detail = "A server has data of this founding already, or this plan could not look at all of them. Nothing was changed. Put `restore` back \
+                     as it was, and apply. To start over with another snapshot, run `terraform destroy` first, which sets that data aside.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
             }
             ClusterRefusal::ClusterTokenReused => {

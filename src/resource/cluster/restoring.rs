@@ -1,15 +1,22 @@
 //! Plans the attributes `restore` and `restored`.
 
+use time::format_description::well_known::Rfc3339;
+
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
+use crate::ambient::clock;
 use crate::etcd::snapshot::Facts;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::reconcile::establish::Obstacle;
+use crate::reconcile::session::Restore;
 use crate::shared::model::cluster::RestoreModel;
 use crate::shared::model::founding::FOUNDED;
+use crate::shared::ownership::other_aliases::is_told_to_destroy;
 use crate::shared::schema::cluster::{CLUSTER, RESTORED};
+use crate::shared::servers::connections::Connections;
+use crate::shared::snapshot::planned::note_restore;
 use crate::shared::snapshot::stores::Stores;
 
 /// A snapshot as `restored` has it.
@@ -21,41 +28,94 @@ pub(super) fn value(facts: &Facts) -> Value {
     })
 }
 
-/// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no effect.
-pub(super) async fn refine(stores: &Stores, prior: &Value, planned: &mut Value) -> Diagnostics {
-    if !prior.is_null() {
-        planned.set(CLUSTER.restored(), prior.get(CLUSTER.restored()).clone());
-        return changed(prior, planned).into_iter().collect();
-    }
-    let restore = planned.get(CLUSTER.restore());
-    if restore.is_null() {
-        planned.set(CLUSTER.restored(), Value::Null);
-        return Diagnostics::new();
-    }
-    let model = from_value::<RestoreModel>(&restore.unknown_as_null());
-    let model = model.ok().filter(|model| stores.can_fetch(&model.snapshot_file));
-    let (true, Some(model)) = (restore.is_wholly_known(), model) else {
-        planned.set(CLUSTER.restored(), Value::Unknown);
-        return Diagnostics::new();
+/// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no effect. Returns whether the
+/// cluster has to be replaced, since no server has data yet and it is to be founded from something else.
+pub(super) async fn refine(
+    connections: &Connections,
+    prior: &Value,
+    planned: &mut Value,
+    diagnostics: &mut Diagnostics,
+) -> bool {
+    let (restore, replaced) = match prior.is_null() {
+        true => (of_new(&connections.stores(), planned, diagnostics).await, false),
+        false => of_existing(connections, prior, planned, diagnostics),
     };
-    match stores.fetch(&model.snapshot_file).await {
-        Ok(fetched) => {
-            planned.set(CLUSTER.restored(), value(&fetched.facts));
-            Diagnostics::new()
-        }
-        Err(why) => unusable(&why.to_string()).into(),
-    }
+    note_restore(connections, planned, restore);
+    replaced
 }
 
-fn changed(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
-    if before == after {
+async fn of_new(stores: &Stores, planned: &mut Value, diagnostics: &mut Diagnostics) -> Option<Restore> {
+    let restore = planned.get(CLUSTER.restore()).clone();
+    let unknown_if = |is_open: bool| if is_open { Value::Unknown } else { Value::Null };
+    planned.set(
+        CLUSTER.founded_empty_at(),
+        unknown_if(restore.is_null() || restore.is_unknown()),
+    );
+    planned.set(CLUSTER.restored(), unknown_if(!restore.is_null()));
+    let model = from_value::<RestoreModel>(&restore).ok()?;
+    if !restore.is_wholly_known() || !stores.can_fetch(&model.snapshot_file) || is_told_to_destroy() {
         return None;
     }
-    if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
-        return (!after.is_null()).then(|| Warning::NothingRestored.into());
+    let fetched = stores.fetch(&model.snapshot_file).await;
+    let facts = fetched
+        .map_err(|why| diagnostics.push(unusable(&why.to_string())))
+        .ok()?
+        .facts;
+    planned.set(CLUSTER.restored(), value(&facts));
+    Some(Restore {
+        size: facts.size,
+        needs_minor: facts.needs_minor(),
+    })
+}
+
+fn of_existing(
+    connections: &Connections,
+    prior: &Value,
+    planned: &mut Value,
+    diagnostics: &mut Diagnostics,
+) -> (Option<Restore>, bool) {
+    for kept in [CLUSTER.restored().any(), CLUSTER.founded_empty_at().any()] {
+        planned.set(kept, prior.get(kept).clone());
     }
-    Some(ClusterRefusal::ClusterRestoreChanged.into())
+    let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
+    if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
+        if before != after && !after.is_null() {
+            diagnostics.push(Warning::NothingRestored.into());
+        }
+        return (None, false);
+    }
+    if before == after {
+        // Each server has the version that its snapshot needs, and checks that.
+        let size = prior
+            .known(CLUSTER.restored().size())
+            .and_then(|size| u64::try_from(size).ok());
+        return (
+            size.map(|size| Restore {
+                size,
+                needs_minor: None,
+            }),
+            false,
+        );
+    }
+    let has_no_data = connections
+        .session(prior.known(CLUSTER.token()).unwrap_or_default())
+        .has_no_data();
+    if !has_no_data && !is_told_to_destroy() {
+        diagnostics.push(ClusterRefusal::ClusterRestoreChanged.into());
+    }
+    (None, has_no_data)
+}
+
+/// Records the time of a founding without a snapshot.
+pub(super) fn complete(state: &mut Value) {
+    if state.get(CLUSTER.founded_empty_at()).is_unknown() {
+        let now = clock::now()
+            .replace_nanosecond(0)
+            .ok()
+            .and_then(|now| now.format(&Rfc3339).ok());
+        let is_empty = state.get(CLUSTER.restore()).is_null();
+        state.set(CLUSTER.founded_empty_at(), now.filter(|_| is_empty));
+    }
 }
 
 /// Says why a snapshot can't be used.
@@ -78,8 +138,9 @@ mod tests {
             Value::object([("founding", founding.into()), ("restore", restore)])
         };
         let said = |founding, before, after| {
-            let diagnostic = changed(&block(founding, before), &block(founding, after))?;
-            Some(Diagnostics::from(diagnostic).has_errors())
+            let (prior, mut said) = (block(founding, before), Diagnostics::new());
+            of_existing(&Connections::default(), &prior, &mut block(founding, after), &mut said);
+            (!said.is_empty()).then(|| said.has_errors())
         };
         assert_eq!(said("founded", Some("a.db"), Some("b.db")), Some(false));
         assert_eq!(said("founded", None, Some("b.db")), Some(false));

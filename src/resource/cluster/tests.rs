@@ -7,7 +7,7 @@ use super::authorities::{ISSUING, TRUSTING, refine};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use crate::shared::model::authority_checks::{check, key};
-use crate::shared::schema::cluster::AUTHORITIES;
+use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY};
 use crate::shared::schema::member::MEMBER;
 
 /// An authority, what it is signed by, and when it ends.
@@ -262,4 +262,40 @@ fn an_authority_for_clients_does_not_sign_for_peers() {
     );
     assert!(said(&prior, &given(&new.pem, &peers.pem)).1);
     assert_eq!(said(&prior, &given(&new.pem, &clients.pem)), (vec![], false));
+}
+
+fn stored(planned: &Value) -> Value {
+    let mut state = planned.clone();
+    crate::plugin::text::clean_computed(&super::schema::schema().attributes, &mut state);
+    state
+}
+
+#[test]
+fn authorities_as_people_save_them_give_the_same_state() {
+    let (peers, clients) = (root("peers"), root("clients"));
+    let plan = |prior: &Value, peer: &str| {
+        let (mut planned, mut said) = (given(peer, &clients.pem), Diagnostics::new());
+        refine(prior, &mut planned, &mut said);
+        assert!(said.is_empty(), "{said:?}");
+        stored(&planned)
+    };
+    let authorities = |state: &Value| state.get("certificate_authorities").clone();
+    let clean = plan(&Value::Null, &peers.pem);
+    let keys = crate::input::as_people_save(&peers.key.serialize_pem());
+    for ((way, saved), (_, its_key)) in crate::input::as_people_save(&peers.pem).into_iter().zip(keys) {
+        let mut first = plan(&Value::Null, &saved);
+        assert!(authorities(&first) == authorities(&clean), "{way}");
+        assert!(authorities(&plan(&clean, &saved)) == authorities(&clean), "{way}");
+        first.set("name", "main");
+        assert_eq!(key(&first, AUTHORITIES.peer(), Some(&its_key), None), None, "{way}");
+    }
+    let mut damaged = clean.clone();
+    for text in [AUTHORITY.certificate(), AUTHORITY.trusted()] {
+        let mut all = authorities(&damaged);
+        let mut peer = all.get("peer").clone();
+        peer.set(text, peers.pem.replace('\n', "\u{fffd}\n"));
+        all.set("peer", peer);
+        damaged.set("certificate_authorities", all);
+    }
+    assert!(authorities(&plan(&damaged, &peers.pem.replace('\n', "\r\n"))) == authorities(&clean));
 }

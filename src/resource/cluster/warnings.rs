@@ -1,7 +1,10 @@
 //! The warnings of a cluster. `docs/guides/codes.md` says what each means.
 
+use crate::etcd::layout::Layout;
+use crate::etcd::put_away;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::shared::schema::cluster::CLUSTER;
+use crate::topology::ClusterName;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
@@ -33,6 +36,10 @@ pub(crate) enum Warning<'a> {
     Recovered {
         cluster: &'a str,
         survivor: &'a str,
+        lost: Vec<&'a str>,
+    },
+    RecoveryLeavesQuorum {
+        cluster: &'a str,
         lost: Vec<&'a str>,
     },
     ServerNotWritten {
@@ -140,6 +147,18 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is recovered"), detail).at(CLUSTER.recovery())
             }
+            Warning::RecoveryLeavesQuorum { cluster, lost } => {
+                let detail = format!(
+                    "{} are a quorum of the old cluster. If they come back, they take writes again, from the same clients and with the same \
+                     certificates. Two clusters would then have different data. Delete those machines, or run on each as root before clients can \
+                     reach it:\n\n  {}\n\nIf you can do neither, replace the authorities after the recovery (`tls.ca_rotation`). The guide on \
+                     disaster recovery has the steps, under \"Shut the old members out\".",
+                    lost.join(", "),
+                    crate::host::by_hand::retire(&[format!("etcd-{cluster}")])
+                );
+                Diagnostic::warning(code, "The lost servers could form a second cluster", detail)
+                    .at(CLUSTER.recovery().lost())
+            }
             Warning::ServerNotWritten { name, in_doubt, why } => {
                 let are = if in_doubt { "may be" } else { "are" };
                 let summary = format!("Server {name} was not reached");
@@ -151,9 +170,13 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(name))
             }
             Warning::ServerNotCleared { cluster, name, why } => {
+                let layout = ClusterName::parse(cluster)
+                    .ok()
+                    .and_then(|name| Layout::new(&name, None).ok());
+                let command = layout.map(|layout| put_away::command(&layout)).unwrap_or_default();
                 let detail = format!(
-                    "It could not be reached, so the cluster's block in its /etc/hosts and /etc/etcd/{cluster} stay: \
-                     {why}"
+                    "It could not be reached, so the cluster's block in its /etc/hosts, /etc/etcd/{cluster} and any links stay: \
+                     {why}\nIf the machine comes back, run there as root the command of its member's warning, or else:\n\n  {command}"
                 );
                 Diagnostic::warning(code, format!("Server {name} was not cleared"), detail)
             }

@@ -84,6 +84,9 @@ fn links_down(down: &[Down]) -> Option<Diagnostic> {
     let first = down.first()?;
     let causes: BTreeSet<String> = { down.iter() }
         .map(|one| {
+            if !one.may_be_blocked {
+                return format!("From {} to {}: {}.\n", one.keeper, one.relay, one.why);
+            }
             format!(
                 "Allow TCP from {} to {} port {} ({}).\n",
                 one.keeper, one.relay, one.at.port, one.why

@@ -114,6 +114,7 @@ impl K3sClusterResource {
                 backend.refused.into_inner(),
             ));
         }
+        backend.end_links(&crate::reconcile::clear::remaining(&done.left)).await;
         diagnostics.append(diagnostics::of_servers(&decoded.cluster, &done));
         for name in done.unwritten.keys() {
             session.says_first(&not_written(name));
@@ -266,6 +267,7 @@ impl Resource for K3sClusterResource {
         ] {
             planned.set(name, Value::Unknown);
         }
+        diagnostics.append(crate::shared::linking::check_plan(&self.connections, &prior, &planned));
         if let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
             fill(&mut planned, &decoded);
             for warning in decoded.topology.failure_domains().warnings {

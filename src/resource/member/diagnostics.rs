@@ -6,7 +6,7 @@ use crate::backend::member::errors::BringUpError;
 use crate::backend::member::observe::Setting;
 use crate::backend::member::wanted::WantedError;
 use crate::etcd::layout::Layout;
-use crate::etcd::put_away::{self, Further};
+use crate::etcd::put_away;
 use crate::host::by_hand;
 use crate::membership::member::MemberRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -40,7 +40,8 @@ pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError)
             Setting::Directory => MEMBER.snapshots().directory().to_path(),
             Setting::Bucket => MEMBER.snapshots().s3().to_path(),
         },
-        BringUpError::OldForSnapshot { .. } => MEMBER.version().to_path(),
+        BringUpError::OldForSnapshot { .. } | BringUpError::Version { .. } => MEMBER.version().to_path(),
+        BringUpError::Quota { .. } => MEMBER.config().to_path(),
         BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => MEMBER.config().to_path(),
         BringUpError::Wanted(_) => MEMBER.cluster().certificate_authorities().to_path(),
         BringUpError::Refused { refusal, .. } => match refusal {
@@ -83,12 +84,8 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
         MemberRefusal::OtherCluster(_) => {
             let layout = ClusterName::parse(cluster).ok();
             let layout = layout.and_then(|name| Layout::new(&name, Some(&data)).ok());
-            let further = Further {
-                snapshots: member.snapshots.is_some(),
-                ..Further::default()
-            };
             layout.map_or_else(String::new, |layout| {
-                let command = put_away::command(&layout, further);
+                let command = put_away::command(&layout);
                 format!("\nTo set its data aside, run there as root:\n\n  {command}")
             })
         }

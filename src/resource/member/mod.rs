@@ -13,10 +13,12 @@ mod object;
 mod own_data;
 mod plan;
 mod program;
+mod quota;
 mod refresh;
 pub(crate) mod refusals;
 mod snapshots;
 mod state;
+mod versions;
 pub(crate) mod warnings;
 
 use std::sync::{Arc, OnceLock};
@@ -131,6 +133,7 @@ impl MemberResource {
             claim: &claim,
             etcd_client: OnceLock::new(),
             founding: Notify::new(),
+            earlier_snapshot: OnceLock::new(),
         };
         let thing = thing(decoded.member.cluster.token(), &decoded.member.server);
         let creating = prior
@@ -140,9 +143,26 @@ impl MemberResource {
         if let (Some(creating), Ok(_) | Err(BringUpError::Stopped { runs: true })) = (creating, &outcome) {
             creating.keep();
         }
+        let alarms = match (&outcome, bring_up.etcd_client()) {
+            // A founder without a quorum has nothing to say yet.
+            (Ok(up), Ok(etcd_client)) if up.answered || !verify => {
+                Box::pin(self.alarms_after(&decoded, etcd_client, up.status.as_ref())).await
+            }
+            _ => Diagnostics::new(),
+        };
+        let earlier = { bring_up.earlier_snapshot.get() }
+            .filter(|_| outcome.is_ok() && session.says_first("earlier snapshots"))
+            .map(|file| {
+                Diagnostic::from(Warning::FoundedBesideSnapshots {
+                    cluster: &decoded.member.cluster.name,
+                    file,
+                })
+            });
         match outcome {
             Ok(up) => ApplyResponse {
                 diagnostics: [
+                    alarms,
+                    earlier.into_iter().collect(),
                     unverified(&decoded.member.server, &up.verified.outside),
                     of_remarks(&decoded.member.server, &up.verified.remarks),
                     not_dialled(&decoded.member, &up.left),
@@ -298,11 +318,9 @@ impl Resource for MemberResource {
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
             self.connections.session(token).keep_cluster();
         }
-        let prior_token = request.prior.known(MEMBER.cluster().token());
-        if let (Some(token), Some(warning)) = (prior_token, plan::no_way_back(&request.prior, &planned))
-            && self.connections.session(token).says_first("no way back")
-        {
-            diagnostics.push(warning);
+        if !diagnostics.has_errors() {
+            diagnostics.append(self.plan_version(&request.prior, &planned).await);
+            diagnostics.append(self.plan_room(&request.prior, &planned).await);
         }
         diagnostics.append(plan::wrong_keys(&planned, &request.config));
         snapshots::refine(&request.config, &mut planned);
@@ -362,7 +380,7 @@ impl Resource for MemberResource {
                 let service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
                 Diagnostic::from(MemberBlockRefusal::LeavingNotAdopted { name, service }).into()
             }
-            Ok(decoded) if private.has(Note::Lost) => self.forget(&decoded.member).await,
+            Ok(decoded) if private.has(Note::Lost) => self.forget(&decoded).await,
             Ok(decoded) => {
                 let (fate, owner) = match replaced {
                     true => (Fate::Replaced, Owner::Itself),

@@ -1,6 +1,5 @@
 //! The object of Terraform's that a member belongs to, and a member that is only forgotten.
 
-use super::model::MemberModel;
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
 use super::{Decoded, MemberResource, READ};
@@ -45,7 +44,7 @@ impl MemberResource {
 
     /// A member whose server is gone for good: there is no quorum to take it out of the cluster, and the one that its cluster becomes
     /// does not have it.
-    pub(super) async fn forget(&self, member: &MemberModel) -> Diagnostics {
+    pub(super) async fn forget(&self, Decoded { member, layout, .. }: &Decoded) -> Diagnostics {
         let Some(server) = member.server() else {
             return Diagnostics::new();
         };
@@ -54,7 +53,13 @@ impl MemberResource {
             Ok(_) => Diagnostic::from(MemberBlockRefusal::LeavingNotLost { name }).into(),
             Err(error) => {
                 let error = error.to_string();
-                Diagnostic::from(Warning::MemberForgotten { name, cluster, error }).into()
+                Diagnostic::from(Warning::MemberForgotten {
+                    name,
+                    command: crate::etcd::put_away::command(layout),
+                    cluster,
+                    error,
+                })
+                .into()
             }
         }
     }

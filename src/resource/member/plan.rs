@@ -16,7 +16,7 @@ use crate::etcd::certificates::parse;
 use crate::etcd::config::restarting;
 use crate::etcd::layout::Layout;
 use crate::etcd::release::{Arch, carried_sum};
-use crate::etcd::version::{Version, VersionChange};
+use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
@@ -25,6 +25,7 @@ use crate::shared::model::reference;
 use crate::shared::model::server;
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::model::{authority_checks, cluster};
+use crate::shared::ownership::other_aliases::is_told_to_destroy;
 use crate::shared::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER};
 use crate::shared::schema::member::{BINARY, CERTIFICATES, MEMBER};
 use crate::shared::schema::server::SERVER;
@@ -65,7 +66,9 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     if prior.is_null() {
         etcd_3_4::refuse(&planned, &mut diagnostics);
     } else {
-        refuse(prior, &planned, &mut diagnostics);
+        if !is_told_to_destroy() {
+            refuse(prior, &planned, &mut diagnostics);
+        }
         let elsewhere = is_elsewhere(prior, &planned);
         let [version, binary] =
             [MEMBER.version().any(), MEMBER.binary().any()].map(|name| prior.get(name) != planned.get(name));
@@ -210,32 +213,6 @@ fn same_version(one: &Value, other: &Value) -> bool {
     version(one).is_some_and(|one| version(other) == Some(one))
 }
 
-/// The warning before a member goes to another minor version.
-pub(super) fn no_way_back(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
-    let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()))?;
-    let after = version(planned, MEMBER.version())?;
-    if before.change_to(&after) != Ok(VersionChange::NextMinor) {
-        return None;
-    }
-    let cluster = planned.known(MEMBER.cluster().name()).unwrap_or_default();
-    let (from, to) = (minor(&before), minor(&after));
-    Some(
-        Warning::NoWayBack {
-            cluster,
-            from,
-            to,
-            after,
-        }
-        .into(),
-    )
-}
-
-fn minor(version: &Version) -> String {
-    let (major, minor) = version.number();
-    format!("{major}.{minor}")
-}
-
 /// Where the member's files are.
 ///
 /// # Errors
@@ -378,20 +355,6 @@ mod tests {
         assert_eq!(planned("3.6.16", "v3.6.16").as_deref(), Some("3.6.16"));
         assert_eq!(planned("v3.6.16", "3.6.16").as_deref(), Some("v3.6.16"));
         assert_eq!(planned("3.6.16", "v3.6.17").as_deref(), Some("v3.6.17"));
-    }
-
-    #[test]
-    fn a_step_that_can_not_be_undone_is_said() {
-        let said = |before: &str, after: &str| {
-            let member = |version: &str| Value::object([("version", version.into())]);
-            no_way_back(&member(before), &member(after)).map(|one| one.detail)
-        };
-        assert!(said("3.6.16", "3.7.3").is_some_and(|text| text.contains("restarts twice")));
-        assert!(said("v3.5.30", "3.6.16").is_some_and(|text| !text.contains("restarts twice")));
-        assert_eq!(said("3.6.16", "3.6.17"), None);
-        assert_eq!(said("3.6.16", "v3.6.16"), None);
-        // Refused, by another message.
-        assert_eq!(said("3.5.30", "3.7.3"), None);
     }
 
     #[test]

@@ -230,6 +230,21 @@ impl MemberResource {
         status: Status,
     ) -> Diagnostics {
         let mut diagnostics = looked.of_status(api, &status).await;
+        let cluster = &decoded.member.cluster;
+        if let Some(target) = status.downgrade_minor
+            && looked
+                .connections
+                .session(cluster.token())
+                .says_first("downgrade unfinished")
+        {
+            diagnostics.push(
+                Warning::DowngradeUnfinished {
+                    cluster: &cluster.name,
+                    target,
+                }
+                .into(),
+            );
+        }
         state.set(MEMBER.running_version(), status.version);
         if status.is_learner {
             // An apply that was cut off left it so; the next one makes a voter of it.

@@ -7,13 +7,40 @@ use crate::shared::schema::member::MEMBER;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum MemberBlockRefusal<'a> {
-    MemberDataDirChanged { before: &'a str, after: &'a str },
-    AdoptionWithUpgrade { before: Version, after: Version },
+    MemberDataDirChanged {
+        before: &'a str,
+        after: &'a str,
+    },
+    AdoptionWithUpgrade {
+        before: Version,
+        after: Version,
+    },
     VersionRevocationUnknown,
-    VersionRejectsSourceAddress { server: &'a str, sources: Vec<&'a str> },
-    VersionUnsupportedServer { name: &'a str, why: &'a str },
-    LeavingNotAdopted { name: &'a str, service: &'a str },
-    LeavingNotLost { name: &'a str },
+    VersionOlderThanSnapshot {
+        version: Version,
+        needs: u64,
+    },
+    /// Both are in bytes.
+    QuotaBelowSize {
+        quota: u64,
+        size: u64,
+        of_snapshot: bool,
+    },
+    VersionRejectsSourceAddress {
+        server: &'a str,
+        sources: Vec<&'a str>,
+    },
+    VersionUnsupportedServer {
+        name: &'a str,
+        why: &'a str,
+    },
+    LeavingNotAdopted {
+        name: &'a str,
+        service: &'a str,
+    },
+    LeavingNotLost {
+        name: &'a str,
+    },
 }
 
 impl From<MemberBlockRefusal<'_>> for Diagnostic {
@@ -24,7 +51,8 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 let detail = format!(
                     "The member has data_dir {before:?}, and {after:?} is wanted. That would replace it. If all \
                      members change, it would replace all at once, and set the cluster's data aside. Nothing was \
-                     changed. Remove the member and add it again in two applies instead, one member after the other."
+                     changed. `-replace` does not get past this check. Change `data_dir` of one member at a time, and run:\n\n  terraform taint \
+                     'ADDRESS'\n  terraform apply\n\nADDRESS is that of this etcd_member. It leaves the cluster, and joins again with the new directory."
                 );
                 Diagnostic::error("A member can't be moved", detail).at(MEMBER.data_dir())
             }
@@ -35,6 +63,32 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     before.minor()
                 );
                 Diagnostic::error("Cannot adopt and upgrade in the same apply", detail).at(MEMBER.version())
+            }
+            MemberBlockRefusal::VersionOlderThanSnapshot { version, needs } => {
+                let detail = format!(
+                    "The snapshot in `restore` is one of etcd 3.{needs}, which etcd {version} can't read. Nothing was changed. Set `version` to a \
+                     release of 3.{needs}, or give `restore` another snapshot."
+                );
+                Diagnostic::error("The snapshot is of a newer etcd", detail).at(MEMBER.version())
+            }
+            MemberBlockRefusal::QuotaBelowSize {
+                quota,
+                size,
+                of_snapshot,
+            } => {
+                let (what, other_way) = match of_snapshot {
+                    true => ("snapshot in `restore`", ""),
+                    false => (
+                        "member's database",
+                        " To shrink the database first, follow the guide on a full database.",
+                    ),
+                };
+                let detail = format!(
+                    "The {what} has {size} bytes, and the quota would be {quota}. The whole cluster would refuse writes. Nothing was changed. Set \
+                     `quota-backend-bytes` in `config` to {} or more.{other_way}",
+                    size.saturating_mul(2)
+                );
+                Diagnostic::error("The data does not fit into the quota", detail).at(MEMBER.config())
             }
             MemberBlockRefusal::VersionRevocationUnknown => {
                 let detail = "This provider can't configure revoked certificates for this version of etcd. Use an \

@@ -2,7 +2,6 @@
 
 use crate::etcd::release::Arch;
 use crate::etcd::version::{Minor, Version, VersionWarning};
-use crate::host::by_hand;
 use crate::membership::health::Remark;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::shared::schema::member::MEMBER;
@@ -15,13 +14,33 @@ pub(crate) enum Warning<'a> {
         version: Version,
         arch: Arch,
     },
-    /// `from` and `to` are minor versions.
     #[strum(serialize = "upgrade-irreversible")]
     NoWayBack {
         cluster: &'a str,
-        from: String,
-        to: String,
         after: Version,
+    },
+    UpgradeFromOldPatch {
+        from: Version,
+    },
+    UpgradeRestartsTwice {
+        cluster: &'a str,
+    },
+    UpgradeWithAccessControl {
+        cluster: &'a str,
+    },
+    #[strum(serialize = "cluster-downgrade")]
+    Downgrade {
+        cluster: &'a str,
+        to: Version,
+    },
+    /// `target` is a minor version.
+    DowngradeUnfinished {
+        cluster: &'a str,
+        target: u64,
+    },
+    FoundedBesideSnapshots {
+        cluster: &'a str,
+        file: &'a str,
     },
     MemberNotObserved {
         server: &'a str,
@@ -61,6 +80,7 @@ pub(crate) enum Warning<'a> {
     },
     MemberForgotten {
         name: &'a str,
+        command: String,
         cluster: &'a str,
         error: String,
     },
@@ -92,24 +112,81 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
-            Warning::NoWayBack {
-                cluster,
-                from,
-                to,
-                after,
-            } => {
+            Warning::NoWayBack { cluster, after } => {
                 let twice = if after.minor() == Minor::V3_7 {
                     " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
                      old version, to write a snapshot."
                 } else {
                     ""
                 };
+                let (from, to) = (after.number().1 - 1, after.number().1);
+                let back = match after.minor() {
+                    Minor::V3_4 | Minor::V3_5 => "After that there is no way back",
+                    _ => {
+                        "After that the only way back is etcd's downgrade (`allow_downgrade`), which needs all members healthy"
+                    }
+                };
                 let detail = format!(
-                    "etcd {from} does not start on data that {after} has written, and this provider refuses to go back. \
+                    "When all members run {after}, the cluster converts its data, and etcd 3.{from} no longer starts on it. {back}. \
                      Take a snapshot of the cluster before you apply.{twice} The members change one at a time."
                 );
-                let summary = format!("Cluster {cluster}: there is no way back from etcd {to} to {from}");
+                let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
+            }
+            Warning::UpgradeFromOldPatch { from } => {
+                let detail = format!(
+                    "The members run {from}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release \
+                     of 3.5 first, and apply."
+                );
+                Diagnostic::warning(code, "Upgrade to a later release of 3.5 first", detail).at(MEMBER.version())
+            }
+            Warning::UpgradeRestartsTwice { cluster } => {
+                let detail = "Their logs have requests of etcd's v2 API, which 3.6 can't read. So each member first restarts with its old version, \
+                     to write a raft snapshot. If that shows keys of the v2 API, the apply stops before any member is upgraded. No client may \
+                     use that API from now on.";
+                Diagnostic::warning(code, format!("The members of cluster {cluster} restart twice"), detail)
+                    .at(MEMBER.version())
+            }
+            Warning::UpgradeWithAccessControl { cluster } => {
+                let detail = "etcd does not support a rolling upgrade from 3.4 to 3.5 with access control on. A password that is set while both \
+                     versions run is empty on the members of 3.4. The provider refuses to set one in that time. Let no other client add users or \
+                     change passwords until all members run 3.5.";
+                Diagnostic::warning(
+                    code,
+                    format!("Cluster {cluster} is upgraded with access control on"),
+                    detail,
+                )
+                .at(MEMBER.version())
+            }
+            Warning::Downgrade { cluster, to } => {
+                let detail = format!(
+                    "All members convert their data for etcd {}, and then restart one at a time with {to}. Take a snapshot of the cluster before \
+                     you apply, and set the same `version` on all members.",
+                    to.minor()
+                );
+                Diagnostic::warning(code, format!("Cluster {cluster} is downgraded"), detail).at(MEMBER.version())
+            }
+            Warning::DowngradeUnfinished { cluster, target } => {
+                let detail = format!(
+                    "The cluster works as one of etcd 3.{target}, and not all members run that version. To finish, set `version` of all members to \
+                     a release of 3.{target}, and apply. To stay with the newer version, run on a server that has it, as root:\n\n  \
+                     etcdctl-{cluster} downgrade cancel"
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("The downgrade of cluster {cluster} is not finished"),
+                    detail,
+                )
+                .at(MEMBER.version())
+            }
+            Warning::FoundedBesideSnapshots { cluster, file } => {
+                let detail = format!(
+                    "The bucket has snapshots of an earlier cluster with this name, such as {file}. Nothing was restored from them, and this \
+                     cluster never deletes them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply \
+                     again. The guide on disaster recovery has the steps, under \"From a bucket\"."
+                );
+                Diagnostic::warning(code, format!("Cluster {cluster} was founded empty"), detail)
+                    .at(MEMBER.snapshots().s3())
             }
             Warning::MemberNotObserved { server, error } => {
                 let detail = format!("Keeping the last known state. {error}");
@@ -171,11 +248,15 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!("Addresses have changed, and {}.", left.join("; "));
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
             }
-            Warning::MemberForgotten { name, cluster, error } => {
+            Warning::MemberForgotten {
+                name,
+                command,
+                cluster,
+                error,
+            } => {
                 let detail = format!(
                     "Its server is gone for good, as `recovery` says, so it was only removed from the state. If the \
-                     machine comes back, its member can't join the new cluster {cluster}. Run there as root:\n\n  {}\n\n{error}",
-                    by_hand::retire(&[format!("etcd-{cluster}")])
+                     machine comes back, its member can't join the new cluster {cluster}. Run there as root:\n\n  {command}\n\n{error}"
                 );
                 Diagnostic::warning(code, format!("Member {name} was forgotten"), detail).at(MEMBER.server())
             }

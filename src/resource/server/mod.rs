@@ -360,6 +360,10 @@ impl Resource for ServerResource {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         model::to_topology(config, &Path::root(), &mut diagnostics);
+        let is_reachable = matches!(config.get(SERVER.outbound_only()), Value::Null | Value::Bool(false));
+        if is_reachable && config.known(SERVER.ssh_link()) == Some(true) {
+            diagnostics.push(Warning::SshLinkIgnored.into());
+        }
         diagnostics
     }
 

@@ -12,6 +12,7 @@ pub(crate) enum Warning<'a> {
     WeakerSandbox { name: &'a str, cause: String },
     MachineNotChecked { name: &'a str, error: String },
     MachineReplaced { name: &'a str },
+    SshLinkIgnored,
 }
 
 impl From<Warning<'_>> for Diagnostic {
@@ -40,6 +41,11 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = "The plan did not foresee that, so this apply may not bring its member back. Run `terraform \
                      apply` again, and replace no further machine until then. With `instance_id` one apply is enough.";
                 Diagnostic::warning(code, format!("Server {name} is a new machine"), detail)
+            }
+            Warning::SshLinkIgnored => {
+                let detail = "Only a server that is `outbound_only` has links, so no link leads to this one's SSH. Set `outbound_only = true`, or \
+                     take `ssh_link` out.";
+                Diagnostic::warning(code, "ssh_link has no effect", detail).at(SERVER.ssh_link())
             }
             Warning::WeakerSandbox { name, cause } => {
                 let detail = format!(

@@ -118,9 +118,9 @@ impl SnapshotResource {
                 }
                 let store = self.connections.stores().of(&taken.file);
                 let pruned = store
-                    .prune(&place, &model.cluster.name, model.retention(), &taken.file)
+                    .prune(&place, &model.cluster, model.retention(), &taken.file)
                     .await;
-                diagnostics.append(warnings(&taken, released.and(pruned).err().as_ref()));
+                diagnostics.append(warnings(&taken, &released.and(pruned)));
                 ApplyResponse {
                     diagnostics,
                     private: self.written(&taken),
@@ -244,7 +244,7 @@ impl Resource for SnapshotResource {
         if changed
             && let Ok(model) = from_value::<SnapshotModel>(&request.planned.unknown_as_null())
             && let Some(place) = model.place()
-            && let Err(error) = store.prune(&place, &model.cluster.name, model.retention(), own).await
+            && let Err(error) = store.prune(&place, &model.cluster, model.retention(), own).await
         {
             let text = format!("Old snapshots in {} could not be deleted: {error}", place.path());
             diagnostics.push(Diagnostic::error("Old snapshots stay", text).at(SNAPSHOT.directory()));

@@ -75,6 +75,9 @@ impl UserResource {
         };
         let ours = updates || claim.was_left();
         let calls = access::user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
+        Cluster::of(&self.connections, planned)?
+            .check_passwords(api, &calls)
+            .await?;
         perform(api, calls, password.as_ref()).await
     }
 

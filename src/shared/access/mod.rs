@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::access::{AccessRefusal, Call};
 use crate::etcd::api::{Api, ApiError};
 use crate::etcd::certificates::{ROOT, parse};
+use crate::etcd::version::{Minor, Version};
 use crate::host::Secret;
 use crate::membership::incarnation::Incarnation;
 use crate::plugin::block::{ApplyResponse, PlanRequest, PlanResponse, ReadRequest, ReadResponse};
@@ -162,6 +163,30 @@ impl<'a> Cluster<'a> {
             }
         }
         Err(why)
+    }
+
+    /// Refuses calls with a password while members of 3.4 and 3.5 run together.
+    ///
+    /// # Errors
+    /// [`AccessRefusal::MixedVersions`].
+    pub async fn check_passwords(&self, api: &Api, calls: &[Call]) -> Result<(), AccessError> {
+        let has_password = |call: &Call| matches!(call, Call::AddUser { password: true, .. } | Call::ChangePassword(_));
+        if !calls.iter().any(has_password) || api.is_past_3_4(QUESTION).await? {
+            return Ok(());
+        }
+        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUESTION * 3).await;
+        let servers: Vec<String> = self.model.servers.keys().cloned().collect();
+        let answers = etcd_client
+            .map_err(AccessError::NoQuorum)?
+            .ask_all(&servers, QUESTION)
+            .await;
+        let is_old = |version: &str| Version::parse(version).is_ok_and(|version| version.minor() == Minor::V3_4);
+        let old = answers.iter().filter(|(.., status)| is_old(&status.version)).count();
+        // A member that does not answer may be the last one of 3.4.
+        match old == answers.len() || (old == 0 && answers.len() == servers.len()) {
+            true => Ok(()),
+            false => Err(AccessRefusal::MixedVersions.into()),
+        }
     }
 
     /// The servers whose certificate to lend is not root's. The provider could not observe their members with it.

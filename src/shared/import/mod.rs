@@ -48,6 +48,7 @@ pub(crate) struct FoundMember {
     pub object: Option<Incarnation>,
     pub configuration: Option<String>,
     founding: Option<String>,
+    founded_empty_at: Option<String>,
     authorities: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
     pub executable: Option<String>,
@@ -174,6 +175,8 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
             object: output.value("object").and_then(imported),
             configuration: decoded("config"),
             founding: decoded("founding"),
+            founded_empty_at: text("founded-empty")
+                .filter(|time| crate::shared::model::cluster::time_of(time).is_some()),
             authorities: ["peer-ca", "client-ca"].into_iter().filter_map(authority).collect(),
             executable: text("binary"),
             version: text("version"),
@@ -300,6 +303,10 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         heartbeat_interval: number("heartbeat-interval", timing::DEFAULT.heartbeat_ms),
         election_timeout: number("election-timeout", timing::DEFAULT.election_ms),
         founders,
+        founded_empty_at: members
+            .values()
+            .filter_map(|member| member.founded_empty_at.clone())
+            .max(),
         certificate_authorities: authorities,
         adopted_from
     }))

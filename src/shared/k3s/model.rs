@@ -55,6 +55,7 @@ impl K3sClusterModel {
     /// The name, servers and ID of its etcd, for the code that both kinds of cluster share. A client for it needs `EtcdClient::by_address`.
     pub fn as_etcd(&self) -> ClusterModel {
         ClusterModel {
+            founded_empty_at: None,
             name: format!("k3s-{}", self.name),
             servers: self.servers.clone(),
             token: self.id.clone(),

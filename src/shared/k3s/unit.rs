@@ -83,7 +83,8 @@ pub fn put_away(cluster: &str) -> String {
     let stop = by_hand::disable(&format!("k3s {unit}-check.timer {unit}"));
     format!(
         "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
-         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.token; {} && nft delete table ip {table}",
+         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.token; {}; {} && nft delete table ip {table}",
+        crate::etcd::put_away::links(&format!("k3s_{cluster}")),
         by_hand::RELOAD
     )
 }

@@ -47,7 +47,21 @@ done
 write_text "$links/generation" "$generation"
 if ! service_runs "etcd-links@$cluster.service"; then report_ports "$link_port" 0; fi
 tell selinux "$(getenforce 2>/dev/null)"
-ssh_port=$(sshd -T 2>/dev/null | sed -n 's/^port //p' | head -n 1)
+# The init system may listen for sshd, at another port than sshd_config has. The port of the links stays as long as it listens: this connection may use it.
+before=$(cat "$links/ssh-port" 2>/dev/null) || before=
+sockets=$(for socket in ssh.socket sshd.socket; do
+  if service_runs $socket; then service_value Listen $socket; fi
+done 2>/dev/null | sed -n 's/.*:\([0-9][0-9]*\) (Stream)$/\1/p')
+configured=$(sshd -T 2>/dev/null | sed -n 's/^port //p')
+ssh_port=
+for port in $before $sockets $configured; do
+  if grep -qs ":$(printf %04X "$port") 0*:0000 0A " /proc/net/tcp /proc/net/tcp6; then ssh_port=$port; break; fi
+done
 write_text "$links/ssh-port" "${ssh_port:-22}" 644
+if [ -n "$before" ] && [ "$before" != "${ssh_port:-22}" ]; then
+  for unit in $(units_named "etcd-link-*@$cluster.service"); do
+    case $(unit_command "$unit") in *' keep '*' '?*) service_begin restart "$unit" ;; esac
+  done
+fi
 tell_file let-in "$links/authorized_keys"
 tell_file believed "$links/known_hosts"

@@ -45,7 +45,17 @@ case $1 in
     if sshd -t $each "$@" 2>/dev/null; then set -- $each "$@"; fi
     exec "$(command -v sshd)" -D -e "$@"
     ;;
-  keep) connect -R "$2${3:++$3:$(cat "$here/ssh-port")}" ;;
+  keep)
+    ssh=${3-}
+    # If DHCP has given the server another IPv4 address, Terraform needs this way in to tell the member.
+    address=${ssh##*\[}
+    address=${address%\]}
+    case $address in
+      '' | *:*) ;;
+      *) if [ -r /proc/net/fib_trie ] && ! grep -q -- "-- $address\$" /proc/net/fib_trie; then ssh="${ssh%\[*}[127.0.0.1]"; fi ;;
+    esac
+    connect -R "$2${ssh:++$ssh:$(cat "$here/ssh-port")}"
+    ;;
   reach)
     shift
     if [ $# = 1 ]; then connect -L "$1"; fi

@@ -51,6 +51,11 @@ impl Survey {
         &self.voters[..self.voters.len() - usize::from(self.own_votes)]
     }
 
+    /// The size of the largest database among the healthy members, in bytes.
+    pub fn largest_database(&self) -> Option<u64> {
+        self.healthy.values().filter_map(|status| status.db_size).max()
+    }
+
     /// The damage, if any, to the data of the member that the survey is for. `runs`: whether its process runs.
     pub fn damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<Damage> {
         by_list((server, runs), data_id, self.list.own, &self.names, &self.copies)

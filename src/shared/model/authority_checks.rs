@@ -4,6 +4,7 @@ use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, PrivateKeyPem, parse_all};
+use crate::input::{flaw, tidy};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::field::Field;
 use crate::plugin::path::Path;
@@ -37,7 +38,7 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
         match parse_all(text) {
             Ok(all) => {
                 let present = stored(prior, kind).get(AUTHORITY.certificate());
-                let runs = present.as_str() == Some(text);
+                let runs = present.as_str().map(tidy) == Some(tidy(text));
                 if given || !replaced {
                     diagnostics.append(authority(kind, &all[0], (given, runs), now, &at));
                 }
@@ -195,6 +196,7 @@ pub fn key(
     let name = cluster.known(CLUSTER.name())?;
     let certificate = stored(cluster, kind).known(AUTHORITY.certificate())?;
     let next = stored(cluster, kind).known(AUTHORITY.next_certificate());
+    let flaw = flaw(keys);
     let keys = PrivateKeyPem::new(keys.to_owned()).each();
     // The last reason, if none of them fits.
     let fits = |certificate: &str| {
@@ -215,7 +217,10 @@ pub fn key(
     {
         Ok(_) => return None,
         Err(Some(error)) => sentence(&error),
-        Err(None) => "It is not in PEM form.".to_owned(),
+        Err(None) => flaw.map_or_else(
+            || "It is not in PEM form.".to_owned(),
+            |flaw| format!("It can't be read: {flaw}."),
+        ),
     };
     let (given, summary) = match attribute {
         Some(attribute) => (attribute.to_string(), "A key of the member does not fit"),

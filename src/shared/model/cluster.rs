@@ -31,6 +31,11 @@ impl std::fmt::Debug for Authority {
     }
 }
 
+/// Reads a time in RFC 3339.
+pub fn time_of(text: &str) -> Option<time::OffsetDateTime> {
+    time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()
+}
+
 impl ClusterModel {
     /// The servers that found it, or did.
     pub fn founders(&self) -> BTreeSet<String> {

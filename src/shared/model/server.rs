@@ -8,7 +8,7 @@ use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 use crate::shared::schema::server::SERVER;
 pub use crate::shared::schema::server::{CLIENT_PORT, PEER_PORT, ServerModel};
-use crate::topology::{AddressField, NetworkName, Server, ServerField, ServerName};
+use crate::topology::{Address, AddressField, NetworkName, Server, ServerField, ServerName};
 
 impl ServerModel {
     /// The address to connect to by SSH, unless `ssh.host` says otherwise.
@@ -157,7 +157,7 @@ pub fn to_topology(value: &Value, at: &Path, diagnostics: &mut Diagnostics) -> O
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {
     text.parse()
-        .map_err(|_| format!("{text:?} is not an IPv4 or IPv6 address"))
+        .map_err(|_| Address::slip(text).unwrap_or_else(|| format!("{text:?} is not an IPv4 or IPv6 address")))
 }
 
 struct Fields<'a> {

@@ -47,6 +47,12 @@ pub fn is_told_not_to_refresh() -> Option<bool> {
     crate::platform::parent_arguments().map(|arguments| arguments.contains("-refresh=false"))
 }
 
+/// Whether Terraform's command destroys, if the system tells. It plans the configuration first, and a refusal there would stop it.
+pub fn is_told_to_destroy() -> bool {
+    let destroys = |word: &str| matches!(word, "destroy" | "-destroy" | "--destroy" | "-destroy=true");
+    crate::platform::parent_arguments().is_some_and(|arguments| arguments.split_whitespace().any(destroys))
+}
+
 /// The kind of everything but clusters.
 const THING: &str = "thing";
 

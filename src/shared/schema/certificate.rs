@@ -2,9 +2,7 @@
 
 use super::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, ClusterModel, inputs};
 use crate::plugin::declare::attributes;
-use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::Attribute;
-use crate::plugin::value::Value;
 use crate::shared::model::durations::{LIFETIME, RENEWAL};
 
 attributes! {
@@ -12,8 +10,9 @@ attributes! {
     pub struct Certificate as CERTIFICATE {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(cluster_inputs(true))],
-        /// Its subject's common name: the client's user, if etcd's authentication is on.
-        common_name: String [required, check(common_name)],
+        /// Its subject's common name: the client's user, if etcd's authentication is on. Leave it out for a client of etcd's HTTP gateway, such as
+        /// Patroni. With access control, the gateway refuses certificates that have one, and such a client logs in with a password.
+        common_name: String,
         /// How long it is valid, such as `720h`, from `1m` to `3650d`. Default: a year.
         lifetime: String [check(|value| LIFETIME.check(value, "Invalid lifetime"))],
         /// How long before its expiry the next apply issues another one: less than `lifetime`. Default: a third of it.
@@ -65,8 +64,4 @@ fn cluster_inputs(write_only: bool) -> Vec<Attribute> {
     ]);
     let text = "Its certificate authority for clients.";
     inputs([CLUSTER.certificate_authorities().input(text).nested(vec![client])])
-}
-
-fn common_name(value: &Value) -> Option<Diagnostic> {
-    (value.as_str() == Some("")).then(|| Diagnostic::error("Empty common name", "A certificate needs a name."))
 }

@@ -3,6 +3,7 @@
 use std::ops::RangeBounds;
 
 use crate::etcd::snapshot::encryption::is_recipient;
+use crate::input;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::shared::model::durations::SNAPSHOT_AGE;
@@ -33,4 +34,25 @@ pub(super) fn age_recipients(value: &Value) -> Option<Diagnostic> {
     // The value is not repeated: it may be the private key.
     let text = "It needs one or more public keys that begin with age1. `age-keygen -y KEY_FILE` prints the public key.";
     (all.is_empty() || !all.iter().all(good)).then(|| Diagnostic::error("Invalid age_recipients", text))
+}
+
+pub(crate) fn port(value: &Value) -> Option<Diagnostic> {
+    let text = "It has to be a whole number from 1 to 65535.";
+    whole_number(value, 1..=65535, "Invalid port", text)
+}
+
+/// The value is not repeated: it may be a private key.
+pub(crate) fn path(value: &Value) -> Option<Diagnostic> {
+    let text =
+        "It has the contents of a file, and the path of the file is needed. Take `file(…)` away from around the path.";
+    input::is_no_path(value.as_str()?).then(|| Diagnostic::error("Invalid path", text))
+}
+
+/// Checks the contents of a file with keys or certificates. An empty text is left to its reader, for which it may mean that nothing is set.
+pub(crate) fn contents(value: &Value) -> Option<Diagnostic> {
+    let flaw = input::flaw(value.as_str()?).filter(|flaw| *flaw != input::Flaw::Empty)?;
+    Some(Diagnostic::error(
+        "Invalid key or certificate",
+        format!("This value can't be read: {flaw}."),
+    ))
 }

@@ -42,6 +42,9 @@ attributes! {
         recovery: RecoveryModel,
         /// The snapshot that it was founded from. Null for a cluster that was founded empty.
         restored: Restored [computed, use_state],
+        /// When it was founded without data, in RFC 3339. Snapshots from before are those of an earlier cluster, and no retention deletes them. Null
+        /// for a cluster that was restored, made by other means, or founded by an earlier build.
+        pub founded_empty_at: Option<String> [computed],
         /// The name.
         id: String [computed, use_state],
         /// Each server's view, by the server's name.
@@ -60,7 +63,7 @@ attributes! {
         /// was a quorum, and the next apply issues new permits.
         founding: String [computed, use_state],
         /// Its certificate authorities. Private keys that it made itself are kept here and nowhere else.
-        pub certificate_authorities: Option<Authorities> [computed, use_state],
+        pub certificate_authorities: Option<Authorities> [computed, use_state, verbatim],
         /// How far the authorities have been replaced. `trusting`: members start to trust both. `trusted`: all do. `issuing`: the new ones start to
         /// issue the certificates. `issued`: they have issued all. Null if nothing is being replaced.
         rotation: String [computed],
@@ -122,7 +125,7 @@ attributes! {
     #[derive(Clone, Debug, Default, Deserialize)]
     pub struct PreflightModel as PREFLIGHT {
         /// The place for the members' data, if they have a `data_dir` of their own. Default: `/var/lib/etcd/<cluster>`.
-        pub data_dir: Option<String>,
+        pub data_dir: Option<String> [check(checks::path)],
     } + {
         /// By the names of the checks.
         #[serde(flatten)]
@@ -133,7 +136,7 @@ attributes! {
     #[derive(Clone, Debug, Deserialize)]
     pub struct RestoreModel {
         /// The snapshot: a file on this machine, or `s3://bucket/key`. If it is encrypted, the provider needs `age_identity`.
-        pub snapshot_file: String [required],
+        pub snapshot_file: String [required, check(checks::path)],
         /// The number by which the revision is raised. Everything before it is marked as compacted. So clients that watch the cluster notice that
         /// it went back, and Kubernetes needs that. Give more than the revisions that were lost, such as `1000000000`, and `1000000000000000` at
         /// most. Needs etcd 3.6, or a later release of 3.5. Default: not at all.
@@ -244,6 +247,7 @@ pub fn inputs_with_authority(authority: Vec<Attribute>) -> Vec<Attribute> {
     inputs([
         CLUSTER.token().input("Its token."),
         CLUSTER.domain().input("The domain of its members' names."),
+        CLUSTER.founded_empty_at().input("When it was founded empty."),
         CLUSTER
             .certificate_authorities()
             .input("Its certificate authorities, without their keys.")

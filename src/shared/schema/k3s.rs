@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
+use super::checks;
 use super::cluster::CLUSTER;
 use super::server::ServerModel;
 use crate::etcd::release::Sha256Sum;
@@ -66,11 +67,11 @@ attributes! {
         /// The value of k3s' `datastore-endpoint`, such as the `client_url` of all members, with commas between them.
         pub endpoint: String [required],
         /// The authority that signed its certificate: a file on every server.
-        pub ca_file: Option<String>,
+        pub ca_file: Option<String> [check(checks::path)],
         /// The client certificate that k3s shows: a file on every server.
-        pub cert_file: Option<String>,
+        pub cert_file: Option<String> [check(checks::path)],
         /// The key of that certificate: a file on every server.
-        pub key_file: Option<String>,
+        pub key_file: Option<String> [check(checks::path)],
     }
 
     /// `etcd_k3s_server`.
@@ -128,9 +129,9 @@ attributes! {
     #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
     pub struct Install as INSTALL {
         /// The program `k3s` where it is on the server already. No other user than root may be able to change it.
-        pub host_path: Option<String>,
+        pub host_path: Option<String> [check(checks::path)],
         /// The program `k3s` beside Terraform, which is copied to the server.
-        pub upload: Option<String>,
+        pub upload: Option<String> [check(checks::path)],
         /// The program `k3s` where the server fetches it itself.
         pub url: Option<String>,
         url_password_wo: String [like(DOWNLOAD.url_password_wo().attribute())],

@@ -35,11 +35,14 @@ attributes! {
         pub server: String [required, requires_replace],
         /// The version of etcd, such as `3.6.5`.
         pub version: String [required],
+        /// Whether an older minor `version` may have etcd downgrade the whole cluster: from 3.6 to 3.5, or from 3.7 to 3.6. Going back from an upgrade
+        /// that has not reached all members needs no downgrade. Default: false.
+        pub allow_downgrade: Option<bool>,
         /// Where the binaries come from. Default: the official release of `version`, which the server fetches itself. The checksums of known
         /// releases come with the provider.
         pub binary: Option<BinaryModel>,
         /// Its data directory. Default: `/var/lib/etcd/<cluster>`.
-        pub data_dir: Option<String> [or_computed, use_state, requires_replace],
+        pub data_dir: Option<String> [or_computed, use_state, requires_replace, check(checks::path)],
         /// Further options of etcd by their flags' names, without dashes in front, such as `{ "quota-backend-bytes" = "8589934592" }`.
         pub config: Option<BTreeMap<String, String>>,
         /// When the member is destroyed, `keep_data` (the default) renames its data directory. `delete_data` deletes it, and the `snapshots` on the
@@ -113,9 +116,9 @@ attributes! {
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct BinaryModel as BINARY {
         /// A file `etcd`, or a folder with it, that is on the server already. No other user than root may be able to change it.
-        pub host_path: Option<String>,
+        pub host_path: Option<String> [check(checks::path)],
         /// A local file `etcd`, or a folder with `etcd`, `etcdctl` and `etcdutl`, that is copied to the server.
-        pub upload: Option<String>,
+        pub upload: Option<String> [check(checks::path)],
         /// An archive (`.tar.gz`) that the server fetches itself.
         pub url: Option<String>,
         url_password_wo: String [like(DOWNLOAD.url_password_wo().attribute())],
@@ -150,7 +153,7 @@ attributes! {
         /// How many stay on the server. The oldest are deleted when another one is in place. Default: 24.
         pub keep: Option<u32> [default(i64::from(KEEP)), check(keep_on_server)],
         /// The folder on the server that they go to, root's alone. Default: `/var/lib/etcd-snapshots/<cluster>`.
-        pub directory: Option<String> [or_computed],
+        pub directory: Option<String> [or_computed, check(checks::path)],
         /// A bucket of an S3-compatible store that the server copies each snapshot to. Default: none.
         pub s3: Option<BucketModel>,
     }
@@ -172,14 +175,14 @@ attributes! {
         secret_key_wo: String [sensitive, write_only],
         /// Raise it when `secret_key_wo` is another one: Terraform does not see that by itself. Default: 1.
         secret_key_wo_version: i64 [default(1)],
-        /// How many snapshots of each server stay in the bucket, 1 to 900. The key has to be allowed to list and to delete then. Default: all.
+        /// How many snapshots of each server stay in the bucket, 1 to 100000. The key has to be allowed to list and to delete then. Default: all.
         pub keep: Option<u32> [check(keep_in_bucket)],
         /// Older snapshots of this server are deleted in the bucket after a new one is stored. A duration such as `30d`. Default: no limit.
         pub max_age: Option<String> [check(checks::max_age)],
         /// Public keys of age (`age1…`). The server encrypts each copy for them, and needs the program `age`. Default: not encrypted.
         pub age_recipients: Option<Vec<String>> [check(checks::age_recipients)],
         /// The authority that signed the store's certificate, in PEM. Default: the authorities that the server knows.
-        pub ca_certificate: Option<String>,
+        pub ca_certificate: Option<String> [check(checks::contents)],
     } + {
         /// The key: while a change is made only, as neither plan nor state has it.
         #[serde(skip)]
@@ -216,6 +219,7 @@ fn cluster_inputs() -> Vec<Attribute> {
         CLUSTER.domain().input("The domain of its members' names."),
         CLUSTER.heartbeat_interval().input("etcd's heartbeat interval in ms."),
         CLUSTER.election_timeout().input("etcd's election timeout in ms."),
+        CLUSTER.founded_empty_at().input("When it was founded empty."),
         CLUSTER.founders().input("The servers that found the cluster."),
         CLUSTER
             .source_addresses()
@@ -261,10 +265,10 @@ fn keep_on_server(value: &Value) -> Option<Diagnostic> {
     checks::whole_number(value, 1..=i64::from(u32::MAX), "Invalid keep", text)
 }
 
-/// The script reads one answer of the store, and that lists up to 1000 objects.
+/// The script reads 200 answers of the store, and each lists up to 1000 objects.
 fn keep_in_bucket(value: &Value) -> Option<Diagnostic> {
-    let text = "It has to be a whole number from 1 to 900. For more, have the store delete old objects.";
-    checks::whole_number(value, 1..=900, "Invalid bucket for snapshots", text)
+    let text = "It has to be a whole number from 1 to 100000. For more, have the store delete old objects.";
+    checks::whole_number(value, 1..=100_000, "Invalid bucket for snapshots", text)
 }
 
 fn part(value: &Value, part: Part) -> Option<Diagnostic> {

@@ -2,7 +2,7 @@
 
 pub mod access;
 pub mod certificate;
-mod checks;
+pub(crate) mod checks;
 pub mod cluster;
 pub mod identity;
 pub mod k3s;

@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 
+use super::checks;
 use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
 
@@ -54,7 +55,7 @@ attributes! {
         /// Name or IP address to connect to.
         pub host: Option<String>,
         /// Port of its SSH server.
-        pub port: Option<u16>,
+        pub port: Option<u16> [check(checks::port)],
         /// User to log in as.
         pub user: Option<String>,
         /// Its host key, as a line such as `ssh-ed25519 AAAA…`. Only this key is right then.
@@ -69,7 +70,7 @@ attributes! {
         /// Name or IP address to connect to.
         pub host: Option<String>,
         /// Port of its SSH server.
-        pub port: Option<u16>,
+        pub port: Option<u16> [check(checks::port)],
         /// User to log in as.
         pub user: Option<String>,
         /// Its host key, as a line such as `ssh-ed25519 AAAA…`. Only this key is right then.

@@ -39,7 +39,7 @@ attributes! {
         /// The file.
         id: String [computed, use_state],
         /// The file with the snapshot.
-        file: String [computed, use_state],
+        file: String [computed, use_state, verbatim],
         /// The revision of the newest change in it.
         revision: i64 [computed, use_state],
         /// Its size in bytes, before any encryption.

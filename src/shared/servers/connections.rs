@@ -105,6 +105,11 @@ impl Connections {
         *self.stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
     }
 
+    /// The host of the provider's own bastion.
+    pub fn bastion(&self) -> Option<String> {
+        self.configured().ok()?.ssh.bastion_host().map(str::to_owned)
+    }
+
     pub fn stores(&self) -> Stores {
         self.stores.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::host::{Output, Script};
+use crate::host::hosts_file::LOOK_UP;
+use crate::host::{Output, PRIVILEGE, Script};
 use crate::topology::{Address, Dialled};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,12 +21,23 @@ pub fn append(script: Script, targets: &[Target], seconds: u64, tries: u32) -> S
 
 /// The same, with further targets that the script itself has found: shell text such as `$others`.
 pub fn append_with(script: Script, targets: &[Target], others: &str, seconds: u64, tries: u32) -> Script {
-    script
-        .set("targets", script_argument(targets))
+    resolving(script.set("targets", script_argument(targets)), targets, "targets")
         .line(format!("targets=\"$targets {others}\""))
         .set("seconds", seconds.to_string())
         .set("tries", tries.to_string())
         .line(include_str!("dial.sh"))
+}
+
+/// Has the script replace the names among the targets in this variable by the addresses that the members use for them.
+pub fn resolving(script: Script, targets: &[Target], variable: &str) -> Script {
+    if targets.iter().all(|target| target.address.name().is_none()) {
+        return script;
+    }
+    script
+        .line(PRIVILEGE)
+        .line(LOOK_UP)
+        .line(include_str!("resolve.sh"))
+        .line(format!("resolve_targets \"${variable}\"; {variable}=$resolved"))
 }
 
 /// Targets as the scripts take them.

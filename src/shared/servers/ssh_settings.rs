@@ -2,11 +2,14 @@
 
 mod credentials;
 mod openssh;
+mod openssh_paths;
 mod schema;
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, Sudo, Target};
+use crate::input::{self, Flaw};
 use crate::platform::{system_known_hosts, with_home};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
@@ -82,6 +85,16 @@ pub enum ConfigError {
         path: String,
         source: std::io::Error,
     },
+    /// A path has the contents of a file. They are not repeated.
+    #[error("ssh.{name} (or {variable}) has the contents of a file, and needs its path{}", if **name == SSH.private_key_file() { ". The text of a key belongs in ssh.private_key (or ETCD_SSH_PRIVATE_KEY)" } else { "" })]
+    NoPath {
+        /// The attribute of `ssh`.
+        name: Box<Field<String>>,
+        variable: &'static str,
+    },
+    /// The text of the private key is damaged in a usual way.
+    #[error("ssh.private_key (or ETCD_SSH_PRIVATE_KEY) can't be read: {0}{hint}", hint = if *.0 == Flaw::Path { ", or set ssh.private_key_file" } else { "" })]
+    KeyText(Flaw),
     /// An attribute or environment variable has a value that it can't have.
     #[error("{name} is {value:?}, which is {problem}")]
     Value {
@@ -113,18 +126,25 @@ impl SshConfig {
                 *slot = variable(name).filter(|value| !value.is_empty());
             }
         };
-        text(&mut self.user, "ETCD_SSH_USER");
+        // A file of variables may have Windows' line ends. A password keeps every character.
+        let word = |slot: &mut Option<String>, name: &str| {
+            if slot.is_none() {
+                let value = variable(name).map(|value| value.trim().to_owned());
+                *slot = value.filter(|value| !value.is_empty());
+            }
+        };
+        word(&mut self.user, "ETCD_SSH_USER");
         if self.private_key.is_none() && self.private_key_file.is_none() {
             text(&mut self.private_key, "ETCD_SSH_PRIVATE_KEY");
-            text(&mut self.private_key_file, "ETCD_SSH_PRIVATE_KEY_FILE");
+            word(&mut self.private_key_file, "ETCD_SSH_PRIVATE_KEY_FILE");
         }
         text(&mut self.private_key_passphrase, "ETCD_SSH_PRIVATE_KEY_PASSPHRASE");
         text(&mut self.password, "ETCD_SSH_PASSWORD");
-        text(&mut self.known_hosts_file, "ETCD_SSH_KNOWN_HOSTS_FILE");
-        text(&mut self.config_file, "ETCD_SSH_CONFIG_FILE");
-        text(&mut self.host_key_checking, "ETCD_SSH_HOST_KEY_CHECKING");
+        word(&mut self.known_hosts_file, "ETCD_SSH_KNOWN_HOSTS_FILE");
+        word(&mut self.config_file, "ETCD_SSH_CONFIG_FILE");
+        word(&mut self.host_key_checking, "ETCD_SSH_HOST_KEY_CHECKING");
         if self.port.is_none() {
-            self.port = parsed("ETCD_SSH_PORT", "no port number", &variable)?;
+            self.port = parsed("ETCD_SSH_PORT", "no port number", &variable)?.map(NonZeroU16::get);
         }
         if self.agent.is_none() {
             self.agent = parsed("ETCD_SSH_AGENT", "neither true nor false", &variable)?;
@@ -135,6 +155,7 @@ impl SshConfig {
         let mut sudo = self.sudo.take().unwrap_or_default();
         text(&mut sudo.password, "ETCD_SSH_SUDO_PASSWORD");
         self.sudo = Some(sudo);
+        self.check_paths_and_key()?;
         if let Some(mode) = self
             .host_key_checking
             .as_deref()
@@ -160,6 +181,35 @@ impl SshConfig {
         Ok(self)
     }
 
+    fn check_paths_and_key(&self) -> Result<(), ConfigError> {
+        for (name, variable, path) in [
+            (
+                SSH.private_key_file(),
+                "ETCD_SSH_PRIVATE_KEY_FILE",
+                &self.private_key_file,
+            ),
+            (
+                SSH.known_hosts_file(),
+                "ETCD_SSH_KNOWN_HOSTS_FILE",
+                &self.known_hosts_file,
+            ),
+            (SSH.config_file(), "ETCD_SSH_CONFIG_FILE", &self.config_file),
+        ] {
+            if path.as_deref().is_some_and(input::is_no_path) {
+                let name = Box::new(name);
+                return Err(ConfigError::NoPath { name, variable });
+            }
+        }
+        // With another credential the login may work all the same, and only its error names the flaw.
+        let is_alone = self.private_key_file.is_none() && self.password.is_none() && self.config_file.is_none();
+        match self.private_key.as_deref().and_then(input::flaw) {
+            Some(flaw) if flaw != Flaw::Empty && is_alone && self.agent != Some(true) => {
+                Err(ConfigError::KeyText(flaw))
+            }
+            _ => self.bastion.as_deref().map_or(Ok(()), Self::check_paths_and_key),
+        }
+    }
+
     /// Checks the credentials. A key file that is not there yet may be made by the same apply, so only an attempt to connect says that it is missing.
     pub fn faults(&self) -> Option<ConfigError> {
         let of = |ssh: &Self| match ssh.credentials(None) {
@@ -168,6 +218,11 @@ impl SshConfig {
             _ => None,
         };
         of(self).or_else(|| of(self.bastion.as_deref()?))
+    }
+
+    /// The host of `bastion`.
+    pub fn bastion_host(&self) -> Option<&str> {
+        self.bastion.as_ref()?.host.as_deref()
     }
 
     /// How long one attempt to connect may take.
@@ -320,6 +375,7 @@ impl SshConfig {
         target.bastion = self.jumps(&said.jumps, jumps)?;
         target.proxy_command = said.proxy_command;
         target.known_as = said.known_as;
+        target.key_origin.file_is_named = self.known_hosts_file.is_some();
         target.keep_alive = duration(self.keep_alive.as_deref(), KEEP_ALIVE);
         let sudo = self.sudo.clone().unwrap_or_default();
         target.sudo = if sudo.enabled == Some(false) {
@@ -360,6 +416,7 @@ fn parsed<T: std::str::FromStr>(
         return Ok(None);
     };
     value
+        .trim()
         .parse()
         .map(Some)
         .map_err(|_| ConfigError::Value { name, value, problem })

@@ -47,15 +47,19 @@ fn capital(text: &str) -> String {
     })
 }
 
-/// The warnings about a snapshot that is stored. `pruned` is the error of the retention.
-pub fn warnings(taken: &Taken, pruned: Option<&std::io::Error>) -> Diagnostics {
+/// The warnings about a snapshot that is stored. `pruned` is the outcome of the retention.
+pub fn warnings(taken: &Taken, pruned: &std::io::Result<super::store::Pruned>) -> Diagnostics {
     let old = taken.without_leader.then_some(Warning::SnapshotMayBeOld {
         member: &taken.member,
         revision: taken.facts.revision,
     });
-    let stay = pruned.map(|error| Warning::OldSnapshotsStay {
-        file: &taken.file,
-        error,
-    });
+    let file = &taken.file;
+    let stay = match pruned {
+        Ok(pruned) => (pruned.earlier > 0).then_some(Warning::EarlierSnapshotsStay {
+            file,
+            count: pruned.earlier,
+        }),
+        Err(error) => Some(Warning::OldSnapshotsStay { file, error }),
+    };
     old.into_iter().chain(stay).map(Diagnostic::from).collect()
 }

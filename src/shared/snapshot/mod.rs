@@ -4,6 +4,7 @@ pub mod diagnostics;
 pub mod file;
 pub mod model;
 pub mod place;
+pub mod planned;
 pub mod store;
 pub mod stores;
 pub mod take;

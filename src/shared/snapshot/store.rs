@@ -12,6 +12,7 @@ use crate::ambient::clock;
 use crate::etcd::snapshot::name::Name;
 use crate::membership::incarnation::Incarnation;
 use crate::membership::snapshot::Retention;
+use crate::shared::model::cluster::{ClusterModel, time_of};
 
 /// How far the clock of a snapshot's writer may be ahead. S3 refuses requests beyond that.
 const AHEAD: Duration = Duration::from_secs(15 * 60);
@@ -33,6 +34,14 @@ pub struct Listed {
     pub size: u64,
     /// Whether it is in a folder below.
     nested: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Pruned {
+    /// The paths of the snapshots that were deleted.
+    pub gone: Vec<String>,
+    /// How many stay since they are from before the cluster was founded empty.
+    pub earlier: usize,
 }
 
 /// Paths are whole, as users write them.
@@ -95,24 +104,26 @@ impl dyn Store {
         Ok(listed)
     }
 
-    /// Deletes old snapshots of a cluster in the folder itself, but never `own`. Returns their paths.
+    /// Deletes old snapshots of a cluster in the folder itself, but never `own`, nor those of an earlier cluster.
     pub async fn prune(
         &self,
         place: &Place,
-        cluster: &str,
+        cluster: &ClusterModel,
         retention: Retention,
         own: &str,
-    ) -> io::Result<Vec<String>> {
+    ) -> io::Result<Pruned> {
         let (Place::Folder(folder), true) = (place, retention != Retention::default()) else {
-            return Ok(Vec::new());
+            return Ok(Pruned::default());
         };
         let now = clock::now();
-        let listed = self
-            .list(folder, cluster, now)
-            .await?
+        let since = cluster.founded_empty_at.as_deref().and_then(time_of);
+        let (earlier, listed): (Vec<Listed>, Vec<Listed>) =
+            { self.list(folder, &cluster.name, now).await?.into_iter() }
+                .filter(|one| !one.nested)
+                .partition(|one| since.is_some_and(|since| one.name.taken_at < since));
+        let aged = listed
             .into_iter()
-            .filter(|one| !one.nested);
-        let aged = listed.map(|one| ((now - one.name.taken_at).try_into().unwrap_or_default(), one.file));
+            .map(|one| ((now - one.name.taken_at).try_into().unwrap_or_default(), one.file));
         let mut gone = Vec::new();
         for file in retention.superfluous(aged.collect()) {
             if file != own && !self.is_protected(&file).await? {
@@ -120,6 +131,7 @@ impl dyn Store {
                 gone.push(file);
             }
         }
-        Ok(gone)
+        let earlier = earlier.len();
+        Ok(Pruned { gone, earlier })
     }
 }

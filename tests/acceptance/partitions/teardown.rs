@@ -37,6 +37,7 @@ const BY_HAND: &str = "systemctl disable --now etcd-main.service etcd-hosts@main
 fn while_everything_is_destroyed() -> Result<()> {
     let lab = lab("cut-destroy")?;
     let scene = Scene::found(&lab, &FIVE)?;
+    scene.terraform.judge.accept("server-left-behind");
     scene
         .terraform
         .write("main.tf", &hasty(Configuration::new(&lab, &FIVE, VERSION)?).render())?;

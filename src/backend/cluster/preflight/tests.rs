@@ -14,6 +14,7 @@ fn pair(to: &str, outcome: Outcome) -> Pair {
         address: "203.0.113.21:2380".to_owned(),
         port: 2380,
         linked: false,
+        may_be_apart: false,
         expected_sources: vec!["203.0.113.11".parse().unwrap()],
         outcome,
     }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS};
-use crate::host::{Host, RunError, Script, Secret};
+use crate::etcd::snapshot::name;
+use crate::host::{Host, Output, RunError, Script, Secret};
+use crate::shared::model::cluster::ClusterModel;
 use crate::shared::model::durations::SNAPSHOT_AGE;
 use crate::shared::schema::member::{BucketModel, FOLDER, REGION};
 
@@ -26,23 +28,27 @@ impl BucketModel {
         }
     }
 
-    /// Has the server write a small object. Says why it can't.
+    /// Has the server write a small object, and look for snapshots of an earlier cluster. The script says what it tells.
     ///
     /// # Errors
     /// If the server could not be asked.
-    pub async fn try_out(&self, host: &Host, cluster: &str, server: &str) -> Result<Option<String>, RunError> {
+    pub async fn try_out(&self, host: &Host, cluster: &ClusterModel, server: &str) -> Result<Output, RunError> {
         let bucket = self.of_server(server);
         let settings = bucket.settings().into_iter();
         let script = Script::new("writing to the bucket for snapshots").allow(TRIAL);
         let script = settings
             .fold(script, |script, (name, value)| script.set(name, value))
             .set("s3_secret_key", self.secret_key.as_ref().map_or("", Secret::expose))
-            .set("authority", self.ca_certificate.as_deref().unwrap_or_default())
-            .set("cluster", cluster)
+            .set(
+                "authority",
+                crate::input::tidy(self.ca_certificate.as_deref().unwrap_or_default()),
+            )
+            .set("cluster", &cluster.name)
+            .set("founded_empty", cluster.founded_empty_at.as_deref().unwrap_or_default())
             .set("server", server)
+            .line(name::SCRIPT)
             .line(FUNCTIONS)
             .line(include_str!("try_bucket.sh"));
-        let output = host.run_checked(&script).await?;
-        Ok(output.value("s3").map(str::to_owned))
+        host.run_checked(&script).await
     }
 }

@@ -1,5 +1,5 @@
-# Writes a small object into the bucket, with the functions of `etcd/scheduled/bucket.sh`. Given: cluster, server, authority (in PEM, or empty).
-# Tells `s3` why it can't.
+# Writes a small object into the bucket, with the functions of `etcd/scheduled/bucket.sh`. Given: cluster, server, authority (in PEM, or empty),
+# founded_empty (a time, or empty). Tells `s3` why it can't, and `earlier` the key of a snapshot from before that time.
 if ! command -v curl >/dev/null; then
   tell s3 "the server has no curl, which writes to the bucket"
   exit 0
@@ -15,6 +15,17 @@ if [ -n "$s3_recipients" ] && ! encrypted "$object" >/dev/null; then
   tell s3 "the server can't run age, which encrypts the copies ($(head -n 1 "$errors")). Install the package age"
   exit 0
 fi
-if put_object "$object" "$cluster.txt" 20; then exit 0; fi
-if may_pass && sleep 2 && put_object "$object" "$cluster.txt" 20; then exit 0; fi
+if put_object "$object" "$cluster.txt" 20 || { may_pass && sleep 2 && put_object "$object" "$cluster.txt" 20; }; then
+  if [ -z "${founded_empty-}" ]; then exit 0; fi
+  # The earlier cluster's servers may have had other names. A key may be allowed to list only this server's folder.
+  since=$(printf %s "$founded_empty" | tr -cd 0-9) most_pages=3
+  { list_keys "${s3_folder%"$server"}" || list_keys "$s3_folder/"; } >"$object" || true
+  while IFS= read -r listed; do
+    if is_snapshot "$cluster" "${listed##*/}" && is_earlier "$cluster" "${listed##*/}" "$since"; then
+      tell earlier "$listed"
+      break
+    fi
+  done <"$object"
+  exit 0
+fi
 tell s3 "it can't write to the bucket $s3_bucket: $(why_not). If the member can't wait for the store, remove s3 for now"

@@ -2,6 +2,7 @@
 
 mod carrier;
 mod lane;
+mod reason;
 mod security_keys;
 
 use std::time::Duration;
@@ -14,8 +15,10 @@ use crate::host::known_hosts::HostKey;
 use crate::host::methods::{CIPHERS, KEY_EXCHANGES, MACS};
 use crate::host::secret::Secret;
 use crate::host::target::Credential;
+use crate::input;
 use crate::platform::Socket;
 use carrier::Carrier;
+use reason::Unverified;
 
 /// The server's refusals (`libssh2.h`): a credential is wrong, rather than the session broken.
 const AUTHENTICATION_FAILED: i32 = -18;
@@ -51,14 +54,17 @@ impl Transport for Libssh2 {
         self.0.host_key().map(|(blob, _)| blob)
     }
 
-    fn offer(&self, user: &str, credential: &Credential) -> Vec<Attempt> {
+    fn offer(&self, user: &str, credential: &Credential, judged: &[Identity]) -> Vec<Attempt> {
         match credential {
-            Credential::Agent { socket, only } => with_agent(&self.0, user, socket.as_deref(), only.as_deref()),
+            Credential::Agent { socket, first, only } => {
+                with_agent(&self.0, user, socket.as_deref(), (first, only.as_deref()), judged)
+            }
             Credential::PrivateKey {
                 key,
                 passphrase,
-                certificate,
-            } => with_key_and_certificate(&self.0, user, key, passphrase.as_ref(), certificate.as_deref()),
+                certificates,
+            } => with_key_and_certificates(&self.0, user, key, passphrase.as_ref(), certificates),
+            Credential::Missing(why) => vec![Attempt::Unusable(why.clone())],
             Credential::Password(password) => with_password(&self.0, user, password),
         }
     }
@@ -90,7 +96,13 @@ fn attempt(method: &str, result: Result<(), ssh2::Error>) -> Attempt {
     match result {
         Ok(()) => Attempt::In,
         Err(error) => match error.code() {
-            ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => Attempt::Known(method.to_owned()),
+            ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => match reason::of_key(error.message()) {
+                Unverified::Signed => Attempt::Known(method.to_owned()),
+                Unverified::NotSigned => {
+                    Attempt::Refused(format!("{method}: the server takes it, but it gave no signature"))
+                }
+                Unverified::Unanswered => Attempt::Unanswered(method.to_owned()),
+            },
             ErrorCode::Session(AUTHENTICATION_FAILED) => Attempt::Refused(format!("{method}: refused by the server")),
             ErrorCode::Session(-7 | -9 | -13 | -30 | -43) => Attempt::Broken(error.into()),
             _ => Attempt::Refused(format!("{method}: {}", error.message())),
@@ -98,25 +110,20 @@ fn attempt(method: &str, result: Result<(), ssh2::Error>) -> Attempt {
     }
 }
 
-/// The certificate first, as OpenSSH does it, and then the key alone.
-fn with_key_and_certificate(
+/// The certificates first, as OpenSSH does it, and then the key alone.
+fn with_key_and_certificates(
     session: &Session,
     user: &str,
     key: &Secret,
     passphrase: Option<&Secret>,
-    certificate: Option<&str>,
+    certificates: &[String],
 ) -> Vec<Attempt> {
     let mut attempts = Vec::new();
-    if let Some(certificate) = certificate {
-        attempts.push(match with_key(session, user, key, passphrase, Some(certificate)) {
-            Attempt::Refused(_) => {
-                Attempt::Refused("private key with its certificate: refused by the server".to_owned())
-            }
-            other => other,
-        });
-    }
-    if matches!(attempts.last(), None | Some(Attempt::Refused(_) | Attempt::Known(_))) {
-        attempts.push(with_key(session, user, key, passphrase, None));
+    for certificate in certificates.iter().map(|text| Some(text.as_str())).chain([None]) {
+        attempts.push(with_key(session, user, key, passphrase, certificate));
+        if !matches!(attempts.last(), Some(Attempt::Refused(_) | Attempt::Known(_))) {
+            break;
+        }
     }
     attempts
 }
@@ -138,26 +145,36 @@ fn with_key(
             "private key: it needs its security key. Run `ssh-add` for it, and set `agent = true`".to_owned(),
         );
     }
+    if let Some(flaw) = input::flaw(key.expose()) {
+        return Attempt::Unusable(format!("private key: {flaw}"));
+    }
+    if passphrase.is_none() && Identity::is_encrypted(key.expose()) {
+        return Attempt::Unusable(
+            "private key: it needs its passphrase. Set `private_key_passphrase`, or add the key to an agent".to_owned(),
+        );
+    }
     let result = session.userauth_pubkey_memory(user, certificate, key.expose(), passphrase.map(Secret::expose));
     match result {
         // libssh2 says "unable to extract public key" for a wrong passphrase and for what isn't a key.
         Err(error) if matches!(error.code(), ErrorCode::Session(-16 | -48)) => {
             let hint = match passphrase {
                 Some(_) => "is it a private key, and is the passphrase right?",
-                None => "is it a private key, and does it need a passphrase?",
+                None => "is it a whole private key?",
             };
             Attempt::Unusable(format!("private key: can't be used ({}): {hint}", error.message()))
         }
+        other if certificate.is_some() => attempt("private key with its certificate", other),
         other => attempt("private key", other),
     }
 }
 
-/// The agent's keys, one after the other; of those only the ones in `only`, where that is given.
+/// The agent's keys, one after the other, beginning with `first`; of those only the ones in `only`, where that is given.
 fn with_agent(
     session: &Session,
     user: &str,
     socket: Option<&std::path::Path>,
-    only: Option<&[Identity]>,
+    (first, only): (&[Identity], Option<&[Identity]>),
+    judged: &[Identity],
 ) -> Vec<Attempt> {
     let identities = || {
         let mut agent = session.agent()?;
@@ -179,8 +196,8 @@ fn with_agent(
             return vec![Attempt::Unusable(format!("agent: {}{hint}", error.message()))];
         }
     };
-    let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.is(blob)));
-    let offered: Vec<_> = identities.iter().filter(|identity| is_meant(identity.blob())).collect();
+    let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.is_or_certified(blob)));
+    let mut offered: Vec<_> = identities.iter().filter(|identity| is_meant(identity.blob())).collect();
     if offered.is_empty() {
         let why = match only {
             None => "agent: it has no keys".to_owned(),
@@ -191,7 +208,21 @@ fn with_agent(
         };
         return vec![Attempt::Unusable(why)];
     }
-    let mut attempts = Vec::new();
+    let place = |blob: &[u8]| first.iter().position(|one| one.is_or_certified(blob));
+    offered.sort_by_key(|identity| place(identity.blob()).unwrap_or(usize::MAX));
+    offered.retain(|identity| !judged.iter().any(|one| one.is(identity.blob())));
+    let is_at_hand = |one: &&Identity| judged.contains(one) || identities.iter().any(|other| one.is(other.blob()));
+    let apart = first.iter().filter(|one| one.is_certificate() && !is_at_hand(one));
+    let mut attempts: Vec<Attempt> = apart
+        .map(|_| {
+            Attempt::Unusable(
+                "certificate: libssh2 can't sign for a certificate in a file with a key in an agent. Save the certificate beside the key as \
+                 KEY-cert.pub, and run `ssh-add KEY` again"
+                    .to_owned(),
+            )
+        })
+        .take(1)
+        .collect();
     for identity in offered {
         let result = attempt(
             &format!("agent's key \"{}\"", identity.comment()),
@@ -200,7 +231,7 @@ fn with_agent(
                 false => agent.userauth(user, identity),
             },
         );
-        let last = matches!(result, Attempt::In | Attempt::Broken(_));
+        let last = matches!(result, Attempt::In | Attempt::Unanswered(_) | Attempt::Broken(_));
         attempts.push(result);
         if last {
             break;

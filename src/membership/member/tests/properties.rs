@@ -29,6 +29,9 @@ impl World {
         let lives = self.lives();
         let observed = &mut self.observed;
         match step {
+            Step::Perform(Operation::BeginDowngrade | Operation::CancelDowngrade) => {
+                unreachable!("no version changes here")
+            }
             Step::Install(Start::AsItIs) => {
                 prop_assert!(!lives && observed.data == Data::Member && observed.service != Service::Running);
                 observed.service = Service::Running;

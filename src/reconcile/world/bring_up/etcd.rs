@@ -1,7 +1,7 @@
 //! The operations of etcd as a service of its own, on simulated servers.
 
 use super::*;
-use crate::membership::member::Inquiry;
+use crate::membership::member::{Inquiry, Versions};
 
 #[async_trait]
 impl bring_up::etcd::Backend for Member<'_> {
@@ -18,6 +18,23 @@ impl bring_up::etcd::Backend for Member<'_> {
         let looks = self.plan.wanted.minor >= 7 && runs == Some(6);
         let old = |world: &mut World| Ok(world.machines[self.plan.server].log.is_some_and(|log| log.old_entries));
         Ok(looks && self.script(old).await?)
+    }
+
+    async fn present_minor(&self, seen: &Machine) -> Option<u64> {
+        match seen.process {
+            Runs::Running(wanted) => Some(wanted.minor),
+            _ => seen.last_minor(),
+        }
+    }
+
+    async fn versions(&self, from: Option<u64>) -> Result<Versions, Why> {
+        self.script(|world| Ok(world.versions_for(self.plan.server, &self.plan.servers, from)))
+            .await
+    }
+
+    async fn set_downgrade(&self, begins: bool) -> Result<(), Why> {
+        let target = begins.then_some(self.plan.wanted.minor);
+        self.script(|world| world.set_downgrade(self.plan.server, target)).await
     }
 
     async fn inquire(&self, seen: &Machine, survey: Option<&Survey>) -> Result<Inquiry, Why> {

@@ -62,7 +62,9 @@ impl World {
             machine.end(Process::Failed);
             return Ok(());
         }
-        log.minor = files.minor;
+        if self.k3s {
+            log.minor = files.minor;
+        }
         log.old_entries |= files.minor <= 5;
         machine.end(Process::Running(files));
         Ok(())

@@ -53,6 +53,7 @@ fn found(topology: &Topology, from: &str, to: &str, ms: f64, source: &str) -> Fi
             address: topology.dials(from, to).unwrap().to_string(),
             port: 2380,
             linked: false,
+            may_be_apart: false,
             expected_sources: Vec::new(),
             outcome: Outcome::Open(Trip {
                 round_trip_ms: Some(ms),

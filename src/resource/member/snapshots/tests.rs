@@ -110,7 +110,7 @@ fn a_wrong_bucket_is_refused_at_its_attribute() {
         ("max_age", "1m".into()),
         ("age_recipients", vec!["$(id)".into()].into()),
         ("keep", 0.into()),
-        ("keep", 901.into()),
+        ("keep", 100_001.into()),
     ] {
         let said = said(name, value.clone());
         assert!(said.len() == 1 && said[0].contains(name), "{name} {value:?}: {said:?}");

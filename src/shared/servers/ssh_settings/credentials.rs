@@ -1,17 +1,23 @@
 //! The keys, agents and passwords that a machine is offered.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
-use super::openssh::{Agent, HostSettings, certificate_beside};
+use super::openssh::{Agent, HostSettings};
+use super::openssh_paths::beside;
 use super::{ConfigError, SshConfig};
 use crate::host::{Credential, Identity, Secret};
+use crate::input;
 use crate::platform::{has_agent, with_home};
+
+/// ssh looks for these and some more, if its configuration names no key.
+const USUAL_KEYS: [&str; 3] = ["id_rsa", "id_ecdsa", "id_ed25519"];
 
 struct GivenKey {
     text: String,
     /// From the file of the same name that ends in `.pub`.
     public_beside: Option<Identity>,
-    certificate: Option<String>,
+    certificates: Vec<String>,
 }
 
 /// Whether a certificate is one for this key. Its text ends in the key's own comment, so only the key's algorithm and wire form tell.
@@ -19,19 +25,47 @@ fn certifies(certificate: &str, key: Option<&Identity>) -> bool {
     key.is_none_or(|key| key.is_certified_by(certificate))
 }
 
+fn read_text(path: &Path) -> io::Result<String> {
+    input::decode(&std::fs::read(path)?).map_err(|flaw| io::Error::new(io::ErrorKind::InvalidData, flaw))
+}
+
 impl GivenKey {
-    fn read(path: &Path, certificates: impl Iterator<Item = PathBuf>) -> std::io::Result<Self> {
-        let text = std::fs::read_to_string(path)?;
-        let public = std::fs::read_to_string(format!("{}.pub", path.display())).ok();
+    fn read(path: &Path, certificates: impl Iterator<Item = PathBuf>) -> io::Result<Self> {
+        let text = read_text(path)?;
+        let public = read_text(&beside(path, ".pub")).ok();
         let public_beside = public.as_deref().and_then(Identity::of_public);
-        let identity = Identity::of_private(&text).or_else(|| public_beside.clone());
-        let mut certificates = certificates.filter_map(|file| std::fs::read_to_string(file).ok());
+        let identity = Identity::of_private(&text).or_else(|| Identity::of_public(&text));
+        let identity = identity.or_else(|| public_beside.clone());
+        let certificates = certificates.filter_map(|file| read_text(&file).ok());
         Ok(Self {
-            certificate: certificates.find(|certificate| certifies(certificate, identity.as_ref())),
+            certificates: { certificates.filter(|certificate| certifies(certificate, identity.as_ref())) }.collect(),
             text,
             public_beside,
         })
     }
+}
+
+/// The keys of ssh's configuration, and the files that could not be read, each with the reason.
+fn identity_files(said: &HostSettings) -> (Vec<GivenKey>, Vec<String>) {
+    let (mut keys, mut unread) = (Vec::new(), Vec::new());
+    let names = |name: &&str| said.identity_files.iter().any(|path| path.ends_with(name));
+    let are_usual = USUAL_KEYS.iter().all(names);
+    let mut missing = Vec::new();
+    for path in &said.identity_files {
+        let read = |file: &Path| GivenKey::read(file, said.certificates_of(path));
+        // With only the public key there, an agent has the private one.
+        match read(path).or_else(|error| read(&beside(path, ".pub")).map_err(|_| error)) {
+            Ok(key) => keys.push(key),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => missing.push(path.display().to_string()),
+            Err(error) => unread.push(format!("IdentityFile {} can't be read: {error}", path.display())),
+        }
+    }
+    if !missing.is_empty() && (keys.is_empty() || !are_usual) {
+        unread.push(format!("IdentityFile: there is no file {}", missing.join(", ")));
+    }
+    let absent = said.certificate_files.iter().filter(|path| !path.exists());
+    unread.extend(absent.map(|path| format!("CertificateFile: there is no file {}", path.display())));
+    (keys, unread)
 }
 
 impl SshConfig {
@@ -40,7 +74,10 @@ impl SshConfig {
         let mut credentials = Vec::new();
         let mut named = Vec::new();
         let mut agents = false;
-        for key in self.keys(said)? {
+        let (of_ssh, unread) = said.map(identity_files).unwrap_or_default();
+        let mut certificates = Vec::new();
+        for key in self.keys()?.into_iter().chain(of_ssh) {
+            certificates.extend(key.certificates.iter().filter_map(|text| Identity::of_public(text)));
             if let Some(public) = Identity::of_public(&key.text) {
                 named.push(public);
                 agents = true;
@@ -50,7 +87,7 @@ impl SshConfig {
             credentials.push(Credential::PrivateKey {
                 key: Secret::new(key.text),
                 passphrase: self.private_key_passphrase.clone().map(Secret::new),
-                certificate: key.certificate,
+                certificates: key.certificates,
             });
         }
         let wrong = |name, value: bool, problem| ConfigError::Value {
@@ -73,7 +110,7 @@ impl SshConfig {
         }
         if agent {
             let only = self.identities_only.or(said.map(|said| said.identities_only));
-            let only = only.unwrap_or(agents).then_some(named);
+            let only = only.unwrap_or(agents).then(|| named.clone());
             match only {
                 // ssh's configuration may allow named keys alone, and this machine have none of them.
                 Some(none) if none.is_empty() && said.is_some() && self.identities_only.is_none() => {}
@@ -82,35 +119,34 @@ impl SshConfig {
                                    key with its .pub file next to it";
                     return Err(wrong("ssh.identities_only", true, problem));
                 }
-                only => credentials.push(Credential::Agent { socket, only }),
+                only => {
+                    let first = certificates.into_iter().chain(named).collect();
+                    credentials.push(Credential::Agent { socket, first, only });
+                }
             }
         }
         if let Some(password) = &self.password {
             credentials.push(Credential::Password(Secret::new(password.clone())));
         }
+        credentials.extend(unread.into_iter().map(Credential::Missing));
         Ok(credentials)
     }
 
-    /// The keys that are given, by their text or by a file, and then those of ssh's configuration.
-    fn keys(&self, said: Option<&HostSettings>) -> Result<Vec<GivenKey>, ConfigError> {
+    /// The keys that are given, by their text or by a file.
+    fn keys(&self) -> Result<Vec<GivenKey>, ConfigError> {
         let mut keys = Vec::new();
-        keys.extend(self.private_key.clone().map(|text| GivenKey {
-            text,
+        keys.extend(self.private_key.as_deref().map(|text| GivenKey {
+            text: input::tidy(text),
             public_beside: None,
-            certificate: None,
+            certificates: Vec::new(),
         }));
         if let Some(file) = &self.private_key_file {
             let path = with_home(file);
-            let key = GivenKey::read(&path, std::iter::once(certificate_beside(&path)));
+            let key = GivenKey::read(&path, std::iter::once(beside(&path, "-cert.pub")));
             keys.push(key.map_err(|source| ConfigError::KeyFile {
                 path: path.display().to_string(),
                 source,
             })?);
-        }
-        if let Some(said) = said {
-            // ssh has usual names for keys, of which most are not there.
-            let there = |path: &PathBuf| GivenKey::read(path, said.certificates_of(path)).ok();
-            keys.extend(said.identity_files.iter().filter_map(there));
         }
         Ok(keys)
     }

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::ConfigError;
+use super::openssh_paths::{self as paths, beside};
 use crate::host::said::one_line;
 use crate::platform::with_home;
 
@@ -72,17 +73,22 @@ impl Answers {
         if let Some(known) = answers().get(asked) {
             return Ok(known.clone());
         }
-        let settings = HostSettings::read(&ask(file, asked)?, asked);
+        let answer = ask(file, asked, None)?;
+        let mut settings = HostSettings::read(&answer, asked);
+        settings.find_keys_as_ssh_does(&answer, |option| ask(file, asked, Some(option)).ok());
         answers().insert(asked.clone(), settings.clone());
         Ok(settings)
     }
 }
 
-fn ask(file: &str, asked: &Asked) -> Result<String, ConfigError> {
+fn ask(file: &str, asked: &Asked, option: Option<&str>) -> Result<String, ConfigError> {
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
     if file != USUAL {
         ssh.arg("-F").arg(with_home(file));
+    }
+    if let Some(option) = option {
+        ssh.arg("-o").arg(option);
     }
     if let Some(port) = asked.port {
         ssh.arg("-p").arg(port.to_string());
@@ -130,8 +136,13 @@ impl HostSettings {
                     }
                 }
                 "userknownhostsfile" | "globalknownhostsfile" => {
-                    let files = value.split(' ').filter(|name| !name.is_empty() && *name != "none");
-                    read.known_hosts.extend(files.map(with_home));
+                    // The user's own come first: new keys go there.
+                    let at = if keyword == "userknownhostsfile" {
+                        0
+                    } else {
+                        read.known_hosts.len()
+                    };
+                    read.known_hosts.splice(at..at, paths::split(value, Path::is_file));
                 }
                 "revokedhostkeys" => read.revoked_host_keys = given(),
                 "hostkeyalias" => read.known_as = given(),
@@ -156,6 +167,30 @@ impl HostSettings {
         let proxy_command = read.proxy_command.as_deref().map(expanded);
         (read.identity_files, read.certificate_files, read.proxy_command) = (keys, certificates, proxy_command);
         read
+    }
+
+    /// ssh knows further tokens and `~user`, and takes the home folder from the user database and not from `HOME`. So it is asked for the paths
+    /// of keys and certificates that are not found otherwise.
+    fn find_keys_as_ssh_does(&mut self, answer: &str, ask: impl FnOnce(&str) -> Option<String>) {
+        let written = |keyword: &'static str| {
+            let values = answer.lines().filter_map(move |line| line.strip_prefix(keyword));
+            values.filter(|value| *value != "none")
+        };
+        let is_there = |path: &Path| path.exists() || beside(path, ".pub").exists();
+        let ours = self.identity_files.iter_mut().chain(&mut self.certificate_files);
+        let (missing, texts): (Vec<&mut PathBuf>, Vec<&str>) = ours
+            .zip(written("identityfile ").chain(written("certificatefile ")))
+            .filter(|(path, text)| text.contains(['~', '%']) && !is_there(path))
+            .unzip();
+        if missing.is_empty() {
+            return;
+        }
+        let found = paths::expanded(&ask(&paths::option_to_expand(&texts)).unwrap_or_default());
+        for (path, found) in missing.into_iter().zip(found) {
+            if is_there(&found) {
+                *path = found;
+            }
+        }
     }
 
     /// Puts in the common tokens of ssh_config(5). Others stay as they are.
@@ -189,7 +224,7 @@ impl HostSettings {
 
     /// The certificate for a key: the one beside it, or one of `CertificateFile`.
     pub(super) fn certificates_of<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
-        std::iter::once(certificate_beside(key)).chain(self.certificate_files.iter().cloned())
+        std::iter::once(beside(key, "-cert.pub")).chain(self.certificate_files.iter().cloned())
     }
 }
 
@@ -226,11 +261,6 @@ impl Jump {
             port: port.and_then(|port| port.parse().ok()),
         }
     }
-}
-
-/// Where OpenSSH looks for the certificate of a key.
-pub(super) fn certificate_beside(key: &Path) -> PathBuf {
-    PathBuf::from(format!("{}-cert.pub", key.display()))
 }
 
 #[cfg(test)]

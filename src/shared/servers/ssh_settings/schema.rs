@@ -5,6 +5,7 @@ use serde::Deserialize;
 use super::openssh::Answers;
 use crate::plugin::declare::attributes;
 use crate::plugin::schema::Attribute;
+use crate::shared::schema::checks;
 
 attributes! {
     /// How the provider logs in to servers, or to their bastion. Environment variables are already merged in.
@@ -13,7 +14,7 @@ attributes! {
         /// User to log in as. Default: `root`. Environment: `ETCD_SSH_USER`.
         pub(super) user: Option<String>,
         /// Port of the SSH server. Default: 22. Environment: `ETCD_SSH_PORT`.
-        pub(super) port: Option<u16>,
+        pub(super) port: Option<u16> [check(checks::port)],
         /// A private key in PEM or OpenSSH form. Environment: `ETCD_SSH_PRIVATE_KEY`.
         pub(super) private_key: Option<String> [sensitive],
         /// A file with a private key, or with a public key whose private key the agent has. `~` is your home. Environment:

@@ -105,6 +105,7 @@ fn of_bastion(ssh: &SshConfig) -> Vec<String> {
             )
         }
         Credential::Agent { .. } => "agent".to_owned(),
+        Credential::Missing(why) => why.clone(),
     };
     bastion.credentials.into_iter().map(shown).collect()
 }

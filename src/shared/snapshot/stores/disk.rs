@@ -94,6 +94,8 @@ impl Store for Disk {
 mod tests {
     use super::*;
     use crate::membership::snapshot::Retention;
+    use crate::plugin::value::{Value, from_value};
+    use crate::shared::model::cluster::ClusterModel;
 
     #[tokio::test]
     async fn the_oldest_go_and_other_files_stay() {
@@ -112,7 +114,34 @@ mod tests {
         ]
         .map(made);
         let store: &(dyn Store + 'static) = &Disk;
-        let prune = |keep, max_age| store.prune(&place, "main", Retention { keep, max_age }, &files[3]);
+        let cluster = |founded: Option<&str>| {
+            let attributes = [
+                ("name", "main".into()),
+                ("servers", Value::object([])),
+                ("founded_empty_at", founded.into()),
+            ];
+            from_value::<ClusterModel>(&Value::object(attributes)).unwrap()
+        };
+        let (successor, continuing) = (cluster(Some("2020-01-04T00:00:00Z")), cluster(None));
+        let spared = store
+            .prune(
+                &place,
+                &successor,
+                Retention {
+                    keep: Some(1),
+                    max_age: None,
+                },
+                &files[3],
+            )
+            .await
+            .unwrap();
+        assert_eq!((spared.gone.len(), spared.earlier), (0, 3));
+        let prune = async |keep, max_age| {
+            let pruned = store
+                .prune(&place, &continuing, Retention { keep, max_age }, &files[3])
+                .await;
+            pruned.map(|pruned| pruned.gone)
+        };
         // The last one of another resource.
         store.protect(&files[1], true).await.unwrap();
         assert_eq!(prune(Some(2), None).await.unwrap(), files[..1]);

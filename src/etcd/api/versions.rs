@@ -1,0 +1,63 @@
+//! The cluster's version, and its downgrade.
+
+use std::time::Duration;
+
+use etcd_client::DowngradeOptions;
+
+use super::{Api, ApiError, Pages};
+use crate::etcd::version::Version;
+
+/// 5 for `3.5.0`. `None` for an empty text, and for what is no version.
+pub(super) fn minor_of(text: &str) -> Option<u64> {
+    Some(Version::parse(text).ok()?.number().1)
+}
+
+impl Api {
+    /// The text at `path` of the member's HTTP server, over a connection of its own.
+    ///
+    /// # Errors
+    /// [`ApiError`].
+    pub async fn page(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
+        Pages::over(self.dialler.clone(), self.member.clone())
+            .get(path, timeout)
+            .await
+    }
+
+    /// Whether no member of the cluster can be one of 3.4.
+    ///
+    /// # Errors
+    /// [`ApiError`].
+    pub async fn is_past_3_4(&self, timeout: Duration) -> Result<bool, ApiError> {
+        let ask = || async {
+            Ok(match minor_of(&self.status(timeout).await?.version) {
+                Some(5) => {
+                    // With `listen-client-http-urls` the page is at another port.
+                    let page = self.page("/version", timeout).await.unwrap_or_default();
+                    let versions: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
+                    versions["etcdcluster"].as_str().and_then(minor_of) >= Some(5)
+                }
+                // Members are one minor version apart at most.
+                minor => minor > Some(5),
+            })
+        };
+        if self.past_3_4.get().is_some() {
+            return Ok(true);
+        }
+        let is_past: Result<bool, ApiError> = ask().await;
+        if matches!(is_past, Ok(true)) {
+            self.past_3_4.get_or_init(|| ());
+        }
+        is_past
+    }
+
+    /// Validates, begins or cancels a downgrade of the cluster.
+    ///
+    /// # Errors
+    /// [`ApiError`].
+    pub async fn downgrade(&self, request: DowngradeOptions, timeout: Duration) -> Result<(), ApiError> {
+        let mut client = self.client().maintenance_client();
+        self.call("downgrade", timeout, client.downgrade(request))
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,86 @@
+//! Private keys that were written where a path or a name belongs.
+
+pub(super) const AGE: &str = "AGE-SECRET-KEY-";
+const PEM: &str = "PRIVATE KEY-----";
+const PUTTY: &str = "PuTTY-User-Key-File";
+/// How keys on one line begin: those of age, a block of PEM in base64, and the body of an OpenSSH key.
+const WORDS: [&str; 4] = [
+    "AGE-SECRET-KEY-1",
+    "AGE-SECRET-KEY-PQ-",
+    "LS0tLS1CRUdJTi",
+    "b3BlbnNzaC1rZXkt",
+];
+const LEFT_OUT: &str = "(a private key, not shown)";
+/// In bytes: `NAME_MAX` of the usual file systems, in characters of up to four bytes.
+const LONGEST_NAME: usize = 1020;
+
+/// Whether a text has the contents of a file, and can't be its path. Such a text may be a secret.
+#[must_use]
+pub fn is_no_path(text: &str) -> bool {
+    text.trim().contains(['\n', '\r'])
+        || ["-----BEGIN", PUTTY]
+            .iter()
+            .chain(&WORDS)
+            .any(|mark| text.contains(mark))
+        || text.split(['/', '\\']).any(|name| name.len() > LONGEST_NAME)
+}
+
+/// The text without the private keys in it. A key whose end can't be found takes the rest of the text with it.
+#[must_use]
+pub fn redact(text: &str) -> String {
+    let (mut shown, mut rest) = (String::new(), text);
+    while let Some((start, end)) = first_key(rest) {
+        shown.push_str(&rest[..start]);
+        shown.push_str(LEFT_OUT);
+        rest = &rest[end..];
+    }
+    shown + rest
+}
+
+fn first_key(text: &str) -> Option<(usize, usize)> {
+    let block = text.find(PEM).map(|at| {
+        let body = at + PEM.len();
+        let end = text[body..].find(PEM).map_or(text.len(), |end| body + end + PEM.len());
+        (text[..at].rfind("-----BEGIN").unwrap_or(at), end)
+    });
+    let putty = text.find(PUTTY).map(|at| (at, text.len()));
+    let words = WORDS.iter().filter_map(|word| text.find(word)).map(|at| {
+        let is_part = |character: char| character.is_ascii_alphanumeric() || "+/=-\\\r\n".contains(character);
+        let length = text[at..].find(|character| !is_part(character));
+        (at, length.map_or(text.len(), |length| at + length))
+    });
+    words.chain(block).chain(putty).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_form_of_a_key_is_shown_or_taken_for_a_path() {
+        let block =
+            "-----BEGIN OPENSSH PRIVATE KEY-----\nb3BlbnNzaC1rZXktSECRET\nSECRET\n-----END OPENSSH PRIVATE KEY-----\n";
+        for key in [
+            block,
+            &block.replace('\n', "\\n"),
+            &block.replace('\n', " "),
+            "AGE-SECRET-KEY-1SECRET",
+            "LS0tLS1CRUdJTiBSECRET/SECRET==",
+        ] {
+            assert!(is_no_path(key), "{key}");
+            let shown = redact(&format!("the file {key:?} or {key} can't be read"));
+            assert!(!shown.contains("SECRET"), "{shown}");
+            assert!(
+                shown.starts_with("the file") && shown.ends_with("can't be read"),
+                "{shown}"
+            );
+        }
+        assert_eq!(redact(&block[..60]), LEFT_OUT);
+        for plain in [
+            "/home/John Doe/.ssh/id\n",
+            "lines that begin with AGE-SECRET-KEY-, as usual",
+        ] {
+            assert!(!is_no_path(plain) && redact(plain) == plain, "{plain}");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Stores that answer a request for a range with 200 in place of 206. Some send the range then, and others the whole object.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use http::HeaderMap;
+use http::header::{CONTENT_RANGE, RANGE};
+
+/// The bytes that a request asks for.
+pub(super) fn asked(headers: &HeaderMap) -> Option<Range<u64>> {
+    let (first, last) = headers
+        .get(RANGE)?
+        .to_str()
+        .ok()?
+        .strip_prefix("bytes=")?
+        .split_once('-')?;
+    Some(first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?)
+}
+
+/// An answer with status 200 that is read range by range, so that a whole object is sent only once.
+#[derive(Debug)]
+pub(super) struct Rest {
+    answer: reqwest::Response,
+    /// The position of `unread` in the object.
+    position: u64,
+    unread: Bytes,
+}
+
+impl Rest {
+    pub(super) fn new(answer: reqwest::Response, range: &Range<u64>) -> Self {
+        let is_range =
+            answer.headers().contains_key(CONTENT_RANGE) || answer.content_length() == Some(range.end - range.start);
+        Self {
+            answer,
+            position: if is_range { range.start } else { 0 },
+            unread: Bytes::new(),
+        }
+    }
+
+    /// Whether the answer goes on with this range of that object.
+    pub(super) fn continues(&self, url: &str, range: &Range<u64>) -> bool {
+        let has_more = self.answer.content_length() != Some(0) || !self.unread.is_empty();
+        has_more
+            && !self.answer.headers().contains_key(CONTENT_RANGE)
+            && self.answer.url().as_str() == url
+            && self.position == range.start
+    }
+
+    /// The next bytes that lie in the range, which may be none yet. `None` at the end of the range or of the answer.
+    pub(super) async fn next(&mut self, range: &Range<u64>) -> reqwest::Result<Option<Bytes>> {
+        if self.position >= range.end {
+            return Ok(None);
+        }
+        if self.unread.is_empty() {
+            match self.answer.chunk().await? {
+                Some(piece) => self.unread = piece,
+                None => return Ok(None),
+            }
+        }
+        let within = |end: u64| {
+            usize::try_from(end.saturating_sub(self.position))
+                .unwrap_or(usize::MAX)
+                .min(self.unread.len())
+        };
+        let (start, end) = (within(range.start), within(range.end));
+        self.position += end as u64;
+        Ok(Some(self.unread.split_to(end).slice(start..)))
+    }
+
+    /// The headers of the answer, as a store that knows ranges would send them.
+    pub(super) fn headers(&self, range: &Range<u64>) -> HeaderMap {
+        let mut headers = self.answer.headers().clone();
+        headers.insert(http::header::CONTENT_LENGTH, (range.end - range.start).into());
+        if let Ok(value) = format!("bytes {}-{}/{}", range.start, range.end - 1, range.end).parse() {
+            headers.insert(CONTENT_RANGE, value);
+        }
+        headers
+    }
+}

@@ -1,0 +1,107 @@
+//! Terraform reaches a home through its link, and keeps that way as long as it needs it.
+
+use std::net::Ipv4Addr;
+
+use super::*;
+
+const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+
+fn lab_of(name: &str) -> Result<Lab> {
+    Builder::standard(&prefix(name))
+        .only(&["a1"])
+        .host(home("b1", "B", 11))
+        .host(office())
+        .up()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_home_is_reached_through_its_link_until_it_is_cleared() -> Result<()> {
+    let mut lab = lab_of("way-in")?;
+    // sshd_config names a port at which nothing listens, as if ssh.socket had another one.
+    on(&lab, "b1", "sed -i '1i Port 2299' /etc/ssh/sshd_config")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let three = cluster(&lab, &HOSTS, &["b1"])?.server("b1", "ssh_link", "true");
+    terraform.configure(&three.clone().server("a1", "ssh_link", "true").render())?;
+    terraform
+        .coded("plan", &[])?
+        .warned("ssh-link-ignored", &["outbound_only"])?;
+
+    terraform.write("main.tf", &three.render())?;
+    let closed = "nft add table ip closed; nft add chain ip closed input '{ type filter hook input priority 0; }'; \
+                  nft add rule ip closed input iif lo tcp dport 22 reject";
+    on(&lab, "b1", closed)?;
+    let said = terraform.apply_fails()?;
+    ensure!(
+        said.contains("ssh_link = false") && !said.contains("firewall"),
+        "{said}"
+    );
+    on(&lab, "b1", "nft delete table ip closed")?;
+    terraform.apply()?;
+    let through = by_link(&lab)?;
+    terraform.write("main.tf", &three.server("b1", "ssh", &through).render())?;
+    terraform.apply()?;
+
+    let without_relay = cluster(&lab, &HOSTS[1..], &["b1"])?.server("b1", "ssh_link", "true");
+    terraform.write("main.tf", &without_relay.server("b1", "ssh", &through).render())?;
+    terraform
+        .coded("plan", &[])?
+        .refused("bastion-relay-changed", &["c1 (", "ssh.bastion.host"])?;
+
+    terraform.write("main.tf", &cluster(&lab, &["a1", "c1"], &[])?.render())?;
+    terraform.apply()?;
+    eventually("the home is cleared", || Ok(leftovers(&lab, "b1")?.is_empty()))?;
+    on(&lab, "a1", "test ! -e /etc/etcd-links")?;
+
+    let three = cluster(&lab, &HOSTS, &["b1"])?.server("b1", "ssh_link", "true");
+    terraform.write("main.tf", &three.render())?;
+    terraform.apply()?;
+    drop(terraform);
+    lab.set_private("b1", Ipv4Addr::new(10, 0, 0, 99))?;
+    eventually("the link leads to the home's SSH at its new address", || {
+        Ok(on(&lab, "a1", "ssh-keyscan -t ed25519 -p 12390 127.0.0.1")?.contains("ssh-ed25519"))
+    })
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_command_for_a_home_that_was_off_leaves_nothing() -> Result<()> {
+    let lab = lab_of("home-off")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let three = cluster(&lab, &HOSTS, &["b1"])?.member("snapshots", "{ schedule = \"hourly\" }");
+    terraform.configure(&three.render())?;
+    terraform.apply()?;
+
+    // A second cluster on the same relays is not told to open a firewall.
+    let second = Terraform::new(&lab, "1.11")?;
+    let ports = |all: Configuration, (host, port): (&&str, u16)| {
+        all.server(host, "peer_port", port.to_string())
+            .server(host, "client_port", "2479")
+    };
+    second.configure(
+        &HOSTS
+            .iter()
+            .zip([2480, 2490, 2480])
+            .fold(three.cluster("name", "\"second\""), ports)
+            .render(),
+    )?;
+    let said = second.apply_fails()?;
+    ensure!(
+        said.contains("only one cluster") && !said.contains("port 2382"),
+        "{said}"
+    );
+
+    lab.power_off("b1")?;
+    let said = terraform
+        .coded("destroy", &[])?
+        .warned("server-left-behind", &[])?
+        .to_string();
+    let command = said
+        .lines()
+        .find_map(|line| Some(&line[line.find("systemctl disable")?..]));
+    lab.power_on("b1")?;
+    on(&lab, "b1", &format!("set +e; {}", command.context("no command")?))?;
+    let left = leftovers(&lab, "b1")?;
+    ensure!(left.is_empty(), "{left}");
+    Ok(())
+}

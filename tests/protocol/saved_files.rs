@@ -1,0 +1,57 @@
+//! Values in the wrong attribute or beyond its bounds.
+
+use terraform_provider_etcd::plugin::schema::Type;
+use terraform_provider_etcd::provider::provider;
+
+use crate::client::client_of;
+use crate::durations::{blocks, leaves, planned, texts, validated, with};
+
+#[tokio::test]
+async fn no_attribute_repeats_a_private_key_and_every_path_refuses_one() {
+    let mut client = client_of(provider()).await;
+    let key = "-----BEGIN EC PRIVATE KEY-----\nSECRET\n-----END EC PRIVATE KEY-----\n";
+    let mut paths = 0;
+    for block in blocks() {
+        for way in texts(&block.schema.attributes) {
+            let config = with(&block.schema.attributes, &way, key);
+            let mut said = validated(&mut client, &block, &config).await;
+            let name = way[way.len() - 1];
+            if ["_file", "path", "_dir", "directory", "upload"]
+                .iter()
+                .any(|end| name.ends_with(end))
+            {
+                // The provider reads its `ssh` when all of it is known, and the host of this bastion is not.
+                assert!(!said.is_empty() || way.contains(&"bastion"), "{} {way:?}", block.name);
+                paths += 1;
+            }
+            if said.is_empty() {
+                said = planned(&mut client, &block, &config).await;
+            }
+            assert!(
+                !format!("{said:?}").contains("SECRET"),
+                "{} {way:?}: {said:?}",
+                block.name
+            );
+        }
+    }
+    assert!(paths > 10, "{paths}");
+}
+
+#[tokio::test]
+async fn no_port_is_above_65535() {
+    let mut client = client_of(provider()).await;
+    let mut ports = 0;
+    for block in blocks() {
+        let numbers = leaves(&block.schema.attributes, &Type::Number);
+        for way in numbers.iter().filter(|way| way[way.len() - 1].ends_with("port")) {
+            let said = validated(&mut client, &block, &with(&block.schema.attributes, way, 70_000_i64)).await;
+            assert!(
+                format!("{said:?}").contains("65535"),
+                "{} {way:?}: {said:?}",
+                block.name
+            );
+            ports += 1;
+        }
+    }
+    assert!(ports > 5, "{ports}");
+}

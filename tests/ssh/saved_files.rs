@@ -1,0 +1,91 @@
+//! Keys and known_hosts files as people save them.
+
+use terraform_provider_etcd::plugin::value::{Value, from_value};
+use terraform_provider_etcd::shared::servers::ssh_settings::{Pins, SshConfig, SshOverrides};
+
+use crate::connect;
+use crate::sshd::Sshd;
+
+/// Logs in with these attributes of `ssh`. The others are right.
+async fn log_in(server: &Sshd, attribute: &str, value: String) -> Result<(), String> {
+    let known = server.known_hosts("HOST KEY").display().to_string();
+    let mut ssh = Value::object([
+        ("known_hosts_file", known.into()),
+        ("port", i64::from(server.port).into()),
+    ]);
+    if !attribute.starts_with("private_key") {
+        ssh.set_entry("private_key", server.read("user"));
+    }
+    ssh.set_entry(attribute, value);
+    let ssh = from_value::<SshConfig>(&ssh).expect("read").with_environment(|_| None);
+    let target = ssh.and_then(|ssh| ssh.target(&SshOverrides::default(), "127.0.0.1", Pins::default()));
+    let connected = connect(&target.map_err(|error| error.to_string())?).await;
+    connected.map(drop).map_err(|error| error.to_string())
+}
+
+fn saved(server: &Sshd, contents: impl AsRef<[u8]>) -> String {
+    std::fs::write(server.path("saved"), contents).expect("written");
+    server.path("saved").display().to_string()
+}
+
+#[tokio::test]
+async fn marks_blanks_and_indentation_make_no_difference() {
+    let server = Sshd::start("");
+    server.known_hosts("HOST KEY");
+    let (key, known) = (server.read("user"), server.read("known_hosts"));
+    for (mark, before, after) in [("\u{feff}", "", "\n"), ("", "", " \t\r\n"), ("\n", "    ", "\n")] {
+        let form = |text: &str| {
+            mark.to_owned()
+                + &text
+                    .lines()
+                    .map(|line| [before, line, after].concat())
+                    .collect::<String>()
+        };
+        let way = format!("{:?}", (mark, before, after));
+        assert_eq!(log_in(&server, "private_key", form(&key)).await, Ok(()), "{way}");
+        assert_eq!(
+            log_in(&server, "private_key_file", saved(&server, form(&key))).await,
+            Ok(()),
+            "{way}"
+        );
+        assert_eq!(
+            log_in(&server, "known_hosts_file", saved(&server, form(&known))).await,
+            Ok(()),
+            "{way}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn what_cannot_be_read_is_named_and_not_repeated() {
+    let server = Sshd::start("");
+    let key = server.read("user");
+    let wide = saved(
+        &server,
+        format!("\u{feff}{key}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect::<Vec<_>>(),
+    );
+    for (attribute, value, words) in [
+        ("private_key_file", wide.clone(), "UTF-16"),
+        ("known_hosts_file", wide, "UTF-16"),
+        (
+            "known_hosts_file",
+            "/not/there".to_owned(),
+            "/not/there: there is no such file",
+        ),
+        ("private_key", key.replace('\n', "\\n"), "\\n in place of"),
+        (
+            "private_key",
+            "~/.ssh/id_ed25519".to_owned(),
+            "set ssh.private_key_file",
+        ),
+        ("private_key_file", key.clone(), "belongs in ssh.private_key"),
+        ("config_file", key.clone(), "needs its path"),
+    ] {
+        let error = log_in(&server, attribute, value).await.expect_err(words);
+        assert!(error.contains(words), "{error}");
+        assert!(key.lines().all(|line| !error.contains(line)), "{error}");
+    }
+}
