@@ -12,6 +12,7 @@ use crate::action::move_leader::MoveLeader;
 use crate::action::restart::Restart;
 use crate::action::snapshot::Snapshot;
 use crate::data_source::cluster_status::ClusterStatus;
+use crate::data_source::keys::Keys;
 use crate::data_source::snapshots::Snapshots;
 use crate::ephemeral::client_certificate::ClientCertificate;
 use crate::ephemeral::k3s_kubeconfig::K3sKubeconfig;
@@ -27,6 +28,7 @@ use crate::resource::client_certificate::ClientCertificateResource;
 use crate::resource::cluster::ClusterResource;
 use crate::resource::k3s_cluster::K3sClusterResource;
 use crate::resource::k3s_server::K3sServerResource;
+use crate::resource::key::KeyResource;
 use crate::resource::member::MemberResource;
 use crate::resource::role::RoleResource;
 use crate::resource::server::ServerResource;
@@ -47,6 +49,7 @@ pub fn provider() -> impl Provider {
             Box::new(ClusterResource::new(Arc::clone(&connections))),
             Box::new(MemberResource::new(Arc::clone(&connections))),
             Box::new(SnapshotResource::new(Arc::clone(&connections))),
+            Box::new(KeyResource::new(Arc::clone(&connections))),
             Box::new(RoleResource::new(Arc::clone(&connections))),
             Box::new(UserResource::new(Arc::clone(&connections))),
             Box::new(AuthResource::new(Arc::clone(&connections))),
@@ -56,6 +59,7 @@ pub fn provider() -> impl Provider {
         ],
         data_sources: vec![
             Box::new(ClusterStatus::new(Arc::clone(&connections))),
+            Box::new(Keys::new(Arc::clone(&connections))),
             Box::new(Snapshots::new(Arc::clone(&connections))),
         ],
         functions: vec![

@@ -21,6 +21,7 @@ const CODES: &[&[&str]] = &[
     membership::k3s::versions::Misstep::VARIANTS,
     membership::leaving::LeavingRefusal::VARIANTS,
     membership::member::MemberRefusal::VARIANTS,
+    membership::reboot::RebootRefusal::VARIANTS,
     membership::recovery::RecoveryRefusal::VARIANTS,
     membership::snapshot::SnapshotRefusal::VARIANTS,
     membership::vacating::VacatingRefusal::VARIANTS,

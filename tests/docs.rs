@@ -257,13 +257,14 @@ fn the_readmes_of_modules_list_their_inputs_and_outputs() {
         // The table's own heading comes first.
         rows.skip(1).map(str::to_owned).collect()
     };
-    let module = "examples/modules/region";
-    let readme = read(format!("{module}/README.md"));
-    let inputs = names(&read(format!("{module}/variables.tf")), "variable ");
-    let outputs = names(&read(format!("{module}/outputs.tf")), "output ");
-    assert!(!inputs.is_empty() && !outputs.is_empty(), "{module}");
-    assert_eq!(listed(&readme, "\n## Inputs\n"), inputs, "{module}");
-    assert_eq!(listed(&readme, "\n## Outputs\n"), outputs, "{module}");
+    for module in ["examples/modules/region", "examples/modules/cluster"] {
+        let readme = read(format!("{module}/README.md"));
+        let inputs = names(&read(format!("{module}/variables.tf")), "variable ");
+        let outputs = names(&read(format!("{module}/outputs.tf")), "output ");
+        assert!(!inputs.is_empty() && !outputs.is_empty(), "{module}");
+        assert_eq!(listed(&readme, "\n## Inputs\n"), inputs, "{module}");
+        assert_eq!(listed(&readme, "\n## Outputs\n"), outputs, "{module}");
+    }
 }
 
 #[test]

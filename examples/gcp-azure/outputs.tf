@@ -2,3 +2,8 @@ output "client_urls" {
   description = "Where clients on the servers connect, by server."
   value       = { for name, member in etcd_member.this : name => member.client_url }
 }
+
+output "endpoints" {
+  description = "Where clients connect: `public` from outside, and `by_network` from inside a network."
+  value       = etcd_cluster.main.endpoints
+}

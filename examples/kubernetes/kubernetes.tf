@@ -8,12 +8,7 @@ resource "etcd_client_certificate" "apiserver" {
 
 locals {
   # An API server connects to the members of its own network by private address, and to the others by public address.
-  # For IPv6, put brackets around the address.
-  endpoints = { for network in distinct(values(etcd_cluster.main.servers)[*].network) : network => [
-    for server in etcd_cluster.main.servers :
-    "https://${server.network == network ? server.private_address : server.public_address}:${server.client_port}"
-    if server.network == network || server.public_address != null
-  ] }
+  endpoints = etcd_cluster.main.endpoints.by_network
 
   ca_file   = "/etc/kubernetes/pki/etcd/ca.crt"
   cert_file = "/etc/kubernetes/pki/apiserver-etcd-client.crt"

@@ -20,12 +20,8 @@ output "files" {
 
 output "etcd3" {
   description = "The section etcd3 of Patroni's configuration, by the network of the database server."
-  value = { for network in distinct(values(etcd_cluster.main.servers)[*].network) : network => {
-    hosts = [
-      for server in etcd_cluster.main.servers :
-      "${server.network == network ? server.private_address : server.public_address}:${server.client_port}"
-      if server.network == network || server.public_address != null
-    ]
+  value = { for network, urls in etcd_cluster.main.endpoints.by_network : network => {
+    hosts = [for url in urls : trimprefix(url, "https://")]
     # Otherwise Patroni changes to the members' names, which only the cluster's own servers know.
     use_proxies = true
     protocol    = "https"

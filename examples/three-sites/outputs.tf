@@ -7,3 +7,8 @@ output "snapshots" {
   description = "The folder with the copies of all snapshots."
   value       = "s3://${aws_s3_bucket.snapshots.bucket}/etcd/"
 }
+
+output "endpoints" {
+  description = "Where clients connect: `public` from outside, and `by_network` from inside a network."
+  value       = etcd_cluster.main.endpoints
+}

@@ -3,6 +3,7 @@
 //! A call that gives comes before one that takes away: a user that keeps an access that is only written down in another way is never
 //! without it.
 
+pub mod key;
 mod range;
 #[cfg(test)]
 mod tests;
@@ -95,6 +96,23 @@ pub enum AccessRefusal {
     )]
     #[strum(serialize = "mixed-versions")]
     MixedVersions,
+    /// Another writer has made the key, or has just changed it.
+    #[error(
+        "the key {0:?} exists, and this resource did not write it. Its value was not changed. Import it (`terraform import`) to manage it, or choose \
+         another key"
+    )]
+    #[strum(serialize = "key-exists")]
+    KeyExists(String),
+    #[error(
+        "{0} has more than 10,000 keys or 2 MiB, which is too much for Terraform's state. Choose a longer prefix, or read the keys with etcdctl"
+    )]
+    #[strum(serialize = "keys-too-large")]
+    KeysTooLarge(String),
+    #[error(
+        "the name of the key {0:?} is not UTF-8, and Terraform has no type for it. Choose a prefix that leaves it out"
+    )]
+    #[strum(serialize = "key-not-text")]
+    KeyNotText(String),
 }
 
 /// The calls that give a role these permissions. `ours`: the role is known to belong to this configuration. A new role may exist with some of its

@@ -7,18 +7,36 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members};
+use super::reboot::Reboots;
 use crate::backend::member::restart;
+use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
 use crate::membership::links;
+use crate::membership::member_list::MemberList;
 use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::reconcile::ports::Fleet;
+use crate::reconcile::limits::Limits;
+use crate::reconcile::ports::{Admin, Fleet};
 use crate::reconcile::upkeep::restart::{Backend, restart};
 use crate::shared::members::stale_connections;
 use crate::shared::members::survey::{QUESTION, Survey};
 use crate::shared::servers::connections::Connections;
+
+/// The default `timeout` with reboots. A physical machine may need ten minutes.
+const WITH_REBOOTS: Duration = Duration::from_secs(3600);
+
+attributes! {
+    /// The attributes that only this action has.
+    struct Own as RESTART {
+        /// Reboots each machine, and waits for a new boot ID and a healthy member before the next one. `timeout` then defaults to `1h`.
+        reboot: bool,
+        /// Also reboots machines that run k3s, a member of another cluster, or this Terraform. Their quorum and workloads are not guarded.
+        allow_shared_machines: bool,
+    }
+}
 
 pub struct Restart {
     connections: Arc<Connections>,
@@ -31,9 +49,24 @@ impl Restart {
     }
 
     async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
-        let invocation = Invocation::of(&self.connections, config)?;
-        let backend = invocation.members(progress).await?;
-        let restarted = restart(&backend, &backend.session, invocation.wanted(config), &backend.limits).await;
+        let mut invocation = Invocation::of(&self.connections, config)?;
+        let is_set = |option| config.known(option) == Some(true);
+        if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
+            invocation.deadline = tokio::time::Instant::now() + WITH_REBOOTS;
+        }
+        let reboots = is_set(RESTART.reboot()).then(|| Reboots {
+            invocation: &invocation,
+            allows_shared: is_set(RESTART.allow_shared_machines()),
+        });
+        if let Some(reboots) = &reboots {
+            reboots.check(&invocation.wanted(config)).await?;
+        }
+        let members = invocation.members(progress).await?;
+        let backend = Restarting {
+            members: &members,
+            reboots,
+        };
+        let restarted = restart(&backend, &members.session, invocation.wanted(config), &members.limits).await;
         Ok(restarted.map_err(|obstacle| invocation.explain(obstacle))?)
     }
 }
@@ -42,27 +75,60 @@ fn failed(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnos
     invocation.trouble("has a member that does not come back", format!("{name}: {why}."))
 }
 
+/// The members, with the way in which they are restarted.
+struct Restarting<'a> {
+    members: &'a Members<'a>,
+    reboots: Option<Reboots<'a>>,
+}
+
 #[async_trait]
-impl Fleet for Members<'_> {
+impl Admin for Restarting<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = Diagnostic;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
+        self.members.survey(own).await
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        self.members.list(survey)
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
+        self.members.lock(survey, limits).await
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        self.members.move_leader(survey).await;
+    }
+}
+
+#[async_trait]
+impl Fleet for Restarting<'_> {
     async fn close_stale_connections(&self, _: Option<&Survey>) {
-        let invocation = self.invocation;
+        let invocation = self.members.invocation;
         stale_connections::end(
             invocation.connections,
             &invocation.model,
             &invocation.topology,
-            Some(&self.etcd_client),
+            Some(&self.members.etcd_client),
         )
         .await;
     }
 }
 
 #[async_trait]
-impl Backend for Members<'_> {
+impl Backend for Restarting<'_> {
     type Missing = String;
 
-    async fn restart(&self, name: &str, _: &Survey) -> Result<(), Diagnostic> {
-        let invocation = self.invocation;
-        self.progress.say(format!("{name} is being restarted"));
+    async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Diagnostic> {
+        let invocation = self.members.invocation;
+        if let Some(reboots) = &self.reboots {
+            self.members.progress.say(format!("{name} is being rebooted"));
+            return reboots.reboot(name, &survey.list.answering()).await;
+        }
+        self.members.progress.say(format!("{name} is being restarted"));
         let server = invocation
             .model
             .server(name)
@@ -74,7 +140,7 @@ impl Backend for Members<'_> {
     }
 
     async fn is_back(&self, name: &str, before: &Survey) -> Result<(), String> {
-        let etcd_client = &self.etcd_client;
+        let etcd_client = &self.members.etcd_client;
         let (api, status) = etcd_client
             .ask(name, QUESTION)
             .await
@@ -98,13 +164,14 @@ impl Backend for Members<'_> {
     }
 
     fn report_back(&self, name: &str, after: Duration) {
-        self.progress
+        self.members
+            .progress
             .say(format!("{name} is back after {:.1} s", after.as_secs_f64()));
     }
 
     fn not_back_error(&self, name: &str, last: String) -> Diagnostic {
         failed(
-            self.invocation,
+            self.members.invocation,
             name,
             &format!("it was restarted, and did not become healthy: {last}"),
         )
@@ -123,8 +190,8 @@ impl Action for Restart {
             .input("The servers whose members are restarted. Default: all.");
         Schema {
             version: 0,
-            description: "Restarts the members one at a time, the leader last, and only if a quorum stays.",
-            attributes: invocation::attributes_with(vec![servers]),
+            description: "Restarts the members, or reboots their machines, one at a time, the leader last, and only if a quorum stays.",
+            attributes: invocation::attributes_with([vec![servers], RESTART.attributes()].concat()),
         }
     }
 

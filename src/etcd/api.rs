@@ -7,6 +7,7 @@ mod auth_revision;
 mod bounds;
 mod elsewhere;
 mod errors;
+pub mod keys;
 mod leases;
 mod pages;
 mod reason;
@@ -156,7 +157,7 @@ impl Api {
                 .connect_with_connector(connector)
                 .await
                 .map_err(|error| errors::of_transport(&member, &error))?;
-            let client = Client::from_channel(bounds::bounded(channel.clone()), None).await;
+            let client = Client::from_channel(bounds::bounded(channel.clone(), bounds::LARGEST_ANSWER), None).await;
             client.map(|client| (client, channel)).map_err(|error| unusable(&error))
         };
         let late = |_| ApiError::Timeout {

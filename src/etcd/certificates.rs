@@ -27,11 +27,10 @@ pub use parse::{CertificateInfo, count, ended, have_ended, parse, parse_all};
 pub use revocation::{Serial, revocation_list};
 
 const CA_LIFETIME: Duration = Duration::days(3650);
-/// How long a member's certificate lives unless something else is asked for.
+/// How long a client's certificate lives unless something else is asked for.
 pub const LEAF_LIFETIME: Duration = Duration::days(365);
-/// How long root's certificate on a server lives. It is renewed after half of that, as members' certificates are 60 days before their end: an
-/// apply in every two months is enough for all of them.
-pub const OPERATOR_LIFETIME: Duration = Duration::days(120);
+/// A lifetime that the end of every authority cuts short.
+pub const AS_AUTHORITY: Duration = Duration::days(200 * 365);
 /// etcd's user that may do everything, where access control is on. It takes a client for the user of its certificate's common name, so this
 /// is the name by which the provider talks to members.
 pub const ROOT: &str = "root";
@@ -375,6 +374,15 @@ impl fmt::Display for RenewalReason {
             Self::OtherContent => f.write_str("its names or uses are no longer the right ones"),
         }
     }
+}
+
+/// Whether a certificate that is good otherwise was issued for another time than `lifetime`.
+#[must_use]
+pub fn has_other_lifetime(info: &CertificateInfo, lifetime: Duration, ca: &CertificateInfo) -> bool {
+    let wanted = (info.not_before + CLOCK_SKEW)
+        .saturating_add(lifetime)
+        .min(ca.not_after);
+    (info.not_after - wanted).abs() > Duration::MINUTE
 }
 
 /// Whether a certificate must be issued again, and why: it isn't what `request` asks for, `ca` didn't sign it, or it

@@ -3,6 +3,7 @@
 pub mod answering;
 pub mod api;
 pub mod certificates;
+pub mod command;
 pub mod config;
 pub mod foreign;
 pub mod layout;

@@ -40,6 +40,7 @@ pub fn command(layout: &Layout) -> String {
     let files = [
         layout.etc_dir().to_string(),
         layout.unit_file().to_string(),
+        format!("/usr/bin/etcdctl-{cluster} /usr/local/bin/etcdctl-{cluster} /opt/bin/etcdctl-{cluster}"),
         format!("/var/lib/etcd-restore/{cluster}"),
         format!("/var/lib/etcd-metrics/{cluster}.*.prom"),
         format!("/etc/sysctl.d/60-etcd-{cluster}.conf"),

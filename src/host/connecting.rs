@@ -136,7 +136,7 @@ pub(super) async fn dial(target: &Target, fate: Arc<Fate>, until: Instant) -> Re
         .await
         .map_err(|_| ConnectError::TimedOut {
             server: server.clone(),
-            step: "opening a TCP connection",
+            step: super::errors::DIALLING,
             waited: dialled.elapsed(),
         })?
         .map_err(|error| ConnectError::Unreachable {
@@ -150,6 +150,23 @@ pub(super) async fn dial(target: &Target, fate: Arc<Fate>, until: Instant) -> Re
     tcp.set_nodelay(true).map_err(unusable)?;
     let (reader, writer) = tcp.into_split();
     Wire::to(tokio::io::join(QuickAck(reader), writer), fate).map_err(unusable)
+}
+
+impl Target {
+    /// Whether a TCP connection to its SSH port opens within the time.
+    pub async fn takes_connections(&self, within: Duration) -> bool {
+        let opening = async {
+            first_to_answer(
+                tokio::net::lookup_host((self.host.as_str(), self.port))
+                    .await?
+                    .collect(),
+            )
+            .await
+        };
+        tokio::time::timeout(within, opening)
+            .await
+            .is_ok_and(|opened| opened.is_ok())
+    }
 }
 
 /// All addresses of a name, the next one starting before the last has failed. (Tunnels and sessions live on whichever came first.)

@@ -7,6 +7,9 @@ use std::time::Duration;
 use super::known_hosts::HostKey;
 use super::methods::Gap;
 
+/// The step of [`ConnectError::TimedOut`] that a firewall makes fail.
+pub(super) const DIALLING: &str = "opening a TCP connection";
+
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The name has no address.
@@ -26,7 +29,7 @@ pub enum ConnectError {
         server: String,
         detail: String,
     },
-    #[error("{server}: no answer within {}s while {step}", waited.as_secs())]
+    #[error("{server}: no answer within {}s while {step}{}", waited.as_secs(), if *.step == DIALLING { ". Check that the machine is up, that the SSH port is right, and that firewalls let it through" } else { "" })]
     TimedOut {
         /// `user@host:port`.
         server: String,

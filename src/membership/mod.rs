@@ -32,6 +32,7 @@ pub mod member;
 pub mod member_list;
 pub mod phase;
 pub mod preflight;
+pub mod reboot;
 pub mod recovery;
 pub mod refounding;
 pub mod replacing;

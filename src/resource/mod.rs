@@ -5,6 +5,7 @@ pub mod client_certificate;
 pub mod cluster;
 pub mod k3s_cluster;
 pub mod k3s_server;
+pub mod key;
 pub mod member;
 pub mod role;
 pub mod server;

@@ -23,6 +23,7 @@ pub const TOKEN: &str = include_str!("scripts/token.sh");
 pub const REMOVE_MEMBER: &str = concat!(
     include_str!("scripts/binaries.sh"),
     include_str!("scripts/tcp_retries.sh"),
+    include_str!("../etcd/command.sh"),
     include_str!("../etcd/config/value.sh"),
     include_str!("../etcd/snapshot/name.sh"),
     include_str!("scripts/scheduled_snapshots.sh"),

@@ -12,8 +12,10 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Code {
     AccessNoQuorum,
+    AccessCertificateExpired,
     ActionAlarmStays,
     ActionNoSuccessor,
+    ActionRebootFailed,
     ActionRevisionInFuture,
     ActionUnreached,
     AdoptionAccessControl,

@@ -57,8 +57,9 @@ fn ask_it(lab: &Lab, terraform: &Terraform, folder: &Path) -> Result<()> {
     let (resolver, provider) = (folder.join("resolv.conf"), folder.join("provider"));
     fs::write(&resolver, text)?;
     let script = format!(
-        "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/resolv.conf && exec {PROVIDER}'\n",
-        resolver.display()
+        "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/resolv.conf && exec {}'\n",
+        resolver.display(),
+        std::env::var("ACCEPTANCE_PROVIDER").unwrap_or_else(|_| PROVIDER.to_owned())
     );
     fs::write(&provider, script)?;
     fs::set_permissions(&provider, fs::Permissions::from_mode(0o755))?;

@@ -143,15 +143,29 @@ const PREPARE: &str = "set -eu
     chown -R root:etcd-main /etc/etcd/main; chmod -R u=rwX,g=rX,o= /etc/etcd/main; chmod 755 /etc/etcd/main/guard
     systemctl daemon-reload; systemctl enable etcd-main";
 
-/// The provider that was just built takes the cluster over: it may write its own files again, which restarts no member. Then a change goes through, and
+/// The provider that was just built takes the cluster over: it may write its own files again, and restarts a member only if the plan says so. Then a change goes through, and
 /// a destroy leaves nothing.
 fn goes_on(lab: &Lab, terraform: &Terraform, text: &str) -> Result<()> {
     let cluster = one_cluster(lab, &HOSTS)?;
     let writer = Writer::start(lab, &HOSTS)?;
     let before = started(lab, &HOSTS)?;
-    terraform.apply()?;
+    let said = terraform.apply()?;
     terraform.nothing_to_do()?;
-    ensure!(started(lab, &HOSTS)? == before, "a member was restarted");
+    let after = started(lab, &HOSTS)?;
+    let restarted = HOSTS.iter().filter(|host| after[**host] != before[**host]).count();
+    ensure!(
+        said.matches(" restarts: ").count() == restarted,
+        "{restarted} restarted: {said}"
+    );
+    ensure!(said.contains("tls.certificate_lifetime"), "{said}");
+    for host in HOSTS {
+        ensure!(!etcd_configuration(lab, host)?.0.contains("auto-compaction"));
+        on(
+            lab,
+            host,
+            "openssl x509 -in /etc/etcd/main/pki/operator.crt -noout -checkend 63072000",
+        )?;
+    }
     let server = "server = each.key\n";
     let changed = text.replace(
         server,
@@ -214,12 +228,26 @@ fn keep_state(terraform: &Terraform, folder: &Path) -> Result<()> {
     // The way to the lab's servers is of this machine.
     let text = format!("{}provider \"etcd\" {{}}\n{}", &text[..begin?], &text[end?..]);
     fs::write(folder.join("main.tf"), text)?;
+    let mut schema: Value = serde_json::from_str(&terraform.run(&["providers", "schema", "-json"])?.ok()?)?;
+    without_descriptions(&mut schema);
+    fs::write(folder.join("schema.json"), schema.to_string() + "\n")?;
     let mut state: Value = serde_json::from_str(&fs::read_to_string(terraform.work().join("terraform.tfstate"))?)?;
     never_expire(&mut state);
     Ok(fs::write(
         folder.join("terraform.tfstate"),
         serde_json::to_string_pretty(&state)? + "\n",
     )?)
+}
+
+fn without_descriptions(value: &mut Value) {
+    match value {
+        Value::Object(parts) => {
+            parts.retain(|name, part| !(part.is_string() && (name.starts_with("description") || name == "summary")));
+            parts.values_mut().for_each(without_descriptions);
+        }
+        Value::Array(parts) => parts.iter_mut().for_each(without_descriptions),
+        _ => {}
+    }
 }
 
 fn never_expire(value: &mut Value) {

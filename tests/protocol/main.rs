@@ -11,6 +11,7 @@ mod passing;
 mod process;
 mod remembered;
 mod saved_files;
+mod schemas;
 mod terraform;
 mod things;
 mod upgrades;

@@ -17,8 +17,8 @@ use crate::things::Things;
 const SOURCE: &str = "example/things";
 
 /// The Terraform that `tests/setup` installs, or else the one on the PATH.
-fn program() -> PathBuf {
-    let installed = etcd_lab::cache_folder().join("terraform/1.11/terraform");
+fn program(minor: &str) -> PathBuf {
+    let installed = etcd_lab::cache_folder().join(format!("terraform/{minor}/terraform"));
     if installed.exists() {
         installed
     } else {
@@ -41,7 +41,7 @@ impl Workspace {
 
     /// The same with another provider.
     pub(crate) async fn of(source: &str, service: Service) -> Option<Self> {
-        let there = Command::new(program()).arg("-help").output().await.is_ok();
+        let there = Command::new(program("1.11")).arg("-help").output().await.is_ok();
         if !etcd_lab::needs::has("terraform", there) {
             return None;
         }
@@ -67,7 +67,11 @@ impl Workspace {
     }
 
     pub(crate) async fn terraform(&self, arguments: &[&str]) -> Output {
-        Command::new(program())
+        self.of_version("1.11", arguments).await
+    }
+
+    pub(crate) async fn of_version(&self, minor: &str, arguments: &[&str]) -> Output {
+        Command::new(program(minor))
             .args(arguments)
             .current_dir(self.folder.path())
             .env("TF_REATTACH_PROVIDERS", &self.reattach)

@@ -78,9 +78,7 @@ async fn nothing_of_an_older_state_is_lost() {
                     &attributes_type(&schema.attributes),
                 )
                 .unwrap();
-                let mut lost = lost(name, &instance["attributes"], &from_value::<Json>(&after).unwrap());
-                // They are in `peers` now, which the next test compares.
-                lost.retain(|one| !(one.starts_with("etcd_cluster.members.") && one.ends_with(".addresses")));
+                let lost = lost(name, &instance["attributes"], &from_value::<Json>(&after).unwrap());
                 assert!(lost.is_empty(), "{}: {lost:?}", folder.display());
             }
         }

@@ -1,10 +1,11 @@
 action "etcd_restart" "main" {
   config {
     cluster = etcd_cluster.main
+    reboot  = true # without it, only etcd restarts
   }
 }
 
-# The members are restarted when this changes, as by hand with:
+# The machines reboot when this changes, as by hand with:
 # terraform apply -invoke=action.etcd_restart.main
 resource "terraform_data" "kernel" {
   input      = "6.12.48"

@@ -8,8 +8,8 @@ output "id" {
 }
 
 output "endpoints" {
-  description = "The client URLs of its members."
-  value       = [for member in local.members : member.client_url]
+  description = "The URLs for clients outside of its networks."
+  value       = etcd_cluster.this.endpoints.public
 }
 
 output "members" {

@@ -94,6 +94,12 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
     if seen.has_damaged(decoded.member.cluster.token()) {
         found.note(token_file, Kind::Differs);
     }
+    if seen.lacks_command {
+        found.note(format!("etcdctl-{}", decoded.member.cluster.name), Kind::Missing);
+    }
+    if seen.restart_pending && seen.service == Service::Running {
+        found.note(PROCESS, Difference::with(Kind::ProcessDiffers, "waits for a restart"));
+    }
     if !seen.enabled {
         found.note(BOOT, Kind::NotEnabled);
     }

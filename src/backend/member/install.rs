@@ -124,6 +124,7 @@ impl BringUp<'_> {
         let retries = seen.tcp_retries2 == self.member.tcp_retries2;
         let installed = right_binary
             && seen.enabled
+            && !seen.lacks_command
             && retries
             && textfile::in_place(textfile.as_ref(), layout, seen)
             && files.iter().all(|file| file.is_there(seen))
@@ -341,6 +342,12 @@ impl BringUp<'_> {
         };
         if let Some(order) = restores {
             script = self.restoring(script, order, seen)?;
+        }
+        if seen.lacks_command && plan.is_some() {
+            script = script
+                .set("cluster", &self.member.cluster.name)
+                .line(crate::etcd::command::SCRIPT)
+                .line("link_command \"$cluster\"");
         }
         script = script.line(include_str!("enable.sh"));
         if start == Start::Found {

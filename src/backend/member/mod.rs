@@ -19,6 +19,7 @@ pub(crate) mod observe;
 pub(crate) mod outcome;
 pub(crate) mod own_data;
 mod perform;
+pub(crate) mod reboot;
 mod redial;
 pub(crate) mod restart;
 pub(crate) mod revoked;

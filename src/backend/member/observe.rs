@@ -68,6 +68,8 @@ pub(crate) struct Seen {
     pub elsewhere: Option<String>,
     /// Whether the service starts at boot.
     pub enabled: bool,
+    /// Whether root does not find `etcdctl-<cluster>`, and a folder could have it.
+    pub lacks_command: bool,
     /// The file that the running process was started from.
     pub executable: Option<String>,
     /// Whether the file of the process was replaced since it was started.
@@ -267,6 +269,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .line(include_str!("../../shared/scripts/lend.sh"))
         .line(certificates::SCRIPT)
         .line(CONFIG_VALUE)
+        .line(crate::etcd::command::SCRIPT)
         .line(include_str!("observe.sh"))
 }
 
@@ -381,6 +384,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         left_running: output.value("object").is_some_and(was_left_running),
         elsewhere: text("elsewhere"),
         enabled: own.is_enabled(),
+        lacks_command: output.value("lacks-command").is_some(),
         executable: text("executable"),
         replaced: output.value("replaced").is_some(),
         running: None,

@@ -19,6 +19,7 @@ if [ -f "/etc/sysctl.d/60-etcd-$cluster.conf" ]; then
   tell tcp-retries2 "$(cat /proc/sys/net/ipv4/tcp_retries2)"
 fi
 if [ -f "$etc/resting" ]; then tell resting yes; fi
+if ! has_command "$cluster"; then tell lacks-command yes; fi
 # A write-ahead log makes a member's data, as for the guard that starts it; a first start that was cut off before it
 # had one may have left `member` behind.
 content=empty

@@ -34,13 +34,14 @@ pub(super) fn wanted(member: &MemberModel, layout: &Layout) -> Result<Option<Wan
     }))
 }
 
-/// The serial numbers that a state has, as a configuration takes them.
+/// The lines for `tls` of the cluster that revoke every certificate that the state knows of this member's server.
 pub(crate) fn listed(member: &MemberModel) -> Option<String> {
-    let serials = member.certificate_serials.as_ref()?;
-    let quoted: Vec<String> = serials
-        .values()
-        .flatten()
-        .map(|serial| format!("\"{serial}\""))
-        .collect();
-    (!quoted.is_empty()).then(|| format!("[{}]", quoted.join(", ")))
+    let present = member
+        .certificate_serials
+        .iter()
+        .flat_map(|serials| serials.values().flatten());
+    let issued = member.certificates_issued.iter().flat_map(|issued| issued.keys());
+    let serials: std::collections::BTreeSet<&String> = present.chain(issued).collect();
+    let lines: String = serials.iter().map(|serial| format!("    \"{serial}\",\n")).collect();
+    (!lines.is_empty()).then(|| format!("\n\n  revoked = [\n{lines}  ]\n\n"))
 }

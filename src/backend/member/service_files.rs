@@ -5,6 +5,7 @@ use super::errors::BringUpError;
 use super::file::WantedFile;
 use super::model::MemberModel;
 use super::observe::Seen;
+use crate::etcd::command;
 use crate::etcd::layout::Layout;
 use crate::etcd::unit::{self, UnitSpec};
 use crate::etcd::version::Version;
@@ -23,8 +24,19 @@ pub(super) fn service_files(
     seen: &Seen,
 ) -> Result<Vec<WantedFile>, BringUpError> {
     let (_, server) = topology.find(&member.server)?;
+    let executable = binary::executable(member, version, seen)?;
+    let endpoint = format!(
+        "{}://{}",
+        topology.scheme(),
+        std::net::SocketAddr::new(server.loopback(), server.client_port)
+    );
+    let command = WantedFile {
+        path: command::file(layout),
+        mode: 0o700,
+        contents: command::text(layout, executable.as_str(), &endpoint).into(),
+    };
     let spec = UnitSpec {
-        binary: binary::executable(member, version, seen)?,
+        binary: executable,
         version: version.clone(),
         arch: binary::arch(&member.server, seen)?,
         lowest_port: server.peer_port.min(server.client_port),
@@ -45,7 +57,7 @@ pub(super) fn service_files(
         mode: 0o644,
         contents: format!("{time}\n").into(),
     });
-    Ok([guard_file(layout), unit, service, path]
+    Ok([guard_file(layout), unit, service, path, command]
         .into_iter()
         .chain(founded_empty)
         .collect())

@@ -13,7 +13,7 @@ use super::observe::Seen;
 use super::revoked;
 use crate::ambient::clock;
 use crate::etcd::certificates::{
-    CertificateError, LeafRequest, OPERATOR_LIFETIME, ROOT, have_ended, needs_renewal, parse,
+    AS_AUTHORITY, CertificateError, LeafRequest, ROOT, has_other_lifetime, have_ended, needs_renewal, parse,
 };
 use crate::etcd::config::{ConfigError, InitialClusterState, MemberConfig, render};
 use crate::etcd::layout::Layout;
@@ -42,6 +42,12 @@ pub(crate) enum WantedError {
     #[error(transparent)]
     Key(#[from] KeyError),
 }
+
+/// The options of a cluster that was founded empty, unless the user sets one of them. Without compaction, every cluster fills its quota.
+pub(crate) const COMPACTION: [(&str, &str); 2] = [
+    ("auto-compaction-mode", "periodic"),
+    ("auto-compaction-retention", "8h"),
+];
 
 /// The two configuration files: one for normal starts, and one for founding.
 pub(crate) struct Configurations {
@@ -83,6 +89,9 @@ fn standing(
 ) -> Result<MemberConfig, WantedError> {
     let tls = member.cluster.tls_enabled();
     let mut extra = member.config.clone().unwrap_or_default();
+    if member.cluster.founded_empty_at.is_some() && !COMPACTION.iter().any(|(option, _)| extra.contains_key(*option)) {
+        extra.extend(COMPACTION.map(|(option, value)| (option.to_owned(), value.to_owned())));
+    }
     if let Some(wanted) = member.metrics {
         extra.insert(METRICS_OPTION.into(), format!("http://{}", wanted.address(server)));
     }
@@ -204,18 +213,29 @@ pub(super) fn certificates(
     }
     for leaf in leaves(member, topology, version, hosts)? {
         let (kind, file, authority) = (leaf.kind, leaf.file, leaf.authority(authorities));
-        if let Ok(end) = leaf.good(layout, authority, seen, now, member.renew_before())? {
+        let ca = || match leaf.is_for_clients() {
+            true => keys.client_ca(&authority.certificate),
+            false => keys.peer_ca(&authority.certificate),
+        };
+        // Another lifetime is no reason to fail where the authority's key is missing.
+        let lasts_otherwise = || {
+            let both = seen
+                .certificates
+                .get(file)
+                .and_then(|pem| parse(pem).ok())
+                .zip(parse(&authority.certificate).ok());
+            both.is_some_and(|(there, issuer)| has_other_lifetime(&there, leaf.request.lifetime, &issuer))
+                && ca().is_ok()
+        };
+        if let Ok(end) = leaf.good(layout, authority, seen, now, member.renew_before())?
+            && !lasts_otherwise()
+        {
             certificates.expiry.insert(kind, end);
             let there = seen.certificates.get(file).cloned();
             certificates.leaves.extend(there.map(|pem| (file.to_owned(), pem)));
             continue;
         }
-        let ca = if leaf.is_for_clients() {
-            keys.client_ca(&authority.certificate)?
-        } else {
-            keys.peer_ca(&authority.certificate)?
-        };
-        let issued = ca.issue(&leaf.request, now)?;
+        let issued = ca()?.issue(&leaf.request, now)?;
         let ended = seen.certificates.get(file).and_then(|pem| parse(pem).ok());
         let ended = ended.is_some_and(|there| there.not_after <= now);
         certificates.expiry.insert(kind, parse(&issued.cert_pem)?.not_after);
@@ -291,11 +311,12 @@ fn leaves(
 ) -> Result<[WantedLeaf; 4], ViewError> {
     let (name, server) = topology.find(&member.server)?;
     let domain: &Domain = topology.domain();
-    let leaf = |kind, file, request| WantedLeaf {
+    let lifetime = member.cluster.certificate_lifetime().unwrap_or(AS_AUTHORITY);
+    let leaf = |kind, file, request: LeafRequest| WantedLeaf {
         kind,
         file,
         mode: 0o640,
-        request,
+        request: request.with_lifetime(lifetime),
     };
     Ok([
         leaf(
@@ -311,7 +332,7 @@ fn leaves(
         leaf(
             CERTIFICATES.client().as_str(),
             "server",
-            LeafRequest::client_server(server, domain),
+            LeafRequest::client_server(server, domain).valid_for(&member.cluster.extra_names()),
         ),
         // Only root on the server can read it. A refresh or a delete borrows it, since they have no keys of authorities.
         WantedLeaf {
@@ -319,7 +340,7 @@ fn leaves(
             ..leaf(
                 CERTIFICATES.operator().as_str(),
                 "operator",
-                LeafRequest::operator(ROOT).with_lifetime(OPERATOR_LIFETIME),
+                LeafRequest::operator(ROOT),
             )
         },
     ])
@@ -406,6 +427,7 @@ pub(crate) fn compared_files(layout: &Layout) -> Vec<String> {
     files.extend(watcher::paths(layout.cluster()));
     files.push(layout.founding_file().to_string());
     files.push(layout.founded_empty_file().to_string());
+    files.push(crate::etcd::command::file(layout));
     files.push(layout.revoked_file().to_string());
     files.push(textfile::member_file(layout.cluster()));
     files.extend(snapshot_paths(layout));

@@ -21,10 +21,10 @@ const ACCESS: &str = "/etcdserverpb.Auth/";
 const STREAM: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// A channel whose answers are bounded, and whose calls outlast a change of users.
-pub(super) fn bounded(channel: tonic::transport::Channel) -> Channel {
+pub(super) fn bounded(channel: tonic::transport::Channel, largest: usize) -> Channel {
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let channel = channel.clone();
-        until_current(request, move |request| answer(channel.clone(), request))
+        until_current(request, move |request| answer(channel.clone(), request, largest))
     });
     Channel::Custom(BoxCloneSyncService::new(service))
 }
@@ -32,8 +32,9 @@ pub(super) fn bounded(channel: tonic::transport::Channel) -> Channel {
 async fn answer(
     mut channel: tonic::transport::Channel,
     request: http::Request<Body>,
+    largest: usize,
 ) -> Result<http::Response<Body>, BoxError> {
-    let most = most(request.uri().path());
+    let most = most(request.uri().path(), largest);
     let answer = channel.ready().await?.call(request).await?;
     Ok(match most {
         Some(most) => answer.map(|body| Body::new(Limited::new(body, most))),
@@ -42,11 +43,11 @@ async fn answer(
 }
 
 /// How many bytes the answer to a call may have.
-fn most(path: &str) -> Option<usize> {
+fn most(path: &str, largest: usize) -> Option<usize> {
     match path {
         STREAM => None,
         path if path.starts_with(ACCESS) => Some(LARGEST_ABOUT_ACCESS),
-        _ => Some(LARGEST_ANSWER),
+        _ => Some(largest),
     }
 }
 

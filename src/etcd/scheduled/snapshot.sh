@@ -30,7 +30,7 @@ is_fit() {
     # Root's certificate may have ended. The member's own will do, unless access control is on.
     shown=server
     if [ -z "$pki" ] || ! status=$(status_of); then return 1; fi
-    echo "$why; going on with the member's own certificate"
+    echo "${expired:-$why}; going on with the member's own certificate"
   fi
   member=$(number "$status" member_id)
   case $status in
@@ -71,12 +71,21 @@ loose=$(others_write "$directory")
 [ -z "$loose" ] || none 1 "another user than root can change what is in $directory ($loose)"
 # A run that was killed may have left one; there is one run at a time.
 rm -f "$draft" "$draft".*
+# The second time in a certificate is its end. Its year has two digits before 2050.
+expired=
+for name in ${pki:+operator server}; do
+  end=$(sed '/^-----/d' "$pki/$name.crt" | base64 -d 2>/dev/null | tr -c '0-9Z' '\n' | sed -n 's/^\([0-9]\{12,14\}\)Z.*/\1/p' | sed -n 2p)
+  if [ ${#end} = 12 ]; then end=20$end; fi
+  if [ "${end:-99991231235959}" -lt "$(date -u +%Y%m%d%H%M%S)" ]; then
+    expired="the certificate $pki/$name.crt has expired; \`terraform apply\` renews it" patience=0
+  fi
+done
 until=$(($(date +%s) + patience))
 until is_fit; do
   if ! service_state "$unit" | grep -qx -e active -e activating; then
     none 75 "the member does not run ($unit)"
   fi
-  if [ $passes = no ] || [ "$(date +%s)" -ge $until ]; then none 75 "$why"; fi
+  if [ $passes = no ] || [ "$(date +%s)" -ge $until ]; then none 75 "${expired:-$why}"; fi
   sleep 1
 done
 
@@ -90,7 +99,8 @@ fi
 
 stamp=$(snapshot_stamp)
 # The member may send more than it said. The limit is in blocks of 512 bytes.
-(trap '' XFSZ; ulimit -f $(((size + reserve / 2) * 2048)) && ctl snapshot save "$draft" >/dev/null) || none 1 "the member did not send all of it ($(last_line))"
+(trap '' XFSZ; ulimit -f $(((size + reserve / 2) * 2048)) && ctl snapshot save "$draft" >/dev/null) ||
+  none 1 "${expired:-the member did not send all of it ($(last_line))}"
 said=$("$tools/$reader" snapshot status "$draft" -w json 2>"$errors") || none 1 "what the member sent is no snapshot ($(last_line))"
 revision=$(number "$said" revision)
 size=$(stat -c %s "$draft")

@@ -438,11 +438,7 @@ fn a_member_that_can_not_read_its_copy_is_replaced() {
             faults: vec![(moment, Fault::Stop(4)), (7, Fault::Copy(4, 5))],
             ..upgrades.clone()
         };
-        let story = story(
-            seed,
-            7,
-            vec![founds.clone(), upgrades.clone(), adopts.clone(), copies],
-        );
+        let story = story(seed, 7, vec![founds.clone(), upgrades.clone(), adopts.clone(), copies]);
         let mut stage = Stage::new(&story);
         let end = stage.play(&story);
         assert!(end.is_ok(), "{moment}: {end:?}");

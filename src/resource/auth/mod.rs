@@ -142,7 +142,7 @@ impl Resource for AuthResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        import::take_over(&self.connections, self.name(), &request, false).await
+        import::take_over(&self.connections, self.name(), &request, None).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {

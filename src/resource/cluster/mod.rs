@@ -3,6 +3,7 @@
 
 mod authorities;
 mod diagnostics;
+mod endpoints;
 mod failure_domains;
 mod founded;
 mod import;
@@ -127,6 +128,7 @@ impl ClusterResource {
             return refused(diagnostics);
         }
         state.set(CLUSTER.members(), plan::members(&topology));
+        state.set(CLUSTER.endpoints(), endpoints::value(&topology));
         state.set(CLUSTER.failure_domains(), failure_domains::value(&topology));
         state.set(CLUSTER.links(), linking::value(&topology));
         let fresh = fresh(&prior, &state).unwrap_or_default();
@@ -273,7 +275,12 @@ impl ClusterResource {
         if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
             return (state, error.into());
         }
+        let wanted = plan::members(topology);
+        for (name, member) in &mut members {
+            member.set(VIEW.addresses(), wanted.entry(name).get(VIEW.addresses()).clone());
+        }
         state.set(CLUSTER.members(), members);
+        state.set(CLUSTER.endpoints(), endpoints::value(topology));
         state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
         state.set(CLUSTER.links(), linking::value(topology));
         measured::remember(&self.connections, &state);

@@ -36,6 +36,9 @@ fn member(topology: &Topology, server: &ServerName) -> Value {
     object!(VIEW {
         peer_url: topology.peer_url(server).ok(),
         client_url: topology.client_url(server).ok(),
+        addresses: { addresses.clone() }
+            .map(|(name, address)| (name.to_string(), address.to_string().into()))
+            .collect::<BTreeMap<String, Value>>(),
         peers: peers(addresses),
         initial_cluster: view.map(|view| view.initial_cluster)
     })
@@ -47,7 +50,7 @@ pub fn peers(addresses: impl IntoIterator<Item = (impl fmt::Display, impl fmt::D
     each.collect::<Vec<_>>().join(", ")
 }
 
-/// State of schema version 0 has `addresses` in place of `peers`: a map by the name of the server.
+/// State of schema version 0 has only `addresses`, and no `peers`.
 pub fn upgrade(mut state: Json) -> Json {
     let members = state.get_mut("members").and_then(Json::as_object_mut);
     for member in members.into_iter().flat_map(|members| members.values_mut()) {
@@ -77,6 +80,10 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     planned.set(CLUSTER.id(), name);
     let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
     planned.set(CLUSTER.members(), topology.as_ref().map_or(Value::Unknown, members));
+    planned.set(
+        CLUSTER.endpoints(),
+        topology.as_ref().map_or(Value::Unknown, super::endpoints::value),
+    );
     let domains = topology.as_ref().map_or(Value::Unknown, failure_domains::value);
     planned.set(CLUSTER.failure_domains(), domains);
     planned.set(

@@ -98,6 +98,21 @@ pub(super) fn issues_certificates(state: &Value) -> bool {
     )
 }
 
+/// Whether an apply that ends the drift of `state` restarts the member.
+pub(super) fn needs_restart(state: &Value) -> bool {
+    let unit = format!(
+        "/etcd-{}.service",
+        state.known(MEMBER.cluster().name()).unwrap_or_default()
+    );
+    let mut parts = state.known(MEMBER.drift()).into_iter().flat_map(|drift| drift.keys());
+    parts.any(|part| part.ends_with(&unit))
+        || is_to_be_adopted(state)
+        || has(
+            state,
+            &[Kind::ProcessDiffers, Kind::CertificateDiffers, Kind::RevocationList],
+        )
+}
+
 /// Whether `state` has no drift but that its server could not be reached.
 pub(super) fn is_only_unreached(state: &Value) -> bool {
     kinds(state).all(|kind| kind == Some(Kind::Unreached))

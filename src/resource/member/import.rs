@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{MemberResource, drift, model, plan};
+use crate::backend::member::wanted::COMPACTION;
 use crate::etcd::config::extra_options;
 use crate::etcd::layout::{binaries_dir, other_binaries_dir};
 use crate::etcd::version::Version;
@@ -149,7 +150,16 @@ fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Val
         version: version.to_string(),
         binary: binary(executable, &version),
         data_dir,
-        config: options(extra_options(configuration, &version)),
+        config: options(without_defaults(extra_options(configuration, &version), found)),
         snapshots: found.snapshots.clone()
     }))
+}
+
+/// A cluster that was founded empty compacts without any option in `config`.
+fn without_defaults(mut all: BTreeMap<String, String>, found: &FoundMember) -> BTreeMap<String, String> {
+    let is_default = |(option, value): &(&str, &str)| all.get(*option).is_some_and(|given| given == value);
+    if found.founded_empty_at.is_some() && COMPACTION.iter().all(is_default) {
+        all.retain(|given, _| COMPACTION.iter().all(|(option, _)| option != given));
+    }
+    all
 }

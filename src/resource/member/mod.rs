@@ -6,6 +6,7 @@ mod drift;
 mod etcd_3_4;
 mod import;
 mod leave;
+mod lifetime;
 mod metrics;
 pub mod model;
 mod moved;
@@ -16,6 +17,7 @@ mod program;
 mod quota;
 mod refresh;
 pub(crate) mod refusals;
+mod restarts;
 mod snapshots;
 mod state;
 mod versions;
@@ -174,12 +176,16 @@ impl MemberResource {
                 .into_iter()
                 .flatten()
                 .collect(),
-                state: state_of(request.planned, &up),
+                state: state_of(&prior, request.planned, &up),
                 private: private_after(up.answered).write(),
             },
             // A running member belongs in the state, and an error would make Terraform replace it.
             Err(error @ BringUpError::Stopped { runs: true }) => {
-                let state = request.planned.unknown_as_null();
+                let mut state = request.planned.unknown_as_null();
+                state.set(
+                    MEMBER.certificates_issued(),
+                    prior.get(MEMBER.certificates_issued()).clone(),
+                );
                 let (server, error) = (&decoded.member.server, error.to_string());
                 let warning = Diagnostic::from(Warning::MemberNotVerified { server, error });
                 ApplyResponse {
@@ -207,6 +213,32 @@ impl MemberResource {
             // data and all, where the next create can go on from what it finds.
             Err(error) => keep(explain(&decoded.member, !prior.is_null(), &error).into()),
         }
+    }
+
+    /// Plans new certificates for those with another lifetime, if there are keys to issue them with.
+    fn plan_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
+        let mut said = Diagnostics::new();
+        if lifetime::is_other(prior, planned)
+            && let Ok(Decoded { member, .. }) = decoded(prior)
+            && let Keys {
+                peer: Some(_),
+                client: Some(_),
+            } = self.keys(config, &member)
+        {
+            planned.set(MEMBER.certificate_expiry(), Value::Unknown);
+            planned.set(MEMBER.certificate_serials(), Value::Unknown);
+            let is_first = |_: &Diagnostic| self.connections.session(member.cluster.token()).says_first("lifetime");
+            said = lifetime::announcement(prior, planned)
+                .filter(is_first)
+                .into_iter()
+                .collect();
+        }
+        let issued = match planned.get(MEMBER.certificate_serials()) {
+            Value::Unknown => Value::Unknown,
+            _ => prior.get(MEMBER.certificates_issued()).clone(),
+        };
+        planned.set(MEMBER.certificates_issued(), issued);
+        said
     }
 
     /// The keys of the authorities: the member's own, the cluster's, or the provider's.
@@ -245,7 +277,11 @@ fn unreached(
     error: Option<&BringUpError>,
     private_state: PrivateState,
 ) -> ApplyResponse {
-    for name in [MEMBER.certificate_expiry().any(), MEMBER.certificate_serials().any()] {
+    for name in [
+        MEMBER.certificate_expiry().any(),
+        MEMBER.certificate_serials().any(),
+        MEMBER.certificates_issued().any(),
+    ] {
         planned.set(name, prior.get(name).clone());
     }
     let warning = error.map(|error| {
@@ -328,6 +364,8 @@ impl Resource for MemberResource {
             // The last apply was stopped before it had seen the member at work: this one shall.
             planned.set(MEMBER.service(), Value::Unknown);
         }
+        diagnostics.append(self.plan_lifetime(&request.prior, &mut planned, &request.config));
+        restarts::refine(&request.prior, &mut planned, &request.config);
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
         PlanResponse {

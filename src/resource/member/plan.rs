@@ -138,13 +138,14 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
     ]
     .map(|name| planned.get(name));
     let revoked = planned.get(MEMBER.cluster().tls().revoked());
+    let compacts = planned.get(MEMBER.cluster().founded_empty_at());
     if !revoked.as_list().unwrap_or_default().is_empty()
         && let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse)
         && version.is_newer_than_known()
     {
         diagnostics.push(MemberBlockRefusal::VersionRevocationUnknown.into());
     }
-    if { measured.iter().chain(&written).chain([&revoked]) }.any(|value| !value.is_wholly_known()) {
+    if { measured.iter().chain(&written).chain([&revoked, &compacts]) }.any(|value| !value.is_wholly_known()) {
         planned.set(MEMBER.configuration(), Value::Unknown);
         return;
     }
@@ -250,6 +251,8 @@ pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
         MEMBER.initial_cluster().as_str(),
         MEMBER.certificate_expiry().as_str(),
         MEMBER.certificate_serials().as_str(),
+        MEMBER.certificates_issued().as_str(),
+        MEMBER.last_change().as_str(),
         MEMBER.timeouts().as_str(),
     ];
     let configuration = |block: &Value| block.known(MEMBER.configuration()).unwrap_or_default().to_owned();
@@ -312,6 +315,7 @@ fn other_certificates(prior: &Value, planned: &Value) -> bool {
     };
     let authorities = |block: &Value| block.get(MEMBER.cluster().certificate_authorities()).clone();
     authorities(prior) != authorities(planned)
+        || !planned.get(MEMBER.cluster().tls()).is_wholly_known()
         || match (issued(prior), issued(planned)) {
             (Some(before), Some(after)) => before != after,
             _ => [MEMBER.cluster().any(), MEMBER.version().any()]
@@ -325,7 +329,10 @@ fn expires_soon(state: &Value, planned: &Value) -> bool {
     let Some(window) = model::renew_before(planned) else {
         return true;
     };
-    let soon = clock::now() + window;
+    let lifetime = planned
+        .known(MEMBER.cluster().tls().certificate_lifetime())
+        .and_then(cluster::certificate_lifetime);
+    let soon = clock::now() + lifetime.map_or(window, |lifetime| window.min(lifetime / 2));
     [
         (CERTIFICATES.peer(), AUTHORITIES.peer()),
         (CERTIFICATES.peer_client(), AUTHORITIES.peer()),

@@ -34,6 +34,7 @@ fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
         ("peer", "peers that dial it"),
         ("peer-client", "peers that it dials"),
         ("server", "clients"),
+        ("operator", "root on the server"),
     ];
     let there = purposes.map(|(file, purpose)| (purpose, seen.certificates.get(file).map(String::as_str)));
     certificates::ended(there, clock::now())
@@ -92,7 +93,10 @@ impl MemberResource {
         let is_set_back =
             private.has(Note::HadQuorum) && seen.permit.as_deref() == Some(decoded.member.cluster.token());
         if seen.is_nothing() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
-            return (Value::Null, Diagnostics::new());
+            // The state is about to forget them.
+            let to_revoke = crate::backend::member::revoked::listed(&decoded.member);
+            let warning = to_revoke.map(|listed| Diagnostic::from(Warning::CertificatesLeftBehind { server, listed }));
+            return (Value::Null, warning.into_iter().collect());
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
         let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen).await;
@@ -138,6 +142,8 @@ impl MemberResource {
             .map(|(kind, file)| (kind, Value::from(end(file))));
             state.set(MEMBER.certificate_expiry(), Value::of_fields(expiry));
             state.set(MEMBER.certificate_serials(), state::serials(&seen.certificates));
+            let issued = super::lifetime::recorded(&state, &seen.certificates);
+            state.set(MEMBER.certificates_issued(), issued);
         }
         let ended = ended(&seen);
         // An older provider's state has no checksum. Record one for the next refresh to compare with.
@@ -231,6 +237,24 @@ impl MemberResource {
     ) -> Diagnostics {
         let mut diagnostics = looked.of_status(api, &status).await;
         let cluster = &decoded.member.cluster;
+        let quota = decoded.member.quota();
+        if let Some(size) = status
+            .db_size
+            .filter(|size| *size > quota / 5 * 4 && status.errors.is_empty())
+            && looked.connections.session(cluster.token()).says_first("nearly full")
+        {
+            let (server, in_use) = (&decoded.member.server, status.db_size_in_use.unwrap_or(size));
+            diagnostics.push(
+                Warning::DatabaseNearlyFull {
+                    cluster: &cluster.name,
+                    server,
+                    size,
+                    in_use,
+                    quota,
+                }
+                .into(),
+            );
+        }
         if let Some(target) = status.downgrade_minor
             && looked
                 .connections

@@ -13,7 +13,7 @@ use crate::plugin::value::Value;
 use crate::shared::model::service_state::ServiceState;
 use crate::shared::schema::member::{CERTIFICATES, MEMBER};
 
-pub(super) fn state_of(planned: Value, up: &Up) -> Value {
+pub(super) fn state_of(prior: &Value, planned: Value, up: &Up) -> Value {
     let mut state = planned;
     for (name, id) in [
         (MEMBER.member_id(), up.member_id.map(|id| id.to_string())),
@@ -35,6 +35,12 @@ pub(super) fn state_of(planned: Value, up: &Up) -> Value {
         state.set(
             MEMBER.certificate_serials(),
             if none { Value::Null } else { serials(&up.certificates) },
+        );
+    }
+    if state.get(MEMBER.certificates_issued()).is_unknown() {
+        state.set(
+            MEMBER.certificates_issued(),
+            super::lifetime::recorded(prior, &up.certificates),
         );
     }
     state.unknown_as_null()

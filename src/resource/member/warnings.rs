@@ -19,6 +19,22 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         after: Version,
     },
+    CertificateLifetimeExtended {
+        cluster: &'a str,
+    },
+    /// `listed` has the lines for `tls`.
+    CertificatesLeftBehind {
+        server: &'a str,
+        listed: String,
+    },
+    /// All numbers are bytes.
+    DatabaseNearlyFull {
+        cluster: &'a str,
+        server: &'a str,
+        size: u64,
+        in_use: u64,
+        quota: u64,
+    },
     UpgradeFromOldPatch {
         from: Version,
     },
@@ -133,6 +149,53 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
+            Warning::CertificateLifetimeExtended { cluster } => {
+                let detail = "This apply issues certificates for the members and for root on the servers that last as long as their authority. No \
+                     member restarts for that, and the cluster then runs without further applies. For a shorter time, set \
+                     `tls.certificate_lifetime` of the etcd_cluster before you apply.";
+                Diagnostic::warning(
+                    code,
+                    format!("The certificates of cluster {cluster} get a longer lifetime"),
+                    detail,
+                )
+            }
+            Warning::CertificatesLeftBehind { server, listed } => {
+                let detail = format!(
+                    "The server has no member any more, and the certificates that it had are still valid. If others may have its old disk, add \
+                     them to `tls` of the cluster now, since the state forgets them:{listed}The guide \"A server that was stolen\" has the steps."
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("Certificates of server {server} may still exist elsewhere"),
+                    detail,
+                )
+            }
+            Warning::DatabaseNearlyFull {
+                cluster,
+                server,
+                size,
+                in_use,
+                quota,
+            } => {
+                let way = match in_use < size / 2 {
+                    true => "Most of the file is free.".to_owned(),
+                    false => format!(
+                        "If etcd does not compact yet, set `auto-compaction-retention = \"8h\"` in `config`, or invoke the action etcd_compact. \
+                         If the data itself is that large, set `quota-backend-bytes` to {}.",
+                        quota.saturating_mul(2)
+                    ),
+                };
+                let detail = format!(
+                    "On server {server} it has {size} of {quota} bytes, and {in_use} are in use. At the quota the cluster refuses writes. {way} \
+                     To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one server after the other."
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("The database of cluster {cluster} is nearly full"),
+                    detail,
+                )
+                .at(MEMBER.config())
+            }
             Warning::UpgradeFromOldPatch { from } => {
                 let detail = format!(
                     "The members run {from}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release \
@@ -213,7 +276,7 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::MemberDataUnconfirmed { server, revision } => {
                 let at = match revision {
                     Some(revision) => format!("The data is at revision {revision}."),
-                    None => "Its revision could not be read: `etcdctl endpoint status -w json` prints the cluster's."
+                    None => "Its revision could not be read: `etcdctl-<cluster> endpoint status -w json` on a server prints the cluster's."
                         .to_owned(),
                 };
                 let detail = format!(
@@ -276,9 +339,8 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 let revoke = match to_revoke {
                     Some(listed) => format!(
-                        " If others may have the machine or its disk, revoke its certificates: add {listed} to \
-                         `tls.revoked` of the cluster. Then replace the authorities (`tls.ca_rotation`). The guide \"A \
-                         server that was stolen\" has the steps."
+                        " If others may have the machine or its disk, add its certificates to `tls` of the cluster:{listed}Then replace the \
+                         authorities (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
                     ),
                     None => String::new(),
                 };

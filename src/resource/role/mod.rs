@@ -135,7 +135,7 @@ impl Resource for RoleResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        import::take_over(&self.connections, self.name(), &request, true).await
+        import::take_over(&self.connections, self.name(), &request, Some(ROLE.name())).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {

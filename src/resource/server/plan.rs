@@ -5,7 +5,7 @@ use super::warnings::Warning;
 use super::{CREATE, FACTS, KNOWN, READ, ServerResource};
 use crate::host::ConnectError;
 use crate::plugin::block::PlanRequest;
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 use crate::shared::model::server::{self as model, ServerModel};
 use crate::shared::model::timeouts;
@@ -13,10 +13,14 @@ use crate::shared::ownership::other_aliases;
 use crate::shared::schema::server::SERVER;
 use crate::shared::servers::connections::ConnectionError;
 
+/// How long a plan waits for a new server's SSH port.
+const ANSWER: std::time::Duration = std::time::Duration::from_secs(3);
+
 impl ServerResource {
     pub(super) async fn refine(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
         let (prior, mut planned) = (&request.prior, request.planned.clone());
         if prior.is_null() {
+            diagnostics.append(self.try_port(&request.config).await.into_iter().collect());
             return planned;
         }
         let refreshed = self.take_refreshed(prior);
@@ -49,6 +53,28 @@ impl ServerResource {
             }
         }
         planned
+    }
+
+    /// Warns if the SSH port of a new server is closed. The plan that Terraform makes again during the apply does not try: the apply itself waits.
+    async fn try_port(&self, config: &Value) -> Option<Diagnostic> {
+        let name = config.known(SERVER.name())?;
+        let is_again = other_aliases::was_planned_before(&format!("server {name}"));
+        let way = [
+            SERVER.public_address().any(),
+            SERVER.private_address().any(),
+            SERVER.ssh().any(),
+        ];
+        if is_again || other_aliases::is_told_to_destroy() || way.iter().any(|part| !config.get(part).is_wholly_known())
+        {
+            return None;
+        }
+        let mut known = config.unknown_as_null();
+        for port in [SERVER.peer_port(), SERVER.client_port()] {
+            known.set(port, 0_i64);
+        }
+        let address = self.connections.closed_port(&from_value(&known).ok()?, ANSWER).await?;
+        let wait = timeouts::get(config, FACTS.timeouts().create(), CREATE);
+        Some(Warning::ServerPortClosed { name, address, wait }.into())
     }
 
     /// Looks at the machine. One that does not answer may be a new one that still boots, so it is waited for.

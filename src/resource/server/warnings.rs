@@ -8,11 +8,27 @@ use crate::shared::schema::server::SERVER;
 pub(crate) enum Warning<'a> {
     ServerNotObserved(Diagnostic),
     NoTunnels(Diagnostic),
-    HostKeyNotChecked { name: &'a str, lines: Vec<&'a str> },
-    WeakerSandbox { name: &'a str, cause: String },
-    MachineNotChecked { name: &'a str, error: String },
-    MachineReplaced { name: &'a str },
+    HostKeyNotChecked {
+        name: &'a str,
+        lines: Vec<&'a str>,
+    },
+    WeakerSandbox {
+        name: &'a str,
+        cause: String,
+    },
+    MachineNotChecked {
+        name: &'a str,
+        error: String,
+    },
+    MachineReplaced {
+        name: &'a str,
+    },
     SshLinkIgnored,
+    ServerPortClosed {
+        name: &'a str,
+        address: String,
+        wait: std::time::Duration,
+    },
 }
 
 impl From<Warning<'_>> for Diagnostic {
@@ -41,6 +57,14 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = "The plan did not foresee that, so this apply may not bring its member back. Run `terraform \
                      apply` again, and replace no further machine until then. With `instance_id` one apply is enough.";
                 Diagnostic::warning(code, format!("Server {name} is a new machine"), detail)
+            }
+            Warning::ServerPortClosed { name, address, wait } => {
+                let detail = format!(
+                    "No connection to {address} opens. The apply waits for it for {}, as for a machine that is still starting, and then fails. If \
+                     the machine is up, check its address and SSH port, and open that port in its firewall or security group.",
+                    humantime::format_duration(wait)
+                );
+                Diagnostic::warning(code, format!("SSH of server {name} does not answer"), detail)
             }
             Warning::SshLinkIgnored => {
                 let detail = "Only a server that is `outbound_only` has links, so no link leads to this one's SSH. Set `outbound_only = true`, or \

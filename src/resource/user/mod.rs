@@ -154,7 +154,7 @@ impl Resource for UserResource {
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
-        import::take_over(&self.connections, self.name(), &request, true).await
+        import::take_over(&self.connections, self.name(), &request, Some(USER.name())).await
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {

@@ -3,11 +3,12 @@
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Kind};
 use crate::plugin::value::Value;
 use crate::shared::import::{find, given};
 use crate::shared::model::private_state::{Note, PrivateState};
-use crate::shared::schema::access::{AUTH, USER};
+use crate::shared::schema::access::{AUTH, name_of};
 use crate::shared::schema::identity::IDENTITY;
 use crate::shared::servers::connections::Connections;
 
@@ -28,17 +29,17 @@ pub fn identity_of(state: &Value, named: bool) -> Value {
         servers: Value::Null
     });
     if named {
-        identity.set(IDENTITY.name(), state.get(USER.name()).clone());
+        identity.set(IDENTITY.name(), name_of(state).clone());
     }
     identity
 }
 
-/// A state that the read after it completes.
+/// A state that the read after it completes. `named` is the attribute that gets the name.
 pub async fn take_over(
     connections: &Connections,
     what: &'static str,
     request: &ImportRequest,
-    named: bool,
+    named: Option<Field<String>>,
 ) -> ImportResponse {
     ImportResponse {
         private: PrivateState::default().with(Note::Imported).write(),
@@ -50,17 +51,17 @@ async fn found(
     connections: &Connections,
     what: &'static str,
     request: &ImportRequest,
-    named: bool,
+    named: Option<Field<String>>,
 ) -> Result<(Value, Diagnostics), Diagnostics> {
-    let (given, name) = given::in_cluster(request, what, named)?;
+    let (given, name) = given::in_cluster(request, what, named.is_some())?;
     let found = find(connections, &given).await?;
     let mut state = object!(AUTH {
         cluster: known_to(&AUTH.cluster().attribute(), &found.cluster),
         id: given.cluster.as_str()
     });
-    if let Some(name) = name {
+    if let Some((name, field)) = name.zip(named) {
         state.set(AUTH.id(), format!("{}/{name}", given.cluster));
-        state.set(USER.name(), name);
+        state.set(field, name);
     }
     Ok((state, Diagnostics::new()))
 }

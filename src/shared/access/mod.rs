@@ -1,4 +1,4 @@
-//! The code that `etcd_role`, `etcd_user` and `etcd_auth` share: connecting to their cluster as root, and performing calls.
+//! The code that `etcd_role`, `etcd_user`, `etcd_auth` and `etcd_key` share: connecting to their cluster as root, and performing calls.
 
 pub mod import;
 pub mod objects;
@@ -22,7 +22,7 @@ use crate::shared::members::borrowing::{borrow, lent};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::private_state::{Note, PrivateState};
 use crate::shared::refusals::{Code, SharedRefusal};
-use crate::shared::schema::access::{AUTH, USER};
+use crate::shared::schema::access::{AUTH, name_of};
 use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
 use crate::shared::warnings::Warning;
@@ -44,10 +44,13 @@ pub enum AccessError {
     Cluster(String),
     /// No member of a quorum answers.
     #[error(
-        "no member of a quorum answered ({0}). The cluster itself stores users and roles, so its members have to run first: depends_on = \
+        "no member of a quorum answered ({0}). The cluster itself stores users, roles and keys, so its members have to run first: depends_on = \
          [etcd_member.<name>]"
     )]
     NoQuorum(String),
+    /// No server has a certificate with which the provider is root.
+    #[error("root's certificate on the servers has expired. `terraform apply` renews it, without a restart")]
+    Expired,
     #[error(transparent)]
     Refused(#[from] AccessRefusal),
     #[error(transparent)]
@@ -61,6 +64,7 @@ impl AccessError {
         match self {
             Self::Refused(refusal) => Some(refusal.into()),
             Self::NoQuorum(_) => Some(Code::AccessNoQuorum.into()),
+            Self::Expired => Some(Code::AccessCertificateExpired.into()),
             _ => None,
         }
     }
@@ -104,6 +108,8 @@ impl<'a> Cluster<'a> {
     /// # Errors
     /// [`AccessError::NoQuorum`].
     pub async fn enter(&self, deadline: Instant) -> Result<Api, AccessError> {
+        // A change waits: the same apply may be renewing the certificates.
+        let mut may_have_expired = deadline <= Instant::now() + READ;
         loop {
             let why = match timeout_at(deadline, self.try_to_enter()).await {
                 Ok(Ok(api)) => return Ok(api),
@@ -113,11 +119,36 @@ impl<'a> Cluster<'a> {
             if self.connections.stopped() {
                 return Err(AccessError::Stopped);
             }
-            if Instant::now() + AGAIN >= deadline {
+            let is_over = Instant::now() + AGAIN >= deadline;
+            if (std::mem::take(&mut may_have_expired) || is_over) && self.has_expired().await {
+                return Err(AccessError::Expired);
+            }
+            if is_over {
                 return Err(AccessError::NoQuorum(why));
             }
             self.connections.pause(AGAIN).await.map_err(|_| AccessError::Stopped)?;
         }
+    }
+
+    /// Whether the servers that are reached have only expired certificates of root's. They lend their member's own then.
+    async fn has_expired(&self) -> bool {
+        let reached = self
+            .model
+            .servers
+            .iter()
+            .filter(|(_, server)| !self.connections.is_unreached(server));
+        let asked = reached.map(|(name, _)| async move {
+            let lent = parse(
+                &lent(self.connections, &self.model, name, QUESTION)
+                    .await
+                    .ok()?
+                    .certificate,
+            )
+            .ok()?;
+            Some(lent.common_name != ROOT || lent.not_after <= crate::ambient::clock::now())
+        });
+        let answers: Vec<bool> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        !answers.is_empty() && answers.into_iter().all(|expired| expired)
     }
 
     /// Over the connection that another block has made, if its member still answers.
@@ -229,7 +260,7 @@ pub fn known(planned: &Value) -> Value {
 
 fn id_of(block: &Value) -> Value {
     let cluster = block.known(AUTH.cluster().name());
-    match (cluster, block.get(USER.name())) {
+    match (cluster, name_of(block)) {
         (None, _) | (_, Value::Unknown) => Value::Unknown,
         (Some(cluster), name) => name
             .as_str()
@@ -243,7 +274,7 @@ fn id_of(block: &Value) -> Value {
 pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
     let mut planned = request.planned;
     let (before, now) = (Thing::of(kind, &request.prior), Thing::of(kind, &planned));
-    let goes = !request.prior.is_null() && !planned.get(USER.name()).is_unknown() && before.key() != now.key();
+    let goes = !request.prior.is_null() && !name_of(&planned).is_unknown() && before.key() != now.key();
     let belongs_to_another = !request.prior.is_null() && !goes && before.stays(connections, &request.private);
     let id = if belongs_to_another {
         Value::Unknown
@@ -350,6 +381,7 @@ pub async fn looked(
             private = private_state;
             (state, Diagnostics::new())
         }
+        Err(AccessError::Expired) if !says_expired_first(connections, &before) => (before, Diagnostics::new()),
         Err(error) => {
             let blind = match &error {
                 AccessError::NoQuorum(_) => refuse_blind(connections, &before).await,
@@ -367,6 +399,12 @@ pub async fn looked(
     }
 }
 
+/// The members' refreshes have the same to say.
+fn says_expired_first(connections: &Connections, block: &Value) -> bool {
+    let token = block.known(AUTH.cluster().token()).unwrap_or_default();
+    connections.session(token).says_first("expired")
+}
+
 /// An error, if no server of this block's cluster is reached.
 async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagnostic> {
     let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
@@ -378,7 +416,10 @@ pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (
     let diagnostics = match outcome {
         Ok(()) => Diagnostics::new(),
         Err((path, error)) => {
-            let of_cluster = matches!(error, AccessError::NoQuorum(_) | AccessError::Cluster(_));
+            let of_cluster = matches!(
+                error,
+                AccessError::NoQuorum(_) | AccessError::Expired | AccessError::Cluster(_)
+            );
             let path = if of_cluster { AUTH.cluster().to_path() } else { path };
             let summary = format!("{what} could not be created or changed");
             Diagnostic::error(summary, sentence(&error))
@@ -399,7 +440,7 @@ pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), Acc
     let private = PrivateState::read(private);
     let (state, diagnostics) = match outcome {
         Ok(()) => (Value::Null, Diagnostics::new()),
-        Err(error @ AccessError::NoQuorum(_)) if !private.has(Note::ClusterStays) => {
+        Err(error @ (AccessError::NoQuorum(_) | AccessError::Expired)) if !private.has(Note::ClusterStays) => {
             let why = sentence(&error);
             (Value::Null, Diagnostic::from(Warning::AccessLeft { what, why }).into())
         }
@@ -413,6 +454,11 @@ pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), Acc
         private: PrivateState::of(private.object).write(),
         diagnostics,
     }
+}
+
+/// Builds the error of a data source.
+pub fn unread(what: &str, error: &AccessError) -> Diagnostic {
+    Diagnostic::error(format!("{what} can't be read"), sentence(error)).coded(error.code())
 }
 
 fn sentence(error: &AccessError) -> String {

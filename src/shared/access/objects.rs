@@ -17,7 +17,7 @@ use crate::shared::servers::connections::Connections;
 
 use super::QUESTION;
 use crate::plugin::field::Field;
-use crate::shared::schema::access::{AUTH, USER};
+use crate::shared::schema::access::{AUTH, USER, name_of};
 
 /// A user, a role or access control of a cluster.
 pub struct Thing {
@@ -43,7 +43,7 @@ impl Thing {
     /// Of this kind, as a plan or state has it.
     pub fn of(kind: &str, block: &Value) -> Self {
         let text = |field: Field<String>| block.known(field).unwrap_or_default().to_owned();
-        let name = text(USER.name());
+        let name = name_of(block).as_str().unwrap_or_default().to_owned();
         let key = format!(
             "terraform-provider-etcd/{}/objects/{kind}/{name}",
             text(AUTH.cluster().name())
@@ -250,6 +250,11 @@ impl<'a> Claim<'a> {
             self.before = Some(before);
         }
         Ok(())
+    }
+
+    /// Whether any object had the thing. Known once it was taken as one that is there.
+    pub fn was_claimed(&self) -> bool {
+        matches!(self.before, Some(Some(_)))
     }
 
     /// Whether the delete of its previous object left the thing to this one. Known once it was taken.

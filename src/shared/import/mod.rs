@@ -48,7 +48,7 @@ pub(crate) struct FoundMember {
     pub object: Option<Incarnation>,
     pub configuration: Option<String>,
     founding: Option<String>,
-    founded_empty_at: Option<String>,
+    pub founded_empty_at: Option<String>,
     authorities: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
     pub executable: Option<String>,

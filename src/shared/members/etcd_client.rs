@@ -423,7 +423,7 @@ mod tests {
     use time::Duration;
 
     use super::*;
-    use crate::etcd::certificates::{Ca, CaPurpose, LeafRequest, OPERATOR_LIFETIME, ROOT};
+    use crate::etcd::certificates::{Ca, CaPurpose, LeafRequest, ROOT};
     use crate::topology::ClusterName;
 
     #[test]
@@ -432,7 +432,7 @@ mod tests {
         let lent_after = |days: i64| {
             let began = clock::now() - Duration::days(days);
             let ca = Ca::generate(&cluster, CaPurpose::Clients, began).unwrap();
-            let root = LeafRequest::operator(ROOT).with_lifetime(OPERATOR_LIFETIME);
+            let root = LeafRequest::operator(ROOT).with_lifetime(Duration::days(120));
             let answers = [("operator", root), ("server", LeafRequest::operator("a1"))].map(|(whose, request)| {
                 let pem = ca.issue(&request, began).unwrap().cert_pem;
                 let pem = STANDARD.encode(pem);

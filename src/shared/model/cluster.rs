@@ -36,7 +36,26 @@ pub fn time_of(text: &str) -> Option<time::OffsetDateTime> {
     time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()
 }
 
+/// Reads `tls.certificate_lifetime`.
+pub fn certificate_lifetime(text: &str) -> Option<time::Duration> {
+    time::Duration::try_from(super::durations::MEMBER_LIFETIME.parse(text).ok()?).ok()
+}
+
 impl ClusterModel {
+    /// `None` if the members' certificates last as long as their authority.
+    pub fn certificate_lifetime(&self) -> Option<time::Duration> {
+        certificate_lifetime(self.tls.as_ref()?.certificate_lifetime.as_deref()?)
+    }
+
+    /// The further names and addresses in the members' certificates for clients.
+    pub fn extra_names(&self) -> Vec<String> {
+        let names = self
+            .tls
+            .iter()
+            .flat_map(|tls| tls.extra_names.iter().flatten().flatten());
+        names.map(|name| name.to_ascii_lowercase()).collect()
+    }
+
     /// The servers that found it, or did.
     pub fn founders(&self) -> BTreeSet<String> {
         let named = self.founders.as_ref().map(|names| names.iter().cloned().collect());

@@ -50,7 +50,14 @@ pub const RENEWAL: Range = Range {
     longest: ("3650d", 3650 * DAY),
     example: "240h",
 };
-/// How long before its end a member's certificate is renewed: half of its year at most.
+/// How long a member's certificates are valid, if not as long as their authority.
+pub const MEMBER_LIFETIME: Range = Range {
+    shortest: ("1h", HOUR),
+    longest: ("3650d", 3650 * DAY),
+    example: "365d",
+};
+
+/// How long before its end a member's certificate is renewed.
 pub const MEMBER_RENEWAL: Range = Range {
     shortest: ("0s", 0),
     longest: ("182d", 182 * DAY),

@@ -69,6 +69,13 @@ pub fn has_opposite(name: &str, goes: bool) -> bool {
     opposite(THING, event, &thing(name)).is_some()
 }
 
+/// Notes that this process plans a thing. Returns whether an earlier process of this run has planned it.
+pub fn was_planned_before(name: &str) -> bool {
+    let was = has_opposite(name, true);
+    has_opposite(name, false);
+    was
+}
+
 /// The thing is created or deleted now.
 pub fn thing_done(name: &str) {
     opposite(THING, Event::Done, &thing(name));

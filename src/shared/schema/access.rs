@@ -1,4 +1,4 @@
-//! The attributes of `etcd_auth`, `etcd_user` and `etcd_role`.
+//! The attributes of `etcd_auth`, `etcd_user`, `etcd_role` and `etcd_key`.
 
 use std::collections::BTreeSet;
 
@@ -43,6 +43,23 @@ attributes! {
         id: String [computed, use_state],
     }
 
+    /// `etcd_key`.
+    pub struct Key as KEY {
+        cluster: ClusterModel [like(AUTH.cluster().attribute())],
+        /// The key. Keys that begin with `terraform-provider-etcd/` belong to the provider.
+        key: String [required, requires_replace, check(key)],
+        /// Its value, which plans and the state show. Set this or `value_wo`.
+        value: String,
+        /// Its value, if that is a secret. Never stored. Needs `value_wo_version`.
+        value_wo: String [sensitive, write_only],
+        /// Raise it to write `value_wo` again.
+        value_wo_version: i64,
+        /// The revision of the key's last change.
+        revision: i64 [computed],
+        /// Cluster and key: `<cluster>/<key>`.
+        id: String [computed, use_state],
+    }
+
     /// An element of `permissions`.
     pub struct Permission as PERMISSION {
         /// `read`, `write` or `readwrite`. Deleting is writing, and watching is reading.
@@ -53,6 +70,22 @@ attributes! {
         prefix: String,
         /// The first key that is no longer in the range from `key` on.
         range_end: String,
+    }
+}
+
+fn key(value: &Value) -> Option<Diagnostic> {
+    let is_unfit = value
+        .as_str()
+        .is_some_and(|key| key.is_empty() || key.starts_with("terraform-provider-etcd/"));
+    let detail = "A key can't be empty, and the provider keeps its lock and its notes under \"terraform-provider-etcd/\". Choose another key.";
+    is_unfit.then(|| Diagnostic::error("This key can't be managed", detail))
+}
+
+/// The name of a user or role, or the key of an `etcd_key`.
+pub fn name_of(block: &Value) -> &Value {
+    match block.get(KEY.key()) {
+        Value::Null => block.get(USER.name()),
+        key => key,
     }
 }
 

@@ -11,7 +11,9 @@ use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
+use crate::shared::model::durations::MEMBER_LIFETIME;
 use crate::shared::model::timeouts::{self, TIMEOUTS, Timeouts};
+use crate::topology::Address;
 
 attributes! {
     /// `etcd_cluster`, or the `cluster` of another block.
@@ -42,13 +44,16 @@ attributes! {
         recovery: RecoveryModel,
         /// The snapshot that it was founded from. Null for a cluster that was founded empty.
         restored: Restored [computed, use_state],
-        /// When it was founded without data, in RFC 3339. Snapshots from before are those of an earlier cluster, and no retention deletes them. Null
+        /// When it was founded without data, in RFC 3339. Snapshots from before are those of an earlier cluster, and no retention deletes them. Its
+        /// members compact their history and keep 8 hours, unless their `config` has a compaction option. Null
         /// for a cluster that was restored, made by other means, or founded by an earlier build.
         pub founded_empty_at: Option<String> [computed],
         /// The name.
         id: String [computed, use_state],
         /// Each server's view, by the server's name.
         members: BTreeMap<String, View> [computed, use_state],
+        /// Where clients reach the members. Known in the plan if the servers' addresses are.
+        endpoints: Endpoints [computed, use_state],
         /// The losses that it tolerates when all its members run.
         failure_domains: FailureDomains [computed, use_state],
         /// For each server that is `outbound_only`: the servers that take its links. Null if there is no such server.
@@ -94,6 +99,11 @@ attributes! {
         /// Certificates that no member accepts any more: each in PEM, or its serial number in hexadecimal. A change restarts the members, one at a
         /// time.
         pub revoked: Option<Vec<Option<String>>>,
+        /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews them, so apply at least twice
+        /// in that time. A change restarts no member. Default: as long as their authority.
+        pub certificate_lifetime: Option<String> [check(|value| MEMBER_LIFETIME.check(value, "Invalid certificate_lifetime"))],
+        /// Further DNS names and IP addresses in the certificates that members show to clients, as for a load balancer. A change restarts no member.
+        pub extra_names: Option<Vec<Option<String>>> [check(extra_names)],
     }
 
     /// The attribute `certificate_authorities`.
@@ -165,6 +175,19 @@ attributes! {
         pub accept_data_loss: String [required],
     }
 
+    /// The attribute `endpoints`.
+    pub struct Endpoints as ENDPOINTS {
+        /// The URLs for a client outside of the cluster's networks: those of the servers with a public address that accept connections.
+        public: Vec<String> [computed],
+        /// By network, the URLs for a client in it: private addresses for its own servers, and public ones for the others.
+        by_network: BTreeMap<String, Vec<String>> [computed],
+        /// Lines for `/etc/hosts` of a client outside. With them, `etcdctl --cluster` and clients that follow the member list reach the members by
+        /// their names. A server whose public address is a name has no line.
+        hosts: String [computed],
+        /// By network, the same lines for a client in it.
+        hosts_by_network: BTreeMap<String, String> [computed],
+    }
+
     /// An element of `members`.
     pub struct View as VIEW {
         /// The peer URL of its member, the same everywhere.
@@ -173,6 +196,8 @@ attributes! {
         client_url: String [computed],
         /// The address that it uses for each server, as its /etc/hosts has it, such as `a1 10.0.0.11, b1 203.0.113.21`.
         peers: String [computed],
+        /// The same addresses by the name of each server.
+        addresses: BTreeMap<String, String> [computed],
         /// Its own `initial-cluster`: the peer URLs with the addresses that it uses.
         initial_cluster: String [computed],
     }
@@ -222,6 +247,18 @@ fn preflight() -> Vec<Attribute> {
         .iter()
         .map(|check| Attribute::bool(check.name).describe(check.description));
     switches.chain(PREFLIGHT.attributes()).collect()
+}
+
+fn extra_names(value: &Value) -> Option<Diagnostic> {
+    let wrong = |name: &str| {
+        name.strip_prefix("*.")
+            .unwrap_or(name)
+            .to_ascii_lowercase()
+            .parse::<Address>()
+            .err()
+    };
+    let why = value.as_list()?.iter().filter_map(Value::as_str).find_map(wrong)?;
+    Some(Diagnostic::error("Invalid extra_names", format!("{why}.")))
 }
 
 fn bump_revision(value: &Value) -> Option<Diagnostic> {

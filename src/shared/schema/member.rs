@@ -48,8 +48,8 @@ attributes! {
         /// When the member is destroyed, `keep_data` (the default) renames its data directory. `delete_data` deletes it, and the `snapshots` on the
         /// server.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::on_destroy(value, "keep_data", "delete_data"))],
-        /// How long before their expiry the next apply replaces certificates, without a restart. A duration such as `720h`, from `0s` to `182d`,
-        /// half of the certificates' lifetime. Default: `60d`.
+        /// How long before their expiry the next apply replaces certificates, without a restart. A duration such as `720h`, from `0s` to `182d`.
+        /// At most half of `tls.certificate_lifetime` counts. Default: `60d`.
         pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEWAL.check(value, "Invalid renew_before"))],
         /// `net.ipv4.tcp_retries2` of its server, 3 to 15. It is how often Linux sends unacknowledged data again before it closes the connection.
         /// With `5` that takes some 15 seconds instead of 15 minutes. After that, members with silent connections connect again. It applies to the
@@ -93,6 +93,11 @@ attributes! {
         certificate_expiry: Certificates [computed, use_state, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().any()]))],
         /// The serial numbers of its certificates in hexadecimal, for `tls.revoked` of the cluster. Null without TLS.
         pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state, nested(CERTIFICATES.attributes())],
+        /// Every certificate that was issued to its server and has not expired, also those that others have replaced: its expiry by its serial number.
+        pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state],
+        /// What its last change did to its process, and in a plan what this one will do: `no restart`, `restarts:` with the reasons, `starts` or
+        /// `joins again`. It begins with a count of the changes. If it is unknown in a plan, the member may restart. Null until the first change.
+        last_change: String [computed, use_state],
         timeouts: Timeouts [like(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long founding may take. Default: `5m`."),
             (TIMEOUTS.update(), "How long a change may take. Default: `5m`."),

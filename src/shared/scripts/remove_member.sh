@@ -137,4 +137,5 @@ remove_member() {
   rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1" "/var/lib/etcd-metrics/$1".*.prom
   rmdir /var/lib/etcd-metrics /var/lib/etcd-restore /var/lib/etcd 2>/dev/null || true
   forget_retries "$1"
+  forget_command "$1"
 }

@@ -105,6 +105,19 @@ impl Connections {
         *self.stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
     }
 
+    /// The address of the first machine on the way to a server, if its SSH port takes no connection within the time. Nothing is sent there.
+    pub async fn closed_port(&self, server: &ServerModel, within: Duration) -> Option<String> {
+        let own = server.ssh.clone().unwrap_or_default();
+        let target = self
+            .configured()
+            .ok()?
+            .ssh
+            .target(&own, server.ssh_address(), Pins::default())
+            .ok()?;
+        let first = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
+        (first.proxy_command.is_none() && !first.takes_connections(within).await).then(|| first.address())
+    }
+
     /// The host of the provider's own bastion.
     pub fn bastion(&self) -> Option<String> {
         self.configured().ok()?.ssh.bastion_host().map(str::to_owned)

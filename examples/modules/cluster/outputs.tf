@@ -1,0 +1,15 @@
+output "client" {
+  description = "The authority, a certificate and its key for a client, in PEM: `ca`, `certificate` and `private_key`."
+  sensitive   = true
+  value = {
+    ca          = etcd_client_certificate.this.ca_pem
+    certificate = etcd_client_certificate.this.certificate_pem
+    private_key = etcd_client_certificate.this.private_key_pem
+  }
+}
+
+output "endpoints" {
+  description = "Where clients connect: `public` from outside, and `by_network` from inside a network."
+  value       = etcd_cluster.this.endpoints
+  depends_on  = [etcd_member.this]
+}

@@ -1,0 +1,33 @@
+//! Reboots a member's machine, and looks at what that would disturb.
+
+use std::collections::BTreeSet;
+
+use crate::etcd::config::CONFIG_VALUE;
+use crate::host::{Host, RunError, Script, said};
+use crate::membership::reboot::Machine;
+use crate::shared::model::cluster::ClusterModel;
+
+fn script(title: &str, cluster: &ClusterModel) -> Script {
+    Script::new(title)
+        .set("cluster", &cluster.name)
+        .set("token", cluster.token())
+        .line(CONFIG_VALUE)
+        .line(include_str!("restart.sh"))
+}
+
+pub(crate) async fn look(host: &Host, cluster: &ClusterModel) -> Result<Machine, RunError> {
+    let script = script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
+    let output = host.run_checked(&script).await?;
+    let shares: BTreeSet<String> = output.values("shares").take(20).map(said::one_line).collect();
+    Ok(Machine {
+        boot: said::name(output.value("boot").unwrap_or_default()),
+        shares,
+        starts_at_boot: output.value("not-enabled").is_none(),
+        has_data_in_memory: output.value("in-memory").is_some(),
+    })
+}
+
+pub(crate) async fn reboot(host: &Host, cluster: &ClusterModel) -> Result<(), RunError> {
+    let script = script("rebooting the machine", cluster).line(include_str!("reboot.sh"));
+    host.run_checked(&script).await.map(drop)
+}

@@ -1,0 +1,94 @@
+//! Whether a member's machine may be rebooted. A reboot stops more than a restart of the member does.
+
+use std::collections::BTreeSet;
+
+use crate::topology::{Server, Topology};
+
+/// What a machine says of itself.
+#[derive(Clone, Debug)]
+pub struct Machine {
+    /// The kernel's boot ID.
+    pub boot: String,
+    /// What else runs there that has a quorum or a workload of its own.
+    pub shares: BTreeSet<String>,
+    pub starts_at_boot: bool,
+    pub has_data_in_memory: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "reboot-")]
+pub enum RebootRefusal {
+    #[error(
+        "its machine also runs {0}, and the action guards only this cluster's quorum. Set `allow_shared_machines = true` to reboot it all the same"
+    )]
+    SharedMachine(String),
+    #[error("its member would not start at boot. Run `terraform apply`, then this action")]
+    NotEnabled,
+    #[error("its member's data is in memory (tmpfs), and a reboot would delete it. Move `data_dir` to a disk first")]
+    DataInMemory,
+    #[error(
+        "it is the only relay that answers, and the `outbound_only` servers of different networks would lose each other and the quorum. Add or \
+         repair a second server that can be reached, then invoke this action again"
+    )]
+    OnlyRelay,
+}
+
+/// # Errors
+/// If the member would not come back, or a reboot would stop what the user may not have thought of.
+pub fn check_machine(machine: &Machine, allows_shared: bool) -> Result<(), RebootRefusal> {
+    if machine.has_data_in_memory {
+        return Err(RebootRefusal::DataInMemory);
+    }
+    if !machine.starts_at_boot {
+        return Err(RebootRefusal::NotEnabled);
+    }
+    let shares: Vec<&str> = machine.shares.iter().map(String::as_str).collect();
+    match shares.is_empty() || allows_shared {
+        true => Ok(()),
+        false => Err(RebootRefusal::SharedMachine(shares.join(" and "))),
+    }
+}
+
+/// `answering` are the servers whose members are healthy.
+///
+/// # Errors
+/// If the others reach each other only through this server.
+pub fn check_links(topology: &Topology, server: &str, answering: &BTreeSet<String>) -> Result<(), RebootRefusal> {
+    let stays = |other: &&Server| other.name.as_str() != server && answering.contains(other.name.as_str());
+    let others: Vec<&Server> = topology.servers().values().filter(stays).collect();
+    let networks: BTreeSet<&str> = others.iter().map(|other| other.network.as_str()).collect();
+    match networks.len() > 1 && others.iter().all(|other| other.outbound_only) {
+        true => Err(RebootRefusal::OnlyRelay),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_override_is_for_shared_machines_only() {
+        let shared = Machine {
+            boot: String::new(),
+            shares: ["k3s".to_owned()].into(),
+            starts_at_boot: true,
+            has_data_in_memory: false,
+        };
+        assert_eq!(
+            check_machine(&shared, false),
+            Err(RebootRefusal::SharedMachine("k3s".into()))
+        );
+        assert_eq!(check_machine(&shared, true), Ok(()));
+        let disabled = Machine {
+            starts_at_boot: false,
+            ..shared.clone()
+        };
+        assert_eq!(check_machine(&disabled, true), Err(RebootRefusal::NotEnabled));
+        let in_memory = Machine {
+            has_data_in_memory: true,
+            ..shared
+        };
+        assert_eq!(check_machine(&in_memory, true), Err(RebootRefusal::DataInMemory));
+    }
+}

@@ -1,0 +1,87 @@
+//! `etcd_key` and `etcd_keys`.
+
+use anyhow::{Result, ensure};
+use etcd_lab::Builder;
+
+use crate::configuration::Configuration;
+use crate::outside::{ctl, on};
+use crate::prefix;
+use crate::scaling::VERSION;
+use crate::terraform::Terraform;
+
+fn block(kind: &str, name: &str, arguments: &str) -> String {
+    format!("{kind} \"{name}\" {{\ncluster = etcd_cluster.main\n{arguments}\ndepends_on = [etcd_member.this]\n}}\n")
+}
+
+fn key(name: &str, value: &str) -> String {
+    block(
+        "resource \"etcd_key\"",
+        name,
+        &format!("key = \"/app/{name}\"\n{value}"),
+    )
+}
+
+#[test]
+fn keys_are_written_repaired_imported_and_read() -> Result<()> {
+    let lab = Builder::standard(&prefix("keys")).only(&["a1"]).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let cluster = Configuration::new(&lab, &["a1"], VERSION)?.render();
+    let get = |name: &str| {
+        ctl(&lab, "a1", &format!("get --print-value-only /app/{name}")).map(|value| value.trim().to_owned())
+    };
+    let own = cluster.clone()
+        + &key("motd", "value = \"hello\"")
+        + &key("secret", "value_wo = \"hush\"\nvalue_wo_version = 1");
+    terraform.converge(&own)?;
+    ensure!(get("motd")? == "hello" && get("secret")? == "hush");
+
+    on(
+        &lab,
+        "a1",
+        "for name in motd secret theirs; do etcdctl-main put /app/$name by-hand; done",
+    )?;
+    let theirs = own.clone() + &key("theirs", "value = \"by-hand\"");
+    terraform.write("main.tf", &theirs)?;
+    terraform
+        .coded("apply", &[])?
+        .refused("access-key-exists", &["terraform import"])?;
+    ensure!(get("motd")? == "hello" && get("secret")? == "hush" && get("theirs")? == "by-hand");
+    ensure!(!terraform.state()?.to_string().contains("hush"));
+    let id = r#"{"cluster":"main","name":"/app/theirs","servers":{"a1":{"network":"a","private_address":"10.0.0.11","public_address":"203.0.113.11"}}}"#;
+    terraform.run(&["import", "etcd_key.theirs", id])?.ok()?;
+    ensure!(terraform.attributes("etcd_key.theirs")?["value"] == "by-hand");
+    terraform.coded("apply", &["-replace=etcd_key.motd"])?.ok()?;
+    ensure!(
+        ctl(&lab, "a1", "get -w fields /app/motd")?.contains("\"Version\" : 3"),
+        "a replacement deleted the key"
+    );
+
+    // More than one page, and more than any other answer may have.
+    on(
+        &lab,
+        "a1",
+        "(echo; for n in $(seq 100); do echo put /many/$n $(printf %02000d $n); done; echo; echo) | etcdctl-main txn",
+    )?;
+    let read = cluster + &block("data \"etcd_keys\"", "many", "prefix = \"/many/\"");
+    terraform.write(
+        "main.tf",
+        &(read + "output \"count\" { value = length(data.etcd_keys.many.values) }\n"),
+    )?;
+    terraform.apply()?;
+    ensure!(terraform.output("count")? == 100);
+    ensure!(ctl(&lab, "a1", "get --prefix /app/")?.trim().is_empty());
+    ensure!(
+        ctl(&lab, "a1", "get --prefix terraform-provider-etcd/main/objects")?
+            .trim()
+            .is_empty()
+    );
+    on(
+        &lab,
+        "a1",
+        "for n in a b c; do head -c 1000000 /dev/zero | etcdctl-main put /many/$n; done",
+    )?;
+    terraform
+        .coded("plan", &[])?
+        .refused("access-keys-too-large", &["etcdctl"])
+        .map(drop)
+}

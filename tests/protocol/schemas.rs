@@ -1,0 +1,109 @@
+//! Configurations of earlier releases keep working: today's schema has all that theirs had (`states/*/schema.json`).
+
+use std::sync::Arc;
+
+use serde_json::{Value as Json, json};
+use terraform_provider_etcd::plugin::service::Service;
+use terraform_provider_etcd::provider::provider;
+
+use crate::terraform::{Workspace, text};
+
+/// Their `cluster` is write-only from schema version 1 of `etcd_member` on.
+const WRITE_ONLY: [&str; 7] = [
+    "member",
+    "k3s_server",
+    "auth",
+    "user",
+    "role",
+    "snapshot",
+    "client_certificate",
+];
+
+/// What would break a configuration, as paths with their reasons.
+fn breaks(at: &str, old: &Json, new: &Json) -> Vec<String> {
+    let Some(parts) = old.as_object() else {
+        return Vec::new();
+    };
+    if new.is_null() {
+        return vec![format!("{at}: is gone")];
+    }
+    let mut found = Vec::new();
+    for flag in ["required", "sensitive", "write_only", "required_for_import"] {
+        if new[flag] == true && old[flag] != true {
+            found.push(format!("{at}: became {flag}"));
+        }
+    }
+    if (old["optional"] == true || old["required"] == true) && new["optional"] != true && new["required"] != true {
+        found.push(format!("{at}: can't be set"));
+    }
+    let types = |parameters: &Json| -> Vec<Json> {
+        parameters
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|one| one["type"].clone())
+            .collect()
+    };
+    let is_other = ["type", "nesting_mode", "return_type"]
+        .iter()
+        .any(|name| !old[name].is_object() && old[name] != new[name]);
+    if is_other || types(&old["parameters"]) != types(&new["parameters"]) {
+        found.push(format!("{at}: has another type"));
+    }
+    for (name, attribute) in new["attributes"].as_object().into_iter().flatten() {
+        if attribute["required"] == true && old["attributes"][name].is_null() {
+            found.push(format!("{at}.{name}: is new and required"));
+        }
+    }
+    found.extend(
+        parts
+            .iter()
+            .flat_map(|(name, part)| breaks(&format!("{at}.{name}"), part, &new[name])),
+    );
+    found
+}
+
+#[test]
+fn each_kind_of_break_is_found() {
+    let of = |attribute: Json| json!({ "attributes": { "a": attribute } });
+    let old = of(json!({ "type": "string", "optional": true }));
+    assert_eq!(breaks("", &old, &old), [""; 0]);
+    for new in [
+        Json::Null,
+        json!({ "type": "number", "optional": true }),
+        json!({ "type": "string", "required": true }),
+        json!({ "type": "string", "computed": true }),
+        json!({ "type": "string", "optional": true, "sensitive": true }),
+        json!({ "type": "string", "optional": true, "write_only": true }),
+    ] {
+        assert_eq!(breaks("", &old, &of(new.clone())).len(), 1, "{new}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_schema_has_all_that_a_release_had() {
+    let Some(workspace) = Workspace::of("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
+        return;
+    };
+    let source = "terraform {\n required_providers { etcd = { source = \"crossnet/etcd\" } }\n}\n";
+    std::fs::write(workspace.folder.path().join("main.tf"), source).unwrap();
+    // Terraform lists actions and list resources from 1.14 on.
+    let printed = workspace.of_version("1.15", &["providers", "schema", "-json"]).await;
+    let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", text(&printed)));
+    for release in ["schema-0", "schema-1"] {
+        let file = format!(
+            "{}/tests/protocol/states/{release}/schema.json",
+            env!("CARGO_MANIFEST_DIR")
+        );
+        let old: Json = serde_json::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
+        let of_provider = |all: &Json| all["provider_schemas"]["registry.terraform.io/crossnet/etcd"].clone();
+        assert!(of_provider(&old)["resource_schemas"]["etcd_member"].is_object());
+        let mut found = breaks("", &of_provider(&old), &of_provider(&now));
+        let is_excepted = |one: &str| {
+            let of_cluster = |name| one.starts_with(&format!(".resource_schemas.etcd_{name}.block.attributes.cluster"));
+            release == "schema-0" && WRITE_ONLY.iter().any(of_cluster)
+        };
+        found.retain(|one| !is_excepted(one));
+        assert!(found.is_empty(), "{release}: {found:#?}");
+    }
+}
