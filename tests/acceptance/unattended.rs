@@ -75,7 +75,7 @@ fn the_readmes_cluster_is_reached_and_runs_five_years_later() -> Result<()> {
     let before = started(&lab, &THREE)?;
     terraform.write(
         "main.tf",
-        &(text.replace(&member, &format!("{member}snapshots = {{}}\n")) + AUTH),
+        &(text.replace(&member, &format!("{member}snapshots = {{ schedule = \"daily\" }}\n")) + AUTH),
     )?;
     let said = terraform.apply()?;
     ensure!(

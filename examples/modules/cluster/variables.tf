@@ -42,5 +42,5 @@ variable "servers" {
 variable "snapshots" {
   description = "`snapshots` of `etcd_member`. By default each server keeps snapshots on its own disk."
   type        = any
-  default     = {}
+  default     = { schedule = "hourly" }
 }
