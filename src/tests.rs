@@ -17,6 +17,7 @@ const CODES: &[&[&str]] = &[
     membership::health::Problem::VARIANTS,
     membership::health::Remark::VARIANTS,
     membership::k3s::K3sRefusal::VARIANTS,
+    membership::k3s::needs::Need::VARIANTS,
     membership::k3s::tokens::Mismatch::VARIANTS,
     membership::k3s::versions::Misstep::VARIANTS,
     membership::leaving::LeavingRefusal::VARIANTS,

@@ -64,7 +64,7 @@ resource "digitalocean_ssh_key" "admin" {
 resource "digitalocean_droplet" "etcd" {
   name     = "etcd"
   size     = "s-1vcpu-2gb"
-  image    = "debian-12-x64"
+  image    = "debian-13-x64"
   region   = "fra1"
   ssh_keys = [digitalocean_ssh_key.admin.fingerprint]
 

@@ -40,3 +40,29 @@ output "kubeconfig" {
   sensitive = true
   value     = etcd_k3s_server.this["a1"].kubeconfig
 }
+
+variable "agents" {
+  description = "Machines that join as agents, by name. The provider does not touch them."
+  type        = map(object({ network = string, private_address = string, public_address = string }))
+  default     = {}
+}
+
+output "agent_configurations" {
+  description = "/etc/rancher/k3s/config.yaml of each agent. Write it there, and run `k3s agent`."
+  sensitive   = true
+  value = { for name, agent in var.agents : name => yamlencode({
+    server           = etcd_k3s_server.this["a1"].url
+    token            = etcd_k3s_server.this["a1"].join_token
+    node-name        = name
+    node-ip          = agent.private_address
+    node-external-ip = agent.public_address
+  }) }
+}
+
+output "flows" {
+  description = "The connections that firewalls have to allow, those of the agents included."
+  value = provider::etcd::k3s_flows(merge(
+    { for name, server in local.servers : name => { network = server.network, private_address = server.private, public_address = server.public } },
+    { for name, agent in var.agents : name => merge(agent, { agent = true }) },
+  ))
+}

@@ -8,7 +8,7 @@ use super::{servers_parameter, topology, wrong};
 use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
-use crate::shared::model::flows::{ACCESS, Flow, K3S, LINK, PEER, Service, between, flows_type, is_outbound_only};
+use crate::shared::model::flows::{ACCESS, Flow, LINK, PEER, between, flows_type, is_outbound_only, of_k3s};
 use crate::shared::schema::server::SERVER;
 
 pub struct PeerFlows;
@@ -40,7 +40,7 @@ impl Function for PeerFlows {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        of_servers(arguments, &[PEER, LINK])
+        of_servers(arguments, |servers| between(servers, &[PEER, LINK]))
     }
 }
 
@@ -67,7 +67,7 @@ impl Function for K3sFlows {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        of_servers(arguments, &K3S)
+        of_servers(arguments, of_k3s)
     }
 }
 
@@ -149,12 +149,15 @@ fn planned_servers() -> Parameter {
     }
 }
 
-fn of_servers(arguments: &[Value], services: &[Service]) -> Result<Value, FunctionError> {
+fn of_servers(
+    arguments: &[Value],
+    flows: fn(&BTreeMap<String, Value>) -> Result<Value, String>,
+) -> Result<Value, FunctionError> {
     let [servers] = arguments else {
         return Err(wrong(0, "one argument is needed: servers".into()));
     };
     match checked(servers)? {
-        Some(servers) => between(servers, services).map_err(|problem| wrong(0, problem)),
+        Some(servers) => flows(servers).map_err(|problem| wrong(0, problem)),
         None => Ok(Value::Unknown),
     }
 }

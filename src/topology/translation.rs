@@ -4,6 +4,8 @@
 //! Every member has one address that all servers use. It is the private one if that is unique, or else a virtual one from a pool. On each server,
 //! connections to a member's address are sent to the address by which this server reaches it.
 
+mod hairpin;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,11 +15,14 @@ use super::error::{AddressField, ServerField};
 use super::links::{K3S_NEAR_ENDS, Traffic};
 use super::names::{ClusterName, ServerName};
 use super::server::Server;
+use hairpin::{API_PORT, Hairpin};
 
 /// The ports of an embedded etcd: for clients and for peers. They can't be changed there.
 pub const ETCD_PORTS: [u16; 2] = [2379, 2380];
 
 pub const WIREGUARD_PORT: u16 = 51_820;
+/// metrics-server dials it at the public address of each node.
+pub const KUBELET_PORT: u16 = 10_250;
 
 /// Ranges that k3s gives to pods and services unless told otherwise.
 const OF_KUBERNETES: [&str; 2] = ["10.42.0.0/16", "10.43.0.0/16"];
@@ -293,20 +298,47 @@ impl Translation {
     pub fn nft(&self, viewer: &ServerName) -> String {
         let table = self.table();
         let mut text = format!("add table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n");
+        let (mut hairpin, mut direct) = (Hairpin::default(), Vec::new());
+        let own = self
+            .servers
+            .get(viewer)
+            .and_then(place)
+            .filter(|_| self.join_ports.contains(&API_PORT));
+        for ((private, public), own) in self.neighbours(viewer).into_iter().zip(own.iter().cycle()) {
+            hairpin.add(own.private, private, public);
+            direct.push(format!(
+                "ip daddr {public} tcp dport {} dnat to {private}",
+                ports(&[API_PORT, KUBELET_PORT])
+            ));
+        }
+        // The translations run before other NAT rules, so that those can't redirect a member's traffic.
         for (chain, hook, rules) in [
-            ("output", "output", self.outgoing(viewer)),
-            ("prerouting", "prerouting", self.incoming(viewer)),
-            ("postrouting", "postrouting", self.sources(viewer)),
+            (
+                "output",
+                "nat hook output priority -110",
+                [self.outgoing(viewer), direct.clone()].concat(),
+            ),
+            (
+                "prerouting",
+                "nat hook prerouting priority -110",
+                [self.incoming(viewer), direct].concat(),
+            ),
+            (
+                "postrouting",
+                "nat hook postrouting priority 90",
+                [self.sources(viewer), hairpin.sources].concat(),
+            ),
+            ("own_source", "nat hook input priority 90", hairpin.own_source),
+            ("pods", "filter hook prerouting priority -90", hairpin.requests.clone()),
+            ("host_pods", "route hook output priority -90", hairpin.requests),
+            ("answers", "filter hook prerouting priority -310", hairpin.answers),
+            ("own_answers", "filter hook output priority -310", hairpin.own_answers),
+            ("tracked", "filter hook prerouting priority -150", hairpin.tracked),
         ] {
             if rules.is_empty() {
                 continue;
             }
-            // Run before other NAT rules, so that they can't redirect a member's traffic.
-            let priority = if hook == "postrouting" { 90 } else { -110 };
-            let _ = writeln!(
-                text,
-                "\tchain {chain} {{\n\t\ttype nat hook {hook} priority {priority}; policy accept;"
-            );
+            let _ = writeln!(text, "\tchain {chain} {{\n\t\ttype {hook}; policy accept;");
             for rule in rules {
                 let _ = writeln!(text, "\t\t{rule}");
             }
@@ -314,6 +346,19 @@ impl Translation {
         }
         text.push_str("}\n");
         text
+    }
+
+    /// The private and the public address of each server of the viewer's network that has two, the viewer included.
+    fn neighbours(&self, viewer: &ServerName) -> Vec<(Ipv4Addr, Ipv4Addr)> {
+        let network = self.servers.get(viewer).map(|server| &server.network);
+        let near = self
+            .servers
+            .values()
+            .filter(|server| Some(&server.network) == network && !server.outbound_only);
+        let both = near
+            .filter_map(place)
+            .filter_map(|place| Some((place.private, place.public?)));
+        both.filter(|(private, public)| private != public).collect()
     }
 
     /// To each member the way that this server has to it, and past a router without hairpin to the servers of its own network.

@@ -25,6 +25,7 @@ mod lost;
 mod names;
 mod objects;
 mod own_data;
+mod pods;
 mod power_cuts;
 mod program;
 mod refusals;

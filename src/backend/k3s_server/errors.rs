@@ -2,6 +2,7 @@
 
 use crate::host::RunError;
 use crate::membership::k3s::K3sRefusal;
+use crate::membership::k3s::needs::Need;
 use crate::membership::k3s::shared::Difference;
 use crate::membership::k3s::tokens::Mismatch;
 use crate::membership::k3s::versions::Misstep;
@@ -45,6 +46,8 @@ pub(crate) enum BringUpError {
         runs: String,
         misstep: Misstep,
     },
+    #[error("server {server} {need}.")]
+    Lacks { server: String, need: Need },
     /// The token is not the cluster's.
     #[error("{0}.")]
     Token(#[from] Mismatch),
@@ -127,6 +130,7 @@ impl BringUpError {
         let obstacle = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::Version { misstep, .. } | Self::Skew { misstep, .. } => return misstep.into(),
+            Self::Lacks { need, .. } => return need.into(),
             Self::Token(mismatch) => return mismatch.into(),
             Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
             Self::Clock(_) => return Code::ServerClockFarOff.into(),

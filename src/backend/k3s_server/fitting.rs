@@ -3,14 +3,44 @@
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::install::{self, Installed};
-use super::model::TOKEN;
-use crate::host::{Host, Secret};
+use super::model::{TOKEN, shared};
+use crate::host::{Host, Script, Secret};
+use crate::membership::k3s::needs::{Need, needs};
 use crate::membership::k3s::tokens;
 use crate::membership::k3s::versions::{Misstep, misfit};
 use crate::shared::k3s::peers::{delete_object, peers};
 use crate::shared::servers::each::root_file;
 
 impl BringUp<'_> {
+    /// Refuses a server that lacks what its options need.
+    pub(super) async fn check_needs(&self, host: &Host, seen: &Installed) -> Result<(), BringUpError> {
+        let before = seen.configuration.as_deref();
+        // With an external datastore, the token file is the sign that k3s has run.
+        let has_data = seen.has_data || (!self.server.has_etcd() && seen.join_token.is_some());
+        let is_as_wanted = seen.service().is_active() && before == Some(self.configuration);
+        let (wanted, before) = (shared(self.configuration), before.map(shared));
+        for need in needs(
+            &wanted,
+            before.as_ref(),
+            has_data,
+            self.server.has_agent(),
+            is_as_wanted,
+        ) {
+            let trial = match need {
+                Need::EncryptionKey => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
+                Need::WireGuard => "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try",
+            };
+            let script = Script::new("trying what k3s needs")
+                .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin")
+                .line(format!("if {trial}; then tell has yes; fi"));
+            if host.run_checked(&script).await?.value("has").is_none() {
+                let server = self.server.server.clone();
+                return Err(BringUpError::Lacks { server, need });
+            }
+        }
+        Ok(())
+    }
+
     /// Gives the server a token that was rotated. It gets that before its turn: from now on, any restart needs it.
     pub(super) async fn fit_token(&self, host: &Host) -> Result<(), BringUpError> {
         let (cluster, token) = (&self.server.cluster, self.token.map(Secret::expose));

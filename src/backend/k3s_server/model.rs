@@ -156,6 +156,10 @@ pub(crate) fn configuration(
         }
     }
     options.insert("tls-san".to_owned(), names);
+    // k3s would advertise the public address to pods and agents, which are all in this network.
+    if place.public_ip().is_some() && !Shared::of(&options).is("flannel-external-ip", "true") {
+        options.insert("advertise-address".to_owned(), vec![place.private_address.to_string()]);
+    }
     let mut text = String::from("# Managed by Terraform.\n");
     for (option, values) in options {
         match values.as_slice() {

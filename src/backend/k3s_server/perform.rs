@@ -1,5 +1,7 @@
 //! Performs the steps of bringing a k3s server up. [`crate::reconcile::bring_up`] says which and when.
 
+mod k3s;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,30 +12,24 @@ use tokio::sync::OnceCell;
 use super::bring_up::{BringUp, Up};
 use super::errors::BringUpError;
 use super::install::{self, Installed, Permit, Program};
-use super::model::shared;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
 use crate::host::{Host, Script};
 use crate::membership::damage::Damage;
 use crate::membership::incarnation::Incarnation;
-use crate::membership::k3s::shared::Shared;
-use crate::membership::k3s::step::Unlisted;
-use crate::membership::k3s::versions::upgrades;
-use crate::membership::k3s::{self, Other};
 use crate::membership::member::{Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
 use crate::membership::member_list::MemberList;
-use crate::reconcile::bring_up::k3s::{ObservedFleet, bring_up};
-use crate::reconcile::bring_up::{self, Backend, DesiredState, Links};
+use crate::reconcile::bring_up::k3s::bring_up;
+use crate::reconcile::bring_up::{Backend, DesiredState, Links};
 use crate::reconcile::limits::Limits;
 use crate::reconcile::ports::{Admin, Fleet, RemoveMember};
-use crate::shared::k3s::{directory, etcd_client, observe};
+use crate::shared::k3s::{directory, etcd_client};
 use crate::shared::members::etcd_client::EtcdClient;
 use crate::shared::members::leaving::try_to_hand_over;
 use crate::shared::members::survey::{QUESTION, Survey, survey_as};
 use crate::shared::members::turn::take_lock;
 use crate::shared::ownership::claim::InCluster;
-use crate::shared::servers::each::on_each;
 
 /// The pause after a survey in which the server's member did not answer. Each survey connects to all members.
 const AGAIN: Duration = Duration::from_millis(400);
@@ -381,123 +377,5 @@ impl Backend for Reached<'_, '_> {
 
     async fn not_connected_error(&self, _: Duration, missing: Vec<String>) -> BringUpError {
         BringUpError::Links(missing)
-    }
-}
-
-#[async_trait]
-impl bring_up::k3s::Fleet for Reached<'_, '_> {
-    async fn observe_all(&self) -> ObservedFleet {
-        let cluster = &self.up.server.cluster;
-        let observed = on_each(
-            self.up.connections,
-            &cluster.servers,
-            QUESTION * 3,
-            false,
-            |_, host| async move { observe::observe(&host, cluster).await },
-        )
-        .await;
-        let reached = observed
-            .iter()
-            .filter_map(|(name, seen)| Some((name, seen.as_ref().ok()?)));
-        let with_data = reached.filter(|(_, seen)| {
-            seen.holding.data == k3s::Data::Etcd && seen.holding.id.as_deref() == Some(cluster.id())
-        });
-        let options = with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
-        let options: BTreeMap<_, _> = options.collect();
-        self.last().lender = options.keys().next().cloned();
-        ObservedFleet {
-            servers: observe::seen(&observed),
-            options,
-        }
-    }
-
-    async fn others(&self) -> Vec<Other> {
-        let server = self.up.server;
-        let mut looked = on_each(
-            self.up.connections,
-            &server.cluster.servers,
-            QUESTION * 3,
-            false,
-            |_, host| async move { install::look(&host, server, "").await },
-        )
-        .await;
-        looked.remove(self.name());
-        let how = |seen: Installed| match (seen.runs(), seen.ended.is_empty()) {
-            (false, _) => Other::Stopped,
-            (true, false) => Other::Expired,
-            (true, true) => Other::Well,
-        };
-        looked
-            .into_values()
-            .flatten()
-            .filter(|seen| !seen.is_nothing())
-            .map(how)
-            .collect()
-    }
-
-    async fn take_permit(&self, holder: &str) -> Result<bool, BringUpError> {
-        self.up.take_permit(holder).await
-    }
-}
-
-#[async_trait]
-impl bring_up::k3s::Backend for Reached<'_, '_> {
-    fn members(&self) -> usize {
-        self.up.translation.map_or(0, |all| all.members().len())
-    }
-
-    fn options(&self) -> Shared {
-        shared(self.up.configuration)
-    }
-
-    async fn prepare(&self, seen: &Installed) -> Result<Installed, BringUpError> {
-        let cluster = &self.up.server.cluster.name;
-        if seen.runs() && seen.has_another_program(self.up.left.map(|(_, sum)| sum)) {
-            self.host.run_checked(&install::to_be_restarted(cluster)).await?;
-        }
-        let to = &self.program().await?.version;
-        if let Some(from) = self.up.previous {
-            upgrades(from, to, self.up.server.has_etcd()).map_err(|misstep| BringUpError::Version {
-                server: self.name().to_owned(),
-                from: from.to_owned(),
-                to: to.clone(),
-                misstep,
-            })?;
-        }
-        self.up.fit_token(self.host).await?;
-        if seen.runs() && seen.has_old_guard(cluster) {
-            self.host.run_checked(&install::guard(cluster)).await?;
-        }
-        self.observe().await
-    }
-
-    async fn fit_in(&self, seen: &Installed) -> Result<(), BringUpError> {
-        self.up.fit_in(seen, &self.program().await?.version).await
-    }
-
-    fn unlisted(&self, survey: &Survey) -> Unlisted {
-        // k3s appends eight characters of its own to the name of a member.
-        let named = |one: &Member| {
-            one.name
-                .rsplit_once('-')
-                .is_some_and(|(name, _)| name == self.up.server.node())
-        };
-        match survey.list.own {
-            None if survey.members.iter().any(named) => Unlisted::OtherAddress,
-            None if survey.healthy.keys().any(|id| !survey.list.has(*id)) => Unlisted::Apart,
-            _ => Unlisted::Removed,
-        }
-    }
-
-    fn is_in_doubt(&self) -> bool {
-        self.last().in_doubt
-    }
-
-    async fn until_ready(&self) -> Result<(), BringUpError> {
-        self.up.until_ready(self.host).await
-    }
-
-    async fn note_started(&self) -> Result<(), BringUpError> {
-        self.up.note_started(self.host).await
     }
 }

@@ -1,4 +1,4 @@
-# Waits some seconds for k3s to be ready. Tells its state, and the end of its log where it can't become so.
+# Waits some seconds for k3s to be ready. Tells its state, and the end of its log where it can't become so. Given: settle (seconds).
 tries=0
 while [ $tries -lt 40 ]; do
   state=$(service_value ActiveState k3s.service)
@@ -7,6 +7,18 @@ while [ $tries -lt 40 ]; do
   tries=$((tries + 1))
   sleep 0.25
 done
+# k3s says that it is ready before its agent has started flannel, whose failure ends it.
+if [ "$state" = active ] && [ "$settle" -gt 0 ]; then
+  process=$(service_value MainPID k3s.service)
+  IFS=. read -r uptime _ </proc/uptime
+  age=$((uptime - $(service_value ActiveEnterTimestampMonotonic k3s.service) / 1000000))
+  if [ $age -lt 0 ]; then age=0; fi
+  while [ $age -lt "$settle" ] && [ -d "/proc/$process" ]; do
+    sleep 1
+    age=$((age + 1))
+  done
+  if [ ! -d "/proc/$process" ] || [ "$(service_value ActiveState k3s.service)" != active ]; then state=failed; fi
+fi
 tell unit.ActiveState "$state"
 tell unit.NRestarts "$restarts"
 if [ "$state" != active ]; then

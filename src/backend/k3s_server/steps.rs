@@ -71,9 +71,14 @@ impl<'a> BringUp<'a> {
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .line(PRIVILEGE)
             .write_file(&root_file(format!("{etc}/founded"), self.server.cluster.id()));
+        let settle = if self.server.has_agent() { "10" } else { "0" };
         loop {
             let output = host
-                .run_checked(&Script::new("waiting for k3s").line(include_str!("ready.sh")))
+                .run_checked(
+                    &Script::new("waiting for k3s")
+                        .set("settle", settle)
+                        .line(include_str!("ready.sh")),
+                )
                 .await?;
             if ServiceState::of(&output).is_active() {
                 host.run_checked(&done).await?;

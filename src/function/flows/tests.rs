@@ -137,8 +137,51 @@ fn k3s_servers_need_more_than_etcd_between_them() {
         .unwrap()
         .values()
         .filter(|flow| flow.get("to").as_str() == Some("b1"));
-    assert_eq!(to_b1.count(), 2 * 5);
+    assert_eq!(to_b1.count(), 2 * 5 + 2);
     assert_eq!(flows.get("b1 wireguard from a1").get("protocol").as_str(), Some("udp"));
+}
+
+#[test]
+fn an_agent_needs_no_etcd_and_has_no_api() {
+    let node = |network: &str, last: u8, agent: bool| {
+        Value::object([
+            ("network", network.into()),
+            ("private_address", format!("10.0.0.{last}").into()),
+            ("public_address", format!("203.0.113.{last}").into()),
+            ("agent", agent.into()),
+        ])
+    };
+    let with_agent = |nodes: Value| -> Vec<String> {
+        let flows = K3sFlows.call(&[nodes]).unwrap();
+        flows
+            .as_map()
+            .unwrap()
+            .keys()
+            .filter(|key| key.contains("w1") && !key.contains("b1"))
+            .cloned()
+            .collect()
+    };
+    let near = [("a1", node("a", 1, false)), ("w1", node("a", 2, true))];
+    let expected = [
+        "a1 kubelet from w1",
+        "a1 kubernetes from w1",
+        "a1 vxlan from w1",
+        "a1 wireguard from w1",
+        "w1 kubelet from a1",
+        "w1 kubelet from its pods",
+        "w1 vxlan from a1",
+        "w1 wireguard from a1",
+    ];
+    assert_eq!(with_agent(Value::object(near.clone())), expected);
+    let across = with_agent(Value::object([
+        near[0].clone(),
+        near[1].clone(),
+        ("b1", node("b", 3, false)),
+    ]));
+    assert!(
+        across.contains(&"a1 kubernetes from w1 (public)".to_owned()),
+        "{across:?}"
+    );
 }
 
 #[test]

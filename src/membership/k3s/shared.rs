@@ -21,12 +21,13 @@ const SWITCHES: [&str; 8] = [
     "supervisor-metrics",
 ];
 /// The others, and what they are where nothing is said.
-const TEXTS: [(&str, &str); 5] = [
+const TEXTS: [(&str, &str); 6] = [
     ("cluster-cidr", "10.42.0.0/16"),
     ("service-cidr", "10.43.0.0/16"),
     ("cluster-domain", "cluster.local"),
     ("flannel-backend", "vxlan"),
     ("egress-selector-mode", "agent"),
+    ("secrets-encryption-provider", "aescbc"),
 ];
 
 /// A server's values of these options, with defaults, as k3s compares them.
@@ -87,6 +88,11 @@ impl Shared {
         };
         all.insert("cluster-dns", names.join(","));
         Self(all)
+    }
+
+    #[must_use]
+    pub fn is(&self, option: &str, value: &str) -> bool {
+        self.0.get(option).is_some_and(|own| own == value)
     }
 
     /// In what it differs from another server's.

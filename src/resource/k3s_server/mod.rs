@@ -347,6 +347,12 @@ impl Resource for K3sServerResource {
         if let Some(now) = known(&planned) {
             let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
             diagnostics.append(shared_options::check(&self.connections, before.as_ref(), &now));
+            let advertises = |text: &str| text.lines().any(|line| line.starts_with("advertise-address:"));
+            let stored = request.prior.known(K3S_SERVER.configuration());
+            if stored.is_some_and(|stored| advertises(stored) != advertises(&now.configuration)) {
+                let server = &now.server.server;
+                diagnostics.push(Warning::Restarts { server }.into());
+            }
         }
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);

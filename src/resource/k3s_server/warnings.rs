@@ -33,6 +33,10 @@ pub(crate) enum Warning<'a> {
         advice: String,
     },
     TokenRotated,
+    #[strum(serialize = "k3s-restarts")]
+    Restarts {
+        server: &'a str,
+    },
     ProgramWritable {
         server: &'a str,
         loose: &'a str,
@@ -64,6 +68,11 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 let summary = format!("Cluster {cluster}: there is no way back from k3s {after} to {before}");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.version())
+            }
+            Warning::Restarts { server } => {
+                let detail = "Its `advertise-address` changes, which is the address at which pods and agents reach its API server. The servers \
+                     restart one at a time, and their pods keep running.";
+                Diagnostic::warning(code, format!("k3s on server {server} restarts"), detail).at(K3S_SERVER.server())
             }
             Warning::FlannelBackendChanged { server, one } => {
                 let advice = "The servers' k3s is restarted, one at a time. Meanwhile pods on servers with different backends \

@@ -1,11 +1,38 @@
 # Needs host/mounts.sh and installed.sh.
+# pids_of: turns paths below /proc into process IDs.
+pids_of() { sed -n 's|^/proc/\([0-9][0-9]*\)/.*|\1|p'; }
+# stop_pods: ends the shims, which stay in the service's control group, and the containers, which are their children in other control groups.
+stop_pods() {
+  found=$(grep -ls -e ':/system\.slice/k3s\.service$' -e ':/kubepods[./]' /proc/[0-9]*/cgroup | pids_of)
+  doomed_pids=
+  while [ -n "$found" ]; do
+    # A stopped process neither starts a child nor hands one to process 1.
+    # shellcheck disable=SC2086 # a list
+    kill -STOP $found 2>/dev/null || true
+    doomed_pids="$doomed_pids $found"
+    found=$(grep -lsE "^PPid:[[:space:]]+($(printf %s "$found" | tr '\n' '|'))\$" /proc/[0-9]*/status | pids_of)
+  done
+  # shellcheck disable=SC2086
+  if [ -n "$doomed_pids" ]; then kill -KILL $doomed_pids 2>/dev/null || true; fi
+  pod_waits=0
+  for pod in $doomed_pids; do
+    while grep -qs '^State:[[:space:]]*[^ZX[:space:]]' "/proc/$pod/status"; do
+      pod_waits=$((pod_waits + 1))
+      if [ $pod_waits -gt 300 ]; then
+        echo "k3s is stopped, and process $pod of a pod does not end. It may wait for a volume. No file was removed: reboot the server, and apply again" >&2
+        exit 1
+      fi
+      sleep 0.1
+    done
+  done
+}
 # stop_k3s: stops the server, with everything that it runs.
 stop_k3s() {
   if has_unit k3s.service; then
     service_disable k3s.service
     service_do stop k3s.service 2>/dev/null || true
     # Its containers outlive it (KillMode=process).
-    service_kill k3s.service
+    stop_pods
     service_reset k3s.service
   fi
 }

@@ -11,12 +11,16 @@ use crate::shared::k3s::API_PORT;
 use crate::shared::model::server::{CLIENT_PORT, PEER_PORT};
 use crate::shared::schema::server::SERVER;
 use crate::topology::links::K3S_LINK_PORT;
-use crate::topology::translation::{ETCD_PORTS, WIREGUARD_PORT};
+use crate::topology::translation::{ETCD_PORTS, KUBELET_PORT, WIREGUARD_PORT};
 use crate::topology::{Address, LINK_PORT};
 
 const SSH_PORT: i64 = 22;
-/// The kubelet's port, and that of flannel's WireGuard. Source: <https://docs.k3s.io/installation/requirements>.
-const KUBELET_PORT: i64 = 10250;
+/// flannel's default backend, which a cluster in one network has. Source: <https://docs.k3s.io/installation/requirements>.
+const VXLAN_PORT: i64 = 8472;
+/// k3s' default `cluster-cidr`.
+const PODS: &str = "10.42.0.0/16";
+/// Marks an entry of `k3s_flows` that is no server of the cluster.
+const AGENT: &str = "agent";
 
 /// A service that listens on a server.
 pub(crate) struct Service {
@@ -58,12 +62,12 @@ pub(crate) const PEER: Service = tcp("peer", Port::Of(SERVER.peer_port(), PEER_P
 /// The service to which servers that are `outbound_only` connect.
 pub(crate) const LINK: Service = tcp("link", Port::Fixed(LINK_PORT as i64));
 
-pub(crate) const K3S: [Service; 6] = [
+const K3S: [Service; 6] = [
     tcp(LINK.purpose, Port::Fixed(K3S_LINK_PORT as i64)),
     tcp("client", Port::Fixed(ETCD_PORTS[0] as i64)),
     tcp("peer", Port::Fixed(ETCD_PORTS[1] as i64)),
     tcp("kubernetes", Port::Fixed(API_PORT as i64)),
-    tcp("kubelet", Port::Fixed(KUBELET_PORT)),
+    tcp("kubelet", Port::Fixed(KUBELET_PORT as i64)),
     Service {
         purpose: "wireguard",
         protocol: "udp",
@@ -152,6 +156,69 @@ pub(crate) fn between(servers: &BTreeMap<String, Value>, services: &[Service]) -
             }
         }
     }
+    Ok(Value::Map(flows))
+}
+
+/// The flows between the nodes of a k3s cluster, and those from each node's own pods.
+pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>) -> Result<Value, String> {
+    let networks: Vec<&Value> = nodes.values().map(|node| node.get(SERVER.network())).collect();
+    let is_one_network = networks.windows(2).all(|pair| pair.first() == pair.last());
+    let vxlan = Service {
+        purpose: "vxlan",
+        protocol: "udp",
+        port: Port::Fixed(VXLAN_PORT),
+    };
+    let services: Vec<Service> = K3S.into_iter().chain(is_one_network.then_some(vxlan)).collect();
+    let is_known = nodes.values().all(|node| !node.entry(AGENT).is_unknown());
+    let (Value::Map(mut flows), true) = (between(nodes, &services)?, is_known) else {
+        return Ok(Value::Unknown);
+    };
+    let is_agent = |name: &str| {
+        nodes
+            .get(name)
+            .is_some_and(|node| *node.entry(AGENT) == Value::from(true))
+    };
+    for (to, node) in nodes {
+        for service in services
+            .iter()
+            .filter(|service| ["kubernetes", "kubelet"].contains(&service.purpose))
+        {
+            let flow = Flow {
+                from: (to, node),
+                to: (to, node),
+                source_cidr: PODS.into(),
+                address: node.get(SERVER.private_address()),
+            };
+            flow.add(service, "its pods", &mut flows);
+        }
+        // An agent has no translation: across networks it dials public addresses, also those of its own network.
+        let is_near = |(from, other): &(&String, &Value)| {
+            let has_public = [node, *other]
+                .iter()
+                .all(|one| !one.get(SERVER.public_address()).is_null());
+            let same = other.get(SERVER.network()) == node.get(SERVER.network());
+            *from != to && same && has_public && !is_one_network && (is_agent(from) || is_agent(to))
+        };
+        for (from, other) in nodes.iter().filter(is_near) {
+            for service in services.iter().filter(|service| service.purpose != LINK.purpose) {
+                let flow = Flow {
+                    from: (from, other),
+                    to: (to, node),
+                    source_cidr: cidr(other.get(SERVER.public_address()))?,
+                    address: node.get(SERVER.public_address()),
+                };
+                flow.add(service, &format!("{from} (public)"), &mut flows);
+            }
+        }
+    }
+    flows.retain(|_, flow| {
+        let [from, to] = [FLOW.from(), FLOW.to()].map(|end| flow.known(end).is_some_and(is_agent));
+        match flow.known(FLOW.purpose()) {
+            Some("client" | "peer" | "link") => !from && !to,
+            Some("kubernetes") => !to,
+            _ => true,
+        }
+    });
     Ok(Value::Map(flows))
 }
 

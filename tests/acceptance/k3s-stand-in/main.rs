@@ -102,6 +102,7 @@ fn critical(options: &Options) -> Critical {
         "flannel-external-ip",
         "flannel-ipv6-masq",
         "secrets-encryption",
+        "secrets-encryption-provider",
         "service-cidr",
     ];
     let mut all: Critical = { names.iter() }
@@ -242,7 +243,9 @@ fn serve(reset: bool) -> Result<()> {
                 println!("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now.");
                 return Ok(());
             }
+            make_encryption_key(&options)?;
             say_ready()?;
+            start_flannel(&options)?;
         }
         rounds += 1;
         // k3s looks after learners every 15 seconds, on the leader.
@@ -251,6 +254,28 @@ fn serve(reset: bool) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(250));
     }
+}
+
+/// A server without the file makes a key, whatever the others have.
+fn make_encryption_key(options: &Options) -> Result<()> {
+    let file = format!("{SERVER}/cred/encryption-config.json");
+    if options.one("secrets-encryption") == Some("true") && !Path::new(&file).exists() {
+        fs::create_dir_all(format!("{SERVER}/cred"))?;
+        fs::write(file, fs::read("/proc/sys/kernel/random/uuid")?)?;
+    }
+    Ok(())
+}
+
+/// The agent starts flannel after k3s has said that it is ready.
+fn start_flannel(options: &Options) -> Result<()> {
+    if options.one("disable-agent") != Some("true") && options.one("flannel-backend") == Some("wireguard-native") {
+        std::thread::sleep(Duration::from_secs(3));
+        let made = std::process::Command::new("ip")
+            .args(["link", "add", "flannel-wg", "type", "wireguard"])
+            .status()?;
+        ensure!(made.success(), "level=fatal flannel exited: operation not supported");
+    }
+    Ok(())
 }
 
 /// Refuses another token than the cluster's, and a node that comes with another password than before.

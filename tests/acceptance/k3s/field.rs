@@ -88,7 +88,7 @@ fn k3s_servers_at_two_homes() -> Result<()> {
 fn a_rotated_token_a_rebuilt_machine_and_a_version_too_far() -> Result<()> {
     let lab = lab("k3s-field", &THREE)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let k3s = K3s::new(&lab, &THREE)?.server("config", "{}");
+    let k3s = K3s::new(&lab, &THREE)?.server("config", r#"{ "flannel-backend" = "vxlan" }"#);
     let with = |token| k3s.clone().cluster("token", quoted(token));
     terraform.converge(&with("old").running(&THREE[..2]).render())?;
     on(&lab, "b1", &format!("echo v1.38.0+stand-in >{PROGRAM}.version"))?;

@@ -1,0 +1,46 @@
+//! What a server must have before k3s starts there with given options.
+
+use super::shared::Shared;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "k3s-")]
+pub enum Need {
+    #[error(
+        "has data, and no key for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). Each server would make a key of \
+         its own, and could not read the secrets of the others. k3s was not restarted. Switch the encryption on by hand, with `k3s secrets-encrypt \
+         enable` as https://docs.k3s.io/cli/secrets-encrypt describes it. Then apply again"
+    )]
+    #[strum(serialize = "no-encryption-key")]
+    EncryptionKey,
+    #[error(
+        "can't make a WireGuard interface, so flannel would end k3s and its etcd. k3s was not started or restarted. Run `modprobe wireguard` there, \
+         or install a kernel that has it (Linux 5.6, RHEL 9). Then apply again"
+    )]
+    #[strum(serialize = "no-wireguard")]
+    WireGuard,
+}
+
+/// The needs to look for on a server. `before` are the options that it has, and `is_as_wanted` says that it already runs with the wanted ones.
+#[must_use]
+pub fn needs(
+    wanted: &Shared,
+    before: Option<&Shared>,
+    has_data: bool,
+    has_agent: bool,
+    is_as_wanted: bool,
+) -> Vec<Need> {
+    let encrypts = |options: &Shared| options.is("secrets-encryption", "true");
+    let all = [
+        (
+            has_data && encrypts(wanted) && !before.is_some_and(encrypts),
+            Need::EncryptionKey,
+        ),
+        (
+            has_agent && !is_as_wanted && wanted.is("flannel-backend", "wireguard-native"),
+            Need::WireGuard,
+        ),
+    ];
+    all.into_iter()
+        .filter_map(|(holds, need)| holds.then_some(need))
+        .collect()
+}

@@ -1,0 +1,62 @@
+//! Rules by which pods reach the API servers of their own network, although the `kubernetes` Service lists public addresses.
+//!
+//! kube-proxy translates the Service's address to a public one, and netfilter translates a destination only once. So these rules rewrite the packets
+//! of such a connection without state: after kube-proxy on the way out, and before connection tracking on the way back. They know an answer by the
+//! source that they gave to the connection.
+
+use std::net::Ipv4Addr;
+
+pub(super) const API_PORT: u16 = 6443;
+/// The source ports of a rewritten connection to a neighbour. Other connections to its API server are kept out of them.
+const REWRITTEN: &str = "61000-65535";
+const OTHERS: &str = "1024-60999";
+/// The source of a rewritten connection to the server itself: the dummy address of RFC 7600.
+const OWN_SOURCE: &str = "192.0.0.8";
+
+/// The rules by the place at which they act.
+#[derive(Default)]
+pub(super) struct Hairpin {
+    /// After kube-proxy's translation, for pods and for the server's own processes.
+    pub requests: Vec<String>,
+    pub sources: Vec<String>,
+    pub own_source: Vec<String>,
+    /// Before connection tracking.
+    pub answers: Vec<String>,
+    pub own_answers: Vec<String>,
+    /// After it. The reverse path filter must see the address that the answer came from.
+    pub tracked: Vec<String>,
+}
+
+impl Hairpin {
+    /// Adds a server of this network. `own` is the private address of the server that gets the rules.
+    pub(super) fn add(&mut self, own: Ipv4Addr, private: Ipv4Addr, public: Ipv4Addr) {
+        let to = format!("ip daddr {private} tcp dport {API_PORT}");
+        let rewritten = format!("{to} ct reply ip saddr {public}");
+        self.requests.push(format!(
+            "ip daddr {public} tcp dport {API_PORT} ct direction original ip daddr set {private}"
+        ));
+        if private == own {
+            let source = format!("{rewritten} snat to {OWN_SOURCE}");
+            self.sources.push(source.clone());
+            self.own_source.push(source);
+            self.own_answers.push(format!(
+                "ip daddr {OWN_SOURCE} tcp sport {API_PORT} ip saddr set {public}"
+            ));
+            // On the loopback interface the translation runs once more. If it changed the address, the kernel would route the packet as a foreign one.
+            self.tracked.push(format!(
+                "iif \"lo\" ip saddr {OWN_SOURCE} tcp dport {API_PORT} ip daddr set {public}"
+            ));
+            return;
+        }
+        self.sources.extend([
+            format!("{rewritten} snat to {own}:{REWRITTEN}"),
+            format!("{to} snat to {own}:{OTHERS}"),
+        ]);
+        self.answers.push(format!(
+            "ip saddr {private} ip daddr {own} tcp sport {API_PORT} tcp dport {REWRITTEN} ip saddr set {public}"
+        ));
+        self.tracked.push(format!(
+            "ip saddr {public} tcp sport {API_PORT} ct direction reply ip saddr set {private}"
+        ));
+    }
+}
