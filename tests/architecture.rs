@@ -67,6 +67,7 @@ const ROOMS: &[(&str, &[&str])] = &[
         &[
             "topology",
             "membership",
+            "access",
             "ambient",
             "host",
             "etcd",

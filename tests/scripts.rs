@@ -204,6 +204,7 @@ fn one_function_says_whether_a_member_has_data() {
     let allowed = [
         "etcd/wal/has_log.sh",
         "backend/member/old_entries.sh",
+        "backend/member/old_api.sh",
         "etcd/foreign.rs",
     ];
     only_in("use has_log", &allowed, |line| {

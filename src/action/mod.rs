@@ -5,6 +5,5 @@ pub mod defragment;
 pub mod disarm_alarms;
 mod invocation;
 pub mod move_leader;
-mod reboot;
 pub mod restart;
 pub mod snapshot;

@@ -1,13 +1,15 @@
 //! `etcd_restart`: the members are restarted one after the other, under the rules of any restart.
 
+mod reboot;
+
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 
+use self::reboot::Reboots;
 use super::invocation::{self, COMMON, Invocation, Members};
-use super::reboot::Reboots;
 use crate::backend::member::restart;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;

@@ -46,7 +46,7 @@ impl Keys {
         let api = Cluster::of(&self.connections, config)?
             .enter(Instant::now() + READ)
             .await?;
-        let Listing::Whole { keys, revision } = api.list(range.key(), range.end(), READ).await? else {
+        let Listing::Complete { keys, revision } = api.list(range.key(), range.end(), READ).await? else {
             let asked = config
                 .known(KEYS.key())
                 .or(config.known(KEYS.prefix()))

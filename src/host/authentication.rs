@@ -320,7 +320,7 @@ mod tests {
         assert!(
             host_key_preference(&known)
                 .join(",")
-                .starts_with("rsa-sha2-512,rsa-sha2-256,ssh-ed25519")
+                .starts_with("rsa-sha2-512,rsa-sha2-256,rsa-sha2-512-cert")
         );
     }
 }

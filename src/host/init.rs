@@ -13,6 +13,7 @@
 //! | `service_disable UNIT…`, `service_retire UNIT…` | does not start it at boot. The second one stops it too |
 //! | `services_prepare`, `services_reload` | before the first unit file is written; after one was changed or removed |
 //! | `services_stop_soon UNITS COMMAND` | stops them after the script has ended, and runs the command |
+//! | `reboot_soon` | reboots the machine after the script has ended |
 //! | `service_log UNIT LINES`, `service_output UNIT LINES` | its log, with and without the lines of the init system |
 //! | `service_log_of_start UNIT LINES`, `service_log_since UNIT SECONDS` | parts of its log |
 //! | `service_listen UNIT ADDRESS:PORT SCRIPT ENVIRONMENT_FILE` | answers connections for 45 s, without root |

@@ -18,7 +18,7 @@ pub enum Flaw {
     /// It has passed through a form with one line.
     #[error("it has lost its line breaks. Give it with the lines of its file")]
     OneLine,
-    /// The name of its file stands in its place.
+    /// The name of its file is given in its place.
     #[error("it is the path of a file, and the contents are needed. Write file(\"…\") around the path")]
     Path,
     /// It is blank.
@@ -26,7 +26,7 @@ pub enum Flaw {
     Empty,
 }
 
-/// U+FFFD stands for a carriage return or a byte order mark in states of schema version 1 and earlier.
+/// U+FFFD replaces a carriage return or a byte order mark in states of schema version 1 and earlier.
 fn is_padding(character: char) -> bool {
     character.is_whitespace() || matches!(character, '\u{feff}' | '\u{fffd}' | '\u{200b}')
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::topology::{Server, Topology};
-
 /// What a machine says of itself.
 #[derive(Clone, Debug)]
 pub struct Machine {
@@ -49,15 +47,13 @@ pub fn check_machine(machine: &Machine, allows_shared: bool) -> Result<(), Reboo
     }
 }
 
-/// `answering` are the servers whose members are healthy.
+/// `others` has the network of each other server whose member is healthy, and whether that server is `outbound_only`.
 ///
 /// # Errors
-/// If the others reach each other only through this server.
-pub fn check_links(topology: &Topology, server: &str, answering: &BTreeSet<String>) -> Result<(), RebootRefusal> {
-    let stays = |other: &&Server| other.name.as_str() != server && answering.contains(other.name.as_str());
-    let others: Vec<&Server> = topology.servers().values().filter(stays).collect();
-    let networks: BTreeSet<&str> = others.iter().map(|other| other.network.as_str()).collect();
-    match networks.len() > 1 && others.iter().all(|other| other.outbound_only) {
+/// If the others reach each other only through the server that is to reboot.
+pub fn check_links(others: &[(&str, bool)]) -> Result<(), RebootRefusal> {
+    let networks: BTreeSet<&str> = others.iter().map(|(network, _)| *network).collect();
+    match networks.len() > 1 && others.iter().all(|(_, outbound_only)| *outbound_only) {
         true => Err(RebootRefusal::OnlyRelay),
         false => Ok(()),
     }
@@ -66,6 +62,13 @@ pub fn check_links(topology: &Topology, server: &str, answering: &BTreeSet<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_only_relay_of_two_homes_stays() {
+        assert_eq!(check_links(&[("a", true), ("b", true)]), Err(RebootRefusal::OnlyRelay));
+        assert_eq!(check_links(&[("a", true), ("a", true)]), Ok(()));
+        assert_eq!(check_links(&[("a", true), ("b", true), ("c", false)]), Ok(()));
+    }
 
     #[test]
     fn the_override_is_for_shared_machines_only() {

@@ -40,7 +40,7 @@ pub(crate) struct Linking<'a> {
     /// The servers that had links before.
     pub before: BTreeSet<String>,
     /// The links of servers that leave, which relays still take.
-    pub kept: way_in::Kept,
+    pub kept: way_in::HeldLinks,
     pub within: Duration,
 }
 
@@ -148,7 +148,7 @@ impl Linking<'_> {
     pub(crate) async fn end_kept(&self, remaining: &BTreeSet<String>) {
         let mut keepers = self.kept.values().flat_map(BTreeMap::keys);
         if !self.kept.is_empty() && !keepers.any(|keeper| remaining.contains(keeper.as_str())) {
-            let (before, kept) = (self.before.clone(), way_in::Kept::new());
+            let (before, kept) = (self.before.clone(), way_in::HeldLinks::new());
             Linking { before, kept, ..*self }.make().await;
         }
     }

@@ -247,7 +247,11 @@ async fn lines(servers: usize) -> Option<(usize, usize)> {
         .map(|block| block.split("\n    }\n").next().unwrap_or_default().lines().count())
         .collect();
     assert_eq!(members.len(), servers, "{plan}");
-    Some((members.iter().sum(), plan.lines().count()))
+    // The cluster lists each member's address for every other one, and the endpoints for each network.
+    let cluster = plan.split("\n  # ").filter(|block| block.starts_with("etcd_cluster."));
+    let cluster: usize = cluster.map(|block| block.lines().count()).sum();
+    assert!(cluster < 80 + servers * (20 + 3 * servers), "{cluster}");
+    Some((members.iter().sum(), plan.lines().count() - cluster))
 }
 
 fn text_of_plan(output: &Output) -> String {

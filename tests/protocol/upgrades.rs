@@ -1,4 +1,4 @@
-//! States that earlier releases wrote, in `states/<version>`: nothing of them is lost, and a plan that was empty is empty.
+//! States that earlier releases wrote, in `states/<version>`: nothing of them is lost, and their plan disturbs nothing.
 //!
 //! `upgrades::an_older_provider_is_followed` of the acceptance tests writes such a folder.
 
@@ -78,7 +78,16 @@ async fn nothing_of_an_older_state_is_lost() {
                     &attributes_type(&schema.attributes),
                 )
                 .unwrap();
-                let lost = lost(name, &instance["attributes"], &from_value::<Json>(&after).unwrap());
+                let mut after = from_value::<Json>(&after).unwrap();
+                // A write-only `cluster` waits there until the next refresh.
+                if let Some(token) = instance["attributes"]["cluster"]["token"].as_str() {
+                    assert!(
+                        after["cluster_carried_over"].as_str().unwrap().contains(token),
+                        "{name}"
+                    );
+                    after["cluster"] = instance["attributes"]["cluster"].clone();
+                }
+                let lost = lost(name, &instance["attributes"], &after);
                 assert!(lost.is_empty(), "{}: {lost:?}", folder.display());
             }
         }
@@ -87,7 +96,7 @@ async fn nothing_of_an_older_state_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_for_an_older_state_is_empty() {
+async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_no_member() {
     for folder in states() {
         let Some(workspace) = Workspace::of("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
             return;
@@ -96,15 +105,16 @@ async fn a_plan_for_an_older_state_is_empty() {
             std::fs::copy(folder.join(file), workspace.folder.path().join(file)).unwrap();
         }
         // No server is there to be looked at.
-        let plan = [
-            "plan",
-            "-refresh=false",
-            "-detailed-exitcode",
-            "-no-color",
-            "-input=false",
-        ];
+        let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];
         let plan = workspace.terraform(&plan).await;
-        assert_eq!(plan.status.code(), Some(0), "{}: {}", folder.display(), text(&plan));
+        let said = format!("{}: {}", folder.display(), text(&plan));
+        assert!(
+            plan.status.success() && said.contains("0 to add") && said.contains("0 to destroy"),
+            "{said}"
+        );
+        assert!(!said.contains("restarts") && !said.contains("-> null"), "{said}");
+        // The cluster gains attributes. Other blocks change only where their state has the whole cluster.
+        assert!(folder.ends_with("schema-0") || said.contains(" 1 to change"), "{said}");
     }
 }
 
@@ -183,7 +193,7 @@ async fn a_sentence_of_an_older_state_lets_a_member_join_again() {
 
     let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];
     let plan = text(&workspace.terraform(&plan).await);
-    assert!(plan.contains("0 to add, 3 to change, 0 to destroy"), "{plan}");
+    assert!(plan.contains("0 to add, 4 to change, 0 to destroy"), "{plan}");
     let joins = ids.map(|id| plan.contains(&format!("{id} -> (known after apply)")));
     assert_eq!(joins, [true, true, false], "{plan}");
     assert!(plan.contains("unknown: says something"), "{plan}");

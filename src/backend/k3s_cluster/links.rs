@@ -51,7 +51,7 @@ impl Decoded {
             .await;
         if let Some(previous) = before.and_then(|before| before.linking(connections, Some(self), within)) {
             Linking {
-                kept: linking::way_in::Kept::new(),
+                kept: linking::way_in::HeldLinks::new(),
                 ..previous
             }
             .make()

@@ -28,6 +28,6 @@ pub(crate) async fn look(host: &Host, cluster: &ClusterModel) -> Result<Machine,
 }
 
 pub(crate) async fn reboot(host: &Host, cluster: &ClusterModel) -> Result<(), RunError> {
-    let script = script("rebooting the machine", cluster).line(include_str!("reboot.sh"));
+    let script = script("rebooting the machine", cluster).line("reboot_soon");
     host.run_checked(&script).await.map(drop)
 }

@@ -38,7 +38,7 @@ impl Api {
         let mut client = tonic::client::Grpc::new(bounds::bounded(self.channel.clone(), bounds::LARGEST_ANSWER));
         let asked = async {
             let unready = |error: tower::BoxError| tonic::Status::unavailable(error.to_string());
-            client.ready().await.map_err(|error| unready(error.into()))?;
+            client.ready().await.map_err(unready)?;
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/AuthStatus");
             let codec = tonic_prost::ProstCodec::<(), AuthStatus>::default();
             Ok(client

@@ -25,7 +25,7 @@ pub struct Stored {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Listing {
     /// All keys as they were at this revision.
-    Whole { keys: Vec<Stored>, revision: i64 },
+    Complete { keys: Vec<Stored>, revision: i64 },
     /// More than [`MOST_KEYS`] or [`MOST_BYTES`].
     TooLarge,
 }
@@ -78,7 +78,7 @@ impl Api {
                 Stored { key, value, revision }
             }));
             let Some(next) = next else {
-                return Ok(Listing::Whole { keys, revision });
+                return Ok(Listing::Complete { keys, revision });
             };
             (from, limit) = (next, LARGEST_PAGE.min(limit * 4));
         }

@@ -127,7 +127,7 @@ list_objects() { # BEGINNING [TOKEN]
 
 # Prints the keys of all pages, up to $most_pages: a store could send pages without end.
 list_keys() { # BEGINNING
-  next= pages=0
+  next='' pages=0
   while [ $pages -lt "${most_pages:-200}" ]; do
     list_objects "$1" "$next"
     [ "$status" = 200 ] || return 1

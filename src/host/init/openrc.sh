@@ -87,6 +87,7 @@ stop_post() { /bin/sh $rc_program end $rc_name; }"
 }
 # shellcheck disable=SC2086 # a list
 services_stop_soon() { (trap '' HUP; exec </dev/null >/dev/null 2>&1 6<&- 9>&-; sleep 1; service_do stop $1; services_reload; sh -c "$2") & }
+reboot_soon() { command -v reboot >/dev/null || return; (trap '' HUP; exec </dev/null >/dev/null 2>&1 6<&- 9>&-; sleep 1; reboot) & }
 rc_log() { { tail -c 8388608 "$rc_logs/$1.log.1" || true; tail -c 8388608 "$rc_logs/$1.log" || true; } 2>/dev/null | tr -d '\000'; }
 # rc_log_after UNIT MARK TIME: the lines after the last such mark up to this time.
 rc_log_after() {

@@ -17,6 +17,7 @@ services_reload() { fit_sandbox; systemctl daemon-reload; }
 services_stop_soon() {
   systemd-run --quiet --collect --on-active=1 /bin/sh -c "systemctl stop $1; systemctl daemon-reload; systemctl reset-failed $1; $2"
 }
+reboot_soon() { systemd-run --quiet --collect --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot; }
 service_processes() {
   init_group=$(service_value ControlGroup "$1")
   if [ -n "$init_group" ]; then service_value MainPID "$1"; cat "/sys/fs/cgroup$init_group/cgroup.procs" 2>/dev/null || true; fi

@@ -98,7 +98,7 @@ fn key(block: &Value) -> &str {
 
 async fn observe(api: &Api, key: &str) -> Result<Option<Stored>, AccessError> {
     match api.list(key.as_bytes(), &[], READ).await? {
-        Listing::Whole { mut keys, .. } => Ok(keys.pop()),
+        Listing::Complete { mut keys, .. } => Ok(keys.pop()),
         Listing::TooLarge => Err(AccessRefusal::KeysTooLarge(format!("the key {key:?}")).into()),
     }
 }

@@ -15,7 +15,7 @@ use crate::topology::links::{Rights, Traffic, links};
 use crate::topology::{ServerName, Topology};
 
 /// By relay: the servers that keep a link there, with their rights.
-pub(crate) type Kept = BTreeMap<ServerName, BTreeMap<ServerName, Rights>>;
+pub(crate) type HeldLinks = BTreeMap<ServerName, BTreeMap<ServerName, Rights>>;
 
 fn is_reached_by_link(server: &ServerModel) -> bool {
     let host = server.ssh.as_ref().and_then(|ssh| ssh.host.as_deref());
@@ -30,10 +30,10 @@ pub(crate) fn of_leaving(
     topology: &Topology,
     traffic: Traffic<'_>,
     after: &ClusterModel,
-) -> Kept {
+) -> HeldLinks {
     let is_needed =
         |name: &str| !after.servers.contains_key(name) && before.servers.get(name).is_some_and(is_reached_by_link);
-    let mut kept = Kept::new();
+    let mut kept = HeldLinks::new();
     for (relay, mut links) in links(topology, traffic) {
         links.takes.retain(|keeper, _| is_needed(keeper.as_str()));
         if !links.takes.is_empty() && after.servers.contains_key(relay.as_str()) {

@@ -67,6 +67,9 @@ pub fn check_directory(value: &Value) -> Option<Diagnostic> {
 fn check_place(value: &Value, summary: &str) -> Option<Diagnostic> {
     let text = match value.as_str()? {
         "" => "It is empty.".to_owned(),
+        path if path.trim().contains('\n') => {
+            "It has several lines. Give the path of a file, and not its contents.".to_owned()
+        }
         path => Stores::default().of(path).fault(path)?,
     };
     Some(Diagnostic::error(summary, text))

@@ -8,7 +8,10 @@ resolve_targets() {
     case $2 in
       *:*) address=$2 ;;
       *[!0-9.]*)
-        address=$(address_of "$2" "$(awk -v name="$2" '$1 ~ /^[0-9.]+$/ && $3 == "#" && $4 == name { print $1; exit }' /etc/hosts)")
+        address=$(at_present "$2:$3")
+        address=${address%:*}
+        case $address in *[!0-9.]*) address= ;; esac
+        address=$(address_of "$2" "$address")
         if [ "$address" = "$2" ]; then address=; fi
         ;;
       *) address=$2 ;;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::platform::with_home;
 
-/// Stands between the paths that ssh is asked to expand.
+/// Separates the paths that ssh is asked to expand.
 const BETWEEN: &str = " /| ";
 
 /// Splits a line of paths, which may have spaces in them. The longest run of words that names a file is one path.

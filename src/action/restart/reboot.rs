@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::time::timeout;
 
-use super::invocation::Invocation;
+use crate::action::invocation::Invocation;
 use crate::backend::member::reboot::{look, reboot};
 use crate::host::Host;
 use crate::membership::reboot::{Machine, RebootRefusal, check_links, check_machine};
@@ -67,7 +67,12 @@ impl Reboots<'_> {
                 .trouble("was not rebooted completely", detail)
                 .coded(Some((&refusal).into()))
         };
-        check_links(&self.invocation.topology, name, answering).map_err(refused)?;
+        let others = self.invocation.topology.servers().values();
+        let others = others.filter(|other| other.name.as_str() != name && answering.contains(other.name.as_str()));
+        let others: Vec<(&str, bool)> = others
+            .map(|other| (other.network.as_str(), other.outbound_only))
+            .collect();
+        check_links(&others).map_err(refused)?;
         let looked = self.look(name, false).await;
         let (host, mut machine) = looked.map_err(|why| self.failed(name, &format!("it was not rebooted: {why}")))?;
         let own_boot = tokio::fs::read_to_string("/proc/sys/kernel/random/boot_id").await;
