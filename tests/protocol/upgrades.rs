@@ -80,9 +80,9 @@ async fn nothing_of_an_older_state_is_lost() {
                 .unwrap();
                 let mut after = from_value::<Json>(&after).unwrap();
                 // A write-only `cluster` waits there until the next refresh.
-                if let Some(token) = instance["attributes"]["cluster"]["token"].as_str() {
+                if let Some(cluster) = instance["attributes"]["cluster"]["name"].as_str() {
                     assert!(
-                        after["cluster_carried_over"].as_str().unwrap().contains(token),
+                        after["cluster_carried_over"].as_str().unwrap().contains(cluster),
                         "{name}"
                     );
                     after["cluster"] = instance["attributes"]["cluster"].clone();
