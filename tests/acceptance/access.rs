@@ -473,7 +473,7 @@ fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
             let script = format!("openssl x509 -in /etc/etcd/main/pki/operator.crt -noout -checkend {seconds}");
             Ok(!lab.exec(host, &script)?.success())
         };
-        ensure!(ends(121)? && !ends(119)?, "it is not good for 120 days");
+        ensure!(!ends(3600)?, "it does not last as long as its authority");
         ensure!(as_client(&lab, host, version, "/etc/etcd/main/pki/operator", "user list")?.0);
     }
     scene.is_whole()

@@ -205,7 +205,7 @@ fn of_refusals_about_snapshots() -> Result<()> {
     night.terraform.write("main.tf", &usual.render())?;
     night.terraform.destroy().context("the guide's second step")?;
 
-    // An older etcd is to start with it, and then another file.
+    // An older etcd is to start with it.
     let from = |name: &str, version: &str| -> Result<Configuration> {
         let binary = format!("{{ host_path = {} }}", quoted(&format!("/opt/etcd/{version}")));
         let usual = usual
@@ -217,13 +217,11 @@ fn of_refusals_about_snapshots() -> Result<()> {
     fs::copy(folder.join("action.db"), folder.join("kept.db"))?;
     night.refused(
         &from("kept.db", "3.5.30")?,
-        &["is to start with a snapshot of etcd 3.6", "Use etcd 3.6 or later"],
+        &["Set `version` to a release of 3.6"],
     )?;
-    fs::copy(folder.join("kept.db"), folder.join("other.db"))?;
-    night.refused(&from("other.db", ETCD)?, &["Put `restore` back as it was and apply"])?;
     night
         .leads_out(&from("kept.db", ETCD)?, &THREE)
-        .context("`restore` as it was")?;
+        .context("a release of 3.6")?;
     night.leads_out(&usual, &THREE).context("without `restore`")
 }
 
@@ -239,7 +237,7 @@ fn of_refusals_about_members() -> Result<()> {
     let older = self::usual(&lab, &THREE)?
         .member("version", quoted("3.5.30"))
         .member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }");
-    let (_, said) = night.refused(&older, &["does not go back a minor version"])?;
+    let (_, said) = night.refused(&older, &["allow_downgrade = true"])?;
     ensure!(
         between(&said, "Set `version` to ", " again, and apply")? == ETCD,
         "{said}"

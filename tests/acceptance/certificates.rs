@@ -152,19 +152,17 @@ fn certificates_are_issued_anew_before_they_end() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("renew")).only(&hosts).up()?;
     let scene = Scene::found(&lab, &hosts)?;
+    let usual = Configuration::new(&lab, &hosts, "3.6.16")?.cluster("tls", "{ certificate_lifetime = \"365d\" }");
+    let patient = usual.clone().member("renew_before", quoted("48h"));
+    scene.terraform.write("main.tf", &patient.render())?;
+    scene.terraform.apply()?;
     grow_old(&scene)?;
     let (before, aged) = (started(&lab, &hosts)?, sums(&lab, &hosts, "peer.crt")?);
     let others = sums(&lab, &hosts, "server.crt")?;
     let writer = Writer::start(&lab, &hosts)?;
     // Ten days are enough where the window is shorter.
-    let patient = Configuration::new(&lab, &hosts, "3.6.16")?.member("renew_before", quoted("48h"));
-    scene.terraform.write("main.tf", &patient.render())?;
-    scene.terraform.apply()?;
-    ensure!(
-        sums(&lab, &hosts, "peer.crt")? == aged,
-        "it was issued anew before its time"
-    );
-    let usual = Configuration::new(&lab, &hosts, "3.6.16")?;
+    let plan = ["plan", "-no-color", "-input=false", "-detailed-exitcode"];
+    scene.terraform.run(&plan)?.ok().context("it is renewed before its time")?;
     scene.terraform.write("main.tf", &usual.render())?;
     scene.terraform.apply()?;
     ensure!(

@@ -56,6 +56,8 @@ impl<'a> Toy<'a> {
             );
             let unknown = |name: &str| change["after_unknown"][name] == Value::Bool(true);
             let names = change["before"].as_object().context("no state")?.keys();
+            // It follows from any other change of a member.
+            let names = names.filter(|name| *name != "last_change");
             let changed = names.filter(|name| change["before"][*name] != change["after"][*name] || unknown(name));
             let changed = changed
                 .map(|name| {
@@ -128,7 +130,13 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
     // Without the key it takes part in the cluster, and answers no client.
     let before = toy.only(
         &member("b1"),
-        &["certificate_expiry", "certificate_serials", "drift", "service"],
+        &[
+            "certificate_expiry",
+            "certificate_serials",
+            "certificates_issued",
+            "drift",
+            "service",
+        ],
     )?;
     ensure!(before["service"] == "silent", "{before:#?}");
     let drift = &before["drift"];
@@ -176,7 +184,13 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
     toy.on("c1", "systemctl stop etcd-main; rm /etc/etcd/main/pki/peer.crt")?;
     let before = toy.only(
         &member("c1"),
-        &["certificate_expiry", "certificate_serials", "drift", "service"],
+        &[
+            "certificate_expiry",
+            "certificate_serials",
+            "certificates_issued",
+            "drift",
+            "service",
+        ],
     )?;
     ensure!(before["service"] == "stopped", "{before:#?}");
     ensure!(

@@ -181,7 +181,7 @@ fn goes_on(name: &str, version: &str, hosts: &[&str]) -> Result<()> {
     let next = other.clone().member("version", quoted("3.7.3"));
     terraform.write("main.tf", &text(&next))?;
     let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
-    let warnings = plan.matches("there is no way back from etcd 3.7 to 3.6").count();
+    let warnings = plan.matches("converts its data from etcd 3.6 to 3.7").count();
     ensure!(
         warnings == 1 && !plan.contains("similar warning"),
         "{warnings} warnings: {plan}"

@@ -119,16 +119,13 @@ fn three_minor_versions(name: &str, hosts: &[&'static str], one_way: f64) -> Res
             ensure!(runs == version, "{host} runs {runs}");
         }
     }
-    // There is no way back.
+    // The way back has to be asked for.
     let back = Configuration::new(&lab, hosts, "3.6.16")?;
     scene.terraform.write("main.tf", &back.render())?;
-    let complaints = scene.terraform.complaints()?;
-    ensure!(
-        complaints
-            .iter()
-            .any(|complaint| complaint.text.contains("does not go back a minor version")),
-        "{complaints:?}"
-    );
+    scene
+        .terraform
+        .coded("plan", &[])?
+        .refused("version-downgrade", &["allow_downgrade = true"])?;
     Ok(())
 }
 

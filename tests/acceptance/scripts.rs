@@ -111,7 +111,13 @@ impl Sent {
             // In a file that a script writes.
             text = text.replace(&part.replace('\'', "'\\''"), &format!("# … {name}\n"));
         }
-        Ok(text)
+        let lines = text
+            .split('\n')
+            .map(|line| match line.split_once("/founded-empty.$$.new 2") {
+                Some((before, _)) => format!("{before}/founded-empty.$$.new <time> &&"),
+                None => line.to_owned(),
+            });
+        Ok(lines.collect::<Vec<_>>().join("\n"))
     }
 }
 

@@ -97,42 +97,59 @@ fn stored(terraform: &Terraform<'_>, kind: &str) -> Result<serde_json::Value> {
     Ok(found["instances"][0]["attributes"].clone())
 }
 
-/// The files that an earlier release wrote on its servers are put back, and found the cluster once more, under the same IDs.
 #[test]
 fn a_kept_cluster_of_an_earlier_release_is_followed() -> Result<()> {
-    for release in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states"))? {
-        let release = release?.path();
-        let lab = Builder::standard(&prefix("kept")).only(&HOSTS).up()?;
-        let terraform = Terraform::new(&lab, "1.15")?;
-        let [begin, end] = PARTS;
-        let ours = Configuration::new(&lab, &HOSTS, VERSION)?.render();
-        let ours = &ours[ours.find(begin).context("no provider")?..ours.find(end).context("no server")?];
-        let text = fs::read_to_string(release.join("main.tf"))?.replace("provider \"etcd\" {}\n", ours);
-        fs::copy(
-            release.join("terraform.tfstate"),
-            terraform.work().join("terraform.tfstate"),
-        )?;
-        terraform.configure(&text)?;
+    is_followed("schema-1")
+}
 
-        let cluster = stored(&terraform, "etcd_cluster")?;
-        for host in HOSTS {
-            put_back(&lab, host, &release.join("servers").join(host), Path::new("/"))?;
-            on(&lab, host, PREPARE)?;
-            lab.trust(host)?;
-            for leaf in LEAVES {
-                sign_again(&lab, host, &cluster, leaf, 300)?;
-            }
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_with_the_cluster_in_each_state_is_followed() -> Result<()> {
+    is_followed("schema-0")
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_with_sentences_as_drift_is_followed() -> Result<()> {
+    is_followed("0.1.0")
+}
+
+/// The files that an earlier release wrote on its servers are put back, and found the cluster once more, under the same IDs.
+fn is_followed(name: &str) -> Result<()> {
+    let release = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/protocol/states")
+        .join(name);
+    let lab = Builder::standard(&prefix(&format!("kept-{}", name.replace('.', ""))))
+        .only(&HOSTS)
+        .up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let [begin, end] = PARTS;
+    let ours = Configuration::new(&lab, &HOSTS, VERSION)?.render();
+    let ours = &ours[ours.find(begin).context("no provider")?..ours.find(end).context("no server")?];
+    let text = fs::read_to_string(release.join("main.tf"))?.replace("provider \"etcd\" {}\n", ours);
+    fs::copy(
+        release.join("terraform.tfstate"),
+        terraform.work().join("terraform.tfstate"),
+    )?;
+    terraform.configure(&text)?;
+
+    let cluster = stored(&terraform, "etcd_cluster")?;
+    for host in HOSTS {
+        put_back(&lab, host, &release.join("servers").join(host), Path::new("/"))?;
+        on(&lab, host, PREPARE)?;
+        lab.trust(host)?;
+        for leaf in LEAVES {
+            sign_again(&lab, host, &cluster, leaf, 300)?;
         }
-        for host in HOSTS {
-            on(&lab, host, "systemctl start --no-block etcd-main")?;
-        }
-        eventually("the members are one cluster", || Ok(one_cluster(&lab, &HOSTS).is_ok()))?;
-        let id = format!("{:x}", one_cluster(&lab, &HOSTS)?);
-        let member = stored(&terraform, "etcd_member")?;
-        ensure!(member["cluster_id"] == *id, "{id} is not {}", member["cluster_id"]);
-        goes_on(&lab, &terraform, &text).with_context(|| release.display().to_string())?;
     }
-    Ok(())
+    for host in HOSTS {
+        on(&lab, host, "systemctl start --no-block etcd-main")?;
+    }
+    eventually("the members are one cluster", || Ok(one_cluster(&lab, &HOSTS).is_ok()))?;
+    let id = format!("{:x}", one_cluster(&lab, &HOSTS)?);
+    let member = stored(&terraform, "etcd_member")?;
+    ensure!(member["cluster_id"] == *id, "{id} is not {}", member["cluster_id"]);
+    goes_on(&lab, &terraform, &text)
 }
 
 /// Restores the parts of a server that are not file contents: the member's user, ownership, and enabled services.
@@ -196,7 +213,7 @@ fn keep_files(lab: &Lab, folder: &Path) -> Result<()> {
         let paths = on(
             lab,
             host,
-            "find /etc -type f '(' -path '*etcd*' -o -name 'ssh_host_ed25519_key*' ')'",
+            "find /etc -type f '(' -path '*etcd*' -o -name 'ssh_host_ed25519_key*' -o -path /etc/hosts ')'",
         )?;
         for path in paths.lines() {
             let kept = folder.join("servers").join(host).join(path.trim_start_matches('/'));

@@ -168,7 +168,7 @@ fn an_agent_needs_no_etcd_and_has_no_api() {
         "a1 vxlan from w1",
         "a1 wireguard from w1",
         "w1 kubelet from a1",
-        "w1 kubelet from its pods",
+        "w1 pod-kubelet from w1",
         "w1 vxlan from a1",
         "w1 wireguard from a1",
     ];

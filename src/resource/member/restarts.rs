@@ -12,7 +12,7 @@ use crate::shared::schema::member::MEMBER;
 pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) {
     let before = prior.get(MEMBER.last_change());
     planned.set(MEMBER.last_change(), before.clone());
-    if prior.is_null() || planned == prior {
+    if prior.is_null() || is_unchanged(prior, planned) {
         return;
     }
     let number = before
@@ -23,6 +23,14 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) {
         false => Value::Unknown,
     };
     planned.set(MEMBER.last_change(), text);
+}
+
+/// The protocol layer fills in the companions of `cluster` after this plan, and they follow from `cluster` itself.
+fn is_unchanged(prior: &Value, planned: &Value) -> bool {
+    let mut attributes = planned.as_map().into_iter().flatten();
+    attributes.all(|(name, value)| {
+        ["cluster_revision", "cluster_carried_over"].contains(&name.as_str()) || prior.entry(name) == value
+    })
 }
 
 fn effect(prior: &Value, planned: &Value) -> String {

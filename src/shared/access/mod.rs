@@ -2,6 +2,7 @@
 
 pub mod import;
 pub mod objects;
+mod responses;
 
 use std::time::Duration;
 
@@ -14,20 +15,18 @@ use crate::etcd::certificates::{ROOT, parse};
 use crate::etcd::version::{Minor, Version};
 use crate::host::Secret;
 use crate::membership::incarnation::Incarnation;
-use crate::plugin::block::{ApplyResponse, PlanRequest, PlanResponse, ReadRequest, ReadResponse};
+use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 use crate::shared::members::borrowing::{borrow, lent};
 use crate::shared::model::cluster::{self as model, ClusterModel};
 use crate::shared::model::private_state::{Note, PrivateState};
 use crate::shared::refusals::{Code, SharedRefusal};
 use crate::shared::schema::access::{AUTH, name_of};
-use crate::shared::servers::blind;
 use crate::shared::servers::connections::Connections;
-use crate::shared::warnings::Warning;
 use crate::topology::Topology;
 use objects::Thing;
+pub use responses::{changed, deleted, looked, unread};
 
 /// How long a refresh waits for an answer.
 pub const READ: Duration = Duration::from_secs(20);
@@ -367,111 +366,6 @@ pub async fn belongs_to_another(
     Ok(other)
 }
 
-/// The answer to a refresh. It is an error if no server of the cluster is reached.
-pub async fn looked(
-    connections: &Connections,
-    what: &str,
-    request: ReadRequest,
-    found: Result<Option<(Value, Vec<u8>)>, AccessError>,
-) -> ReadResponse {
-    let (before, mut private) = (request.state, request.private);
-    let (state, diagnostics) = match found {
-        Ok(found) => {
-            let (state, private_state) = found.unwrap_or_default();
-            private = private_state;
-            (state, Diagnostics::new())
-        }
-        Err(AccessError::Expired) if !says_expired_first(connections, &before) => (before, Diagnostics::new()),
-        Err(error) => {
-            let blind = match &error {
-                AccessError::NoQuorum(_) => refuse_blind(connections, &before).await,
-                _ => None,
-            };
-            let why = sentence(&error);
-            let said = blind.unwrap_or_else(|| Warning::AccessNotObserved { what, why }.into());
-            (before, said.at(AUTH.cluster()).into())
-        }
-    };
-    ReadResponse {
-        state,
-        private,
-        diagnostics,
-    }
-}
-
-/// The members' refreshes have the same to say.
-fn says_expired_first(connections: &Connections, block: &Value) -> bool {
-    let token = block.known(AUTH.cluster().token()).unwrap_or_default();
-    connections.session(token).says_first("expired")
-}
-
-/// An error, if no server of this block's cluster is reached.
-async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagnostic> {
-    let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
-    blind::refuse_alone(connections, &cluster.name, &cluster.servers, QUESTION * 3).await
-}
-
-/// Builds the response to a change. `state` is the current state.
-pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (Path, AccessError)>) -> ApplyResponse {
-    let diagnostics = match outcome {
-        Ok(()) => Diagnostics::new(),
-        Err((path, error)) => {
-            let of_cluster = matches!(
-                error,
-                AccessError::NoQuorum(_) | AccessError::Expired | AccessError::Cluster(_)
-            );
-            let path = if of_cluster { AUTH.cluster().to_path() } else { path };
-            let summary = format!("{what} could not be created or changed");
-            Diagnostic::error(summary, sentence(&error))
-                .at(path)
-                .coded(error.code())
-                .into()
-        }
-    };
-    ApplyResponse {
-        state,
-        private,
-        diagnostics,
-    }
-}
-
-/// Builds the response to a delete. Where the cluster goes too, it takes its users and roles with it, whether it answers or not.
-pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), AccessError>) -> ApplyResponse {
-    let private = PrivateState::read(private);
-    let (state, diagnostics) = match outcome {
-        Ok(()) => (Value::Null, Diagnostics::new()),
-        Err(error @ (AccessError::NoQuorum(_) | AccessError::Expired)) if !private.has(Note::ClusterStays) => {
-            let why = sentence(&error);
-            (Value::Null, Diagnostic::from(Warning::AccessLeft { what, why }).into())
-        }
-        Err(error) => {
-            let said = Diagnostic::error(format!("{what} could not be removed"), sentence(&error));
-            (prior, said.at(AUTH.cluster()).coded(error.code()).into())
-        }
-    };
-    ApplyResponse {
-        state,
-        private: PrivateState::of(private.object).write(),
-        diagnostics,
-    }
-}
-
-/// Builds the error of a data source.
-pub fn unread(what: &str, error: &AccessError) -> Diagnostic {
-    Diagnostic::error(format!("{what} can't be read"), sentence(error)).coded(error.code())
-}
-
-fn sentence(error: &AccessError) -> String {
-    let text = error.to_string();
-    if matches!(error, AccessError::Api(_)) {
-        // It begins with the member's name.
-        return format!("{text}.");
-    }
-    let mut letters = text.chars();
-    let first = letters.next().map(|letter| letter.to_uppercase().to_string());
-    format!("{}{}.", first.unwrap_or_default(), letters.as_str())
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -479,6 +373,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::plugin::block::ReadRequest;
 
     #[tokio::test]
     async fn a_refresh_that_reaches_no_server_is_refused() {

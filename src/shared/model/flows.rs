@@ -75,6 +75,11 @@ const K3S: [Service; 6] = [
     },
 ];
 
+/// What a node's own pods connect to. They have purposes of their own, since configurations index the flows of one pair by purpose.
+const OF_PODS: [Service; 2] = [
+    tcp("pod-kubernetes", Port::Fixed(API_PORT as i64)),
+    tcp("pod-kubelet", Port::Fixed(KUBELET_PORT as i64)),
+];
 /// The services that machines outside the cluster connect to.
 pub(crate) const ACCESS: [Service; 3] = [
     tcp("client", Port::Of(SERVER.client_port(), CLIENT_PORT)),
@@ -179,17 +184,14 @@ pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>) -> Result<Value, String> {
             .is_some_and(|node| *node.entry(AGENT) == Value::from(true))
     };
     for (to, node) in nodes {
-        for service in services
-            .iter()
-            .filter(|service| ["kubernetes", "kubelet"].contains(&service.purpose))
-        {
+        for service in &OF_PODS {
             let flow = Flow {
                 from: (to, node),
                 to: (to, node),
                 source_cidr: PODS.into(),
                 address: node.get(SERVER.private_address()),
             };
-            flow.add(service, "its pods", &mut flows);
+            flow.add(service, to, &mut flows);
         }
         // An agent has no translation: across networks it dials public addresses, also those of its own network.
         let is_near = |(from, other): &(&String, &Value)| {
@@ -215,7 +217,7 @@ pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>) -> Result<Value, String> {
         let [from, to] = [FLOW.from(), FLOW.to()].map(|end| flow.known(end).is_some_and(is_agent));
         match flow.known(FLOW.purpose()) {
             Some("client" | "peer" | "link") => !from && !to,
-            Some("kubernetes") => !to,
+            Some("kubernetes" | "pod-kubernetes") => !to,
             _ => true,
         }
     });

@@ -27,7 +27,7 @@ fn nothing_is_left(lab: &Lab, hosts: &[&str]) -> Result<()> {
 
 /// The commands that a destroy advises for an unreachable server.
 const BY_HAND: &str = "systemctl disable --now etcd-main.service etcd-hosts@main.path; \
-    rm -r /etc/etcd/main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.service \
+    rm -r /etc/etcd/main /usr/bin/etcdctl-main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.service \
     /etc/systemd/system/etcd-hosts@main.path; systemctl daemon-reload; systemctl reset-failed; \
     userdel etcd-main; sed '/^# BEGIN etcd cluster main/,/^# END etcd cluster main/d' /etc/hosts >/root/hosts && cat /root/hosts >/etc/hosts";
 
@@ -75,6 +75,7 @@ fn while_everything_is_destroyed() -> Result<()> {
 
     // Servers that are cut off beforehand count as dead. The destroy doesn't wait for them, and reports their leftovers.
     let scene = Scene::found(&lab, &FIVE)?;
+    scene.terraform.judge.accept("server-left-behind");
     cut(&lab)?;
     let begun = Instant::now();
     let said = scene.terraform.destroy().context("with site B cut off")?;

@@ -7,7 +7,7 @@ initial-advertise-peer-urls: "https://a1.main.etcd.internal:2380"
 advertise-client-urls: "https://a1.main.etcd.internal:2379"
 initial-cluster: "a1=https://a1.main.etcd.internal:2380,b1=https://b1.main.etcd.internal:2380,c1=https://c1.main.etcd.internal:2380"
 initial-cluster-state: "new"
-initial-cluster-token: "1f04f8c167fb7f0e4ff69b6dde439bb6"
+initial-cluster-token: "35a33ed5b628093058c3512ad2d313fc"
 heartbeat-interval: 100
 election-timeout: 1000
 peer-transport-security:
