@@ -215,10 +215,7 @@ fn of_refusals_about_snapshots() -> Result<()> {
         Ok(usual.cluster("restore", restore(&folder.join(name), "")))
     };
     fs::copy(folder.join("action.db"), folder.join("kept.db"))?;
-    night.refused(
-        &from("kept.db", "3.5.30")?,
-        &["Set `version` to a release of 3.6"],
-    )?;
+    night.refused(&from("kept.db", "3.5.30")?, &["Set `version` to a release of 3.6"])?;
     night
         .leads_out(&from("kept.db", ETCD)?, &THREE)
         .context("a release of 3.6")?;

@@ -162,7 +162,11 @@ fn certificates_are_issued_anew_before_they_end() -> Result<()> {
     let writer = Writer::start(&lab, &hosts)?;
     // Ten days are enough where the window is shorter.
     let plan = ["plan", "-no-color", "-input=false", "-detailed-exitcode"];
-    scene.terraform.run(&plan)?.ok().context("it is renewed before its time")?;
+    scene
+        .terraform
+        .run(&plan)?
+        .ok()
+        .context("it is renewed before its time")?;
     scene.terraform.write("main.tf", &usual.render())?;
     scene.terraform.apply()?;
     ensure!(
