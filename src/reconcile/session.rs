@@ -43,6 +43,8 @@ struct Facts {
     lost: BTreeSet<String>,
     /// The members that wait to be restarted, and the one that did not come back.
     waiting: BTreeSet<String>,
+    /// Those of them that let the others go first.
+    yielding: BTreeSet<String>,
     failed: Option<String>,
     round_trip: Option<Duration>,
     /// The round trips that preflights measured, in ms, by who dials whom.
@@ -370,10 +372,19 @@ pub struct Restarting {
 }
 
 impl Restarting {
-    /// Whether other members wait too.
+    /// Whether other members wait too. Those that yield don't count: after an election, the old and the new leader would wait for each other.
     pub fn others_wait(&self) -> bool {
         let facts = self.session.facts();
-        facts.waiting.iter().any(|other| *other != self.member)
+        let mut others = facts.waiting.difference(&facts.yielding);
+        others.any(|other| *other != self.member)
+    }
+
+    pub fn set_yielding(&self, yields: bool) {
+        let mut facts = self.session.facts();
+        match yields {
+            true => facts.yielding.insert(self.member.clone()),
+            false => facts.yielding.remove(&self.member),
+        };
     }
 
     /// The member that did not come back from its restart in this run, if there is one.
@@ -389,6 +400,7 @@ impl Restarting {
 
 impl Drop for Restarting {
     fn drop(&mut self) {
+        self.set_yielding(false);
         self.session.facts().waiting.remove(&self.member);
     }
 }

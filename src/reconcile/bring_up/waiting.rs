@@ -57,12 +57,17 @@ impl<B: Backend> Run<'_, B> {
 
     pub(super) async fn let_others_first(&mut self) -> Result<(), Obstacle<B::Error>> {
         self.end_turn().await;
-        while self.others_wait() {
+        let Some(restarting) = &self.restarting else {
+            return Ok(());
+        };
+        restarting.set_yielding(true);
+        while restarting.others_wait() {
             self.limits.pause(SOON).await.map_err(|_| self.stopped())?;
             if Instant::now() >= self.limits.deadline {
                 return Err(Obstacle::Late(Late));
             }
         }
+        restarting.set_yielding(false);
         Ok(())
     }
 

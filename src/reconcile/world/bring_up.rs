@@ -96,7 +96,10 @@ impl BringUp {
             Ok(_) => Outcome::Done,
             Err(Obstacle::Refused(refusal, _)) => Outcome::Failed(Why::Member(refusal)),
             Err(Obstacle::Halted(_)) => Outcome::Failed(Why::Halted),
-            Err(Obstacle::Late(_)) => Outcome::Failed(Why::Late),
+            Err(Obstacle::Late(_)) => {
+                world.lock().note("no turn in time");
+                Outcome::Failed(Why::Late)
+            }
             Err(Obstacle::Stopped { runs }) => Outcome::Stopped {
                 runs: runs && !member.k3s,
             },

@@ -394,6 +394,26 @@ fn data_that_runs_on_another_server_is_moved_back() {
     assert!(moved_back > 0 || only_rules(), "no story came to that");
 }
 
+/// The leader lets the others restart first. So does the next leader, and they must not wait for each other.
+#[test]
+fn a_roll_ends_whenever_the_leader_changes() {
+    let founds = Act {
+        parallelism: 4,
+        ..Act::default()
+    };
+    for (founders, moment) in (2..=3).flat_map(|founders| (0..100).map(move |moment| (founders, moment))) {
+        let rolls = Act {
+            roll: true,
+            faults: vec![(moment, Fault::Election)],
+            ..founds.clone()
+        };
+        let story = story(moment as u64, founders, vec![founds.clone(), rolls]);
+        let mut stage = Stage::new(&story);
+        assert_eq!(stage.play(&story), Ok(End::Converged), "{moment}");
+        assert!(!stage.world.lock().seen.contains_key("no turn in time"), "{moment}");
+    }
+}
+
 /// The data of one founder of two is replaced before the first election, so no member ever knows a leader.
 #[test]
 fn a_copy_that_runs_without_a_quorum_is_refused() {

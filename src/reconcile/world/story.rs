@@ -48,6 +48,8 @@ pub(super) enum Fault {
     Full(Server),
     /// Another process takes a port there.
     Port(Server),
+    /// The leader is too slow for a moment, and another voter takes its place.
+    Election,
 }
 
 /// The user's next change. Sets of servers are bit masks.
@@ -417,6 +419,13 @@ impl Stage {
             Fault::Heal => world.machines.iter_mut().for_each(|machine| machine.place = 0),
             Fault::Full(server) => world.machines[server].full = true,
             Fault::Port(server) => world.machines[server].port_taken = true,
+            Fault::Election => {
+                for history in 0..world.histories.len() {
+                    if let Some(leader) = world.histories[history].leader {
+                        world.move_leader(history, leader);
+                    }
+                }
+            }
             Fault::Crash(_) => {}
         }
     }

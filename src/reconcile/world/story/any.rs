@@ -19,6 +19,7 @@ fn any_fault() -> impl Strategy<Value = Fault> {
         1 => server.prop_map(Fault::Port),
         2 => any::<u16>().prop_map(Fault::Split),
         2 => Just(Fault::Heal),
+        2 => Just(Fault::Election),
     ]
 }
 
