@@ -1,11 +1,14 @@
 //! TCP connections through an SSH server that forwards none, as hardened machines have it (`AllowTcpForwarding no`): a shell there carries the bytes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 
 use super::connecting::DIAL;
+use super::errors::ConnectError;
 use super::link::{Link, Near};
 use super::shell::quote;
 
@@ -22,8 +25,10 @@ pub(super) fn forwards_none(refusal: &str) -> bool {
     refusal.contains("administratively prohibited")
 }
 
-/// How many connections to one member are open at most: for its API, its metrics, and one that is being closed.
+/// How many connections the first SSH connection carries. With the root shell, they fit into `MaxSessions 4`.
 const AT_ONCE: usize = 3;
+/// How many more SSH connections may carry the rest. Each member's call keeps two connections to each member.
+const FURTHER: usize = 5;
 
 /// Whether the machine can make connections in either way. It costs some round trips.
 pub(super) async fn is_possible(link: &Link) -> bool {
@@ -42,14 +47,73 @@ pub(super) async fn has_no_shell(link: &Link) -> bool {
     matches!(timeout(DIAL / 2, start(link, IDLE.to_owned())).await, Ok(Err(_))) && link.fate().reason().is_none()
 }
 
-/// Opens one. An error says what the shell said.
-pub(super) async fn open(link: &Link, address: &str, port: u16) -> Result<Near, String> {
-    let command = format!("exec bash -c {} {} {port}", quote(SCRIPT), quote(address));
-    start(link, command).await
+/// Why a connection is not carried.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotCarried {
+    #[error("it allows no further session (MaxSessions)")]
+    NoSession,
+    #[error("a shell there said: {0}")]
+    Shell(String),
+    #[error("a further SSH connection failed: {0}")]
+    Further(#[from] ConnectError),
 }
 
-async fn start(link: &Link, command: String) -> Result<Near, String> {
-    let mut running = link.execute(command).map_err(|error| error.to_string())?;
+/// The SSH connections to one machine whose sessions carry TCP connections.
+pub(super) struct Carriers {
+    places: Arc<Semaphore>,
+    further: [Mutex<Option<Arc<Link>>>; FURTHER],
+}
+
+impl Carriers {
+    pub(super) fn new() -> Self {
+        Self {
+            places: Arc::new(Semaphore::new(AT_ONCE)),
+            further: Default::default(),
+        }
+    }
+
+    /// Opens one, over the first SSH connection that has a session left. `connect` makes another SSH connection.
+    pub(super) async fn open<F>(
+        &self,
+        first: &Link,
+        connect: impl Fn() -> F,
+        address: &str,
+        port: u16,
+    ) -> Result<Near, NotCarried>
+    where
+        F: Future<Output = Result<Arc<Link>, ConnectError>>,
+    {
+        let command = format!("exec bash -c {} {} {port}", quote(SCRIPT), quote(address));
+        if let Ok(place) = Arc::clone(&self.places).try_acquire_owned() {
+            match start(first, command.clone()).await {
+                Ok(mut opened) => {
+                    opened.place = Some(place);
+                    return Ok(opened);
+                }
+                Err(NotCarried::NoSession) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        for further in &self.further {
+            let mut kept = further.lock().await;
+            let link = match kept.clone().filter(|link| link.fate().reason().is_none()) {
+                Some(link) => link,
+                None => Arc::clone(kept.insert(connect().await?)),
+            };
+            drop(kept);
+            match start(&link, command.clone()).await {
+                Err(NotCarried::NoSession) => {}
+                opened => return opened,
+            }
+        }
+        Err(NotCarried::NoSession)
+    }
+}
+
+async fn start(link: &Link, command: String) -> Result<Near, NotCarried> {
+    let mut running = link
+        .execute(command)
+        .map_err(|error| NotCarried::Shell(error.to_string()))?;
     let mut said = Vec::new();
     let connecting = async {
         while !said.ends_with(CONNECTED) {
@@ -67,13 +131,16 @@ async fn start(link: &Link, command: String) -> Result<Near, String> {
     match connected.unwrap_or_else(|_| Err(format!("no answer within {} s", DIAL.as_secs()))) {
         Ok(()) => Ok(running.stdio),
         Err(why) if why.is_empty() => {
+            if link.fate().reason().is_none() && matches!(running.started.try_recv(), Ok(Err(_))) {
+                return Err(NotCarried::NoSession);
+            }
             let mut reason = Vec::new();
             let mut stderr = running.stderr.take(1000);
             let _ = timeout(Duration::from_secs(2), stderr.read_to_end(&mut reason)).await;
             let _ = running.stdio.shutdown().await;
             let text = String::from_utf8_lossy(&reason).trim().to_owned();
-            Err(text.lines().last().unwrap_or("it ended").to_owned())
+            Err(NotCarried::Shell(text.lines().last().unwrap_or("it ended").to_owned()))
         }
-        Err(why) => Err(why),
+        Err(why) => Err(NotCarried::Shell(why)),
     }
 }

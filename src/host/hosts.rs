@@ -83,6 +83,7 @@ struct Slot {
 struct Connection {
     link: Arc<Link>,
     shell: RootShell,
+    carriers: Arc<carried::Carriers>,
 }
 
 impl Hosts {
@@ -196,6 +197,7 @@ impl Hosts {
         let _ = slot.shown.set(shown);
         let connection = Connection {
             shell: RootShell::new(Arc::clone(&link), target.sudo.clone(), self.cancelled.clone()),
+            carriers: Arc::new(carried::Carriers::new()),
             link,
         };
         tracing::info!(server = %target, millis = u64::try_from(waiting.elapsed().as_millis()).unwrap_or(u64::MAX), "connected");
@@ -323,11 +325,11 @@ impl Host {
         let refused = |detail| refusal(detail, false);
         let connection = self.connection().await?;
         let carried = || async {
-            let opened = carried::open(&connection.link, address, port).await;
-            opened.map_err(|why| {
-                let detail = format!("its SSH server forwards no connections, and a shell there said: {why}");
-                refusal(detail, true)
-            })
+            let opened = connection
+                .carriers
+                .open(&connection.link, || self.further_link(), address, port);
+            let refused = |why| refusal(format!("its SSH server forwards no connections, and {why}"), true);
+            opened.boxed().await.map_err(refused)
         };
         if connection.link.forwards_none() {
             return carried().await;

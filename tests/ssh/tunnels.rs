@@ -98,6 +98,22 @@ async fn connections_go_without_forwarding() {
     assert!(error.to_string().contains("refused"), "{error}");
 }
 
+/// Each connection takes a session there, and each member of a cluster asks all others.
+#[tokio::test]
+async fn connections_without_forwarding_outnumber_the_sessions() {
+    let server = Sshd::start("AllowTcpForwarding no\nMaxSessions 4");
+    let host = connect(&server.target()).await.expect("connected");
+    let port = serve(echo).await;
+    assert_eq!(says(&host, "echo first").await, "first");
+    let opened = futures::future::join_all((0..11).map(|_| host.tcp("127.0.0.1", port))).await;
+    let mut connections: Vec<_> = opened.into_iter().map(|one| one.expect("a connection")).collect();
+    for connection in &mut connections {
+        connection.write_all(b"?").await.expect("sent");
+        assert_eq!(connection.read_u8().await.expect("an answer"), b'?');
+    }
+    assert_eq!(says(&host, "echo alive").await, "alive");
+}
+
 /// libssh2 loses the answer to a request if it reads the answer to another channel's request first.
 #[tokio::test]
 async fn many_commands_start_at_once() {

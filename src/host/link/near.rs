@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::platform::{Socket, Stream, socket_pair};
 
@@ -14,6 +15,8 @@ pub struct Near {
     /// Goes before the stream does: so the other end knows that one which ended is gone altogether.
     _held: Arc<()>,
     stream: Stream,
+    /// Its place among the channels of its connection, where those are counted.
+    pub(in crate::host) place: Option<OwnedSemaphorePermit>,
 }
 
 /// The end of the thread that carries the bytes.
@@ -31,7 +34,14 @@ pub(super) fn ends() -> io::Result<(Near, Far)> {
     let held = Arc::new(());
     let caller = Arc::downgrade(&held);
     let stream = Stream::from_std(near)?;
-    Ok((Near { _held: held, stream }, Far { socket, caller }))
+    Ok((
+        Near {
+            _held: held,
+            stream,
+            place: None,
+        },
+        Far { socket, caller },
+    ))
 }
 
 impl Far {
