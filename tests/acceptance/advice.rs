@@ -140,13 +140,13 @@ fn of_refusals_about_a_members_data() -> Result<()> {
     on(&lab, "b1", &format!("mv {data} /root/moved"))?;
     night.leads_out(&usual, &THREE).context("the data is moved away")?;
 
-    // Another data directory: out, and in again.
+    // Another data directory.
     let other = "/var/lib/etcd/other";
     let moved = usual
         .clone()
         .member("data_dir", format!("each.key == \"b1\" ? {} : null", quoted(other)));
-    night.refused(&moved, &["A member can't be moved", "in two applies"])?;
-    night.leads_out(&moved.clone().members_on(&["a1", "c1"]), &["a1", "c1"])?;
+    night.refused(&moved, &["terraform taint 'ADDRESS'"])?;
+    night.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
     night.leads_out(&moved, &THREE).context("another data directory")?;
 
     // The state does not have the member any more, and the configuration has the former directory.

@@ -74,7 +74,7 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
     ensure!(on(&lab, "a1", "stat -c '%a %U' /etc/etcd/main/s3-secret-key")?.trim() == "600 root");
     let process = on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
 
-    // Retention by age and by count. It counts neither another cluster's snapshot nor one with a future date.
+    // Retention by age and by count. It counts no snapshot of another cluster, from before the founding, or with a future date.
     store.fault("")?;
     let [other, old, future] =
         ["main-2-20200101", "main-20200101", "main-29990101"].map(|day| format!("{day}T000000Z-r1.db"));
@@ -83,10 +83,11 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
     }
     apply(&format!("{key}, max_age = \"30d\""))?;
     let second = take_and_copy(&lab)?;
-    assert_eq!(names(), [other.as_str(), &first, &second, &future]);
+    assert_eq!(names(), [other.as_str(), &old, &first, &second, &future]);
     apply(&format!("{key}, keep = 2"))?;
     let third = take_and_copy(&lab)?;
-    assert_eq!(names(), [other.as_str(), &second, &third, &future]);
+    assert_eq!(names(), [other.as_str(), &old, &second, &third, &future]);
+    fs::remove_file(store.file("etcd/a1").join(&old))?;
 
     // A key that the store does not take is refused, and the right one stays.
     terraform.write(

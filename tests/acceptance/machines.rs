@@ -89,6 +89,7 @@ fn programs_avoid_noexec_and_outlast_a_new_usr() -> Result<()> {
         })?;
     }
     eventually("both are back", || Ok(one_cluster(&lab, &hosts)? == cluster))?;
+    lab.give("b1", Trait::ReadOnlyUsr)?;
     terraform.nothing_to_do()?;
     terraform.destroy()?;
     nothing_left(&lab)

@@ -75,6 +75,7 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
         scene.terraform.write("main.tf", &(configuration.render() + STATUS))
     };
     fill(&lab, "a1")?;
+    scene.terraform.judge.accept("alarm");
 
     // It is seen.
     write(&scene, base(&THREE, SMALL)?)?;
@@ -189,6 +190,7 @@ fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()
     let scene = Scene::found_as(&lab, &THREE, &configuration)?;
     let b1 = id_of(&lab, "b1")?;
     raise(&lab, "a1", b1, "CORRUPT")?;
+    scene.terraform.judge.accept("alarm");
     ensure!(ctl(&lab, "a1", "put x y").is_err(), "etcd writes");
 
     let before = started(&lab, &THREE)?;

@@ -141,7 +141,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
           config {{
             cluster   = etcd_cluster.main
             directory = "s3://backups/"
-            max_age   = "1d"
+            max_age   = "1s"
           }}
         }}
         action "etcd_snapshot" "beside" {{
@@ -179,7 +179,9 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     ensure!(one.exists(), "a deleted object is taken again");
 
     // The action deletes old snapshots in its own folder only.
-    let old = "main-20200101T000000Z-r1.db";
+    let cluster = terraform.attributes("etcd_cluster.main")?;
+    let founded = cluster["founded_empty_at"].as_str().unwrap_or_default();
+    let old = &format!("main-{}-r1.db", founded.replace(['-', ':'], ""));
     fs::write(store.file(old), "old")?;
     fs::write(store.file("daily").join(old), "old")?;
     terraform

@@ -98,6 +98,8 @@ fn the_status_of_a_healthy_cluster_stays_the_same() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&(Configuration::new(&lab, &THREE, ETCD)?.render() + STATUS))?;
     terraform.apply()?;
+    // The first refresh records that the cluster is founded.
+    terraform.run(&["apply", "-refresh-only", "-auto-approve"])?.ok()?;
     // The exit code says nothing here: with any data source it is 2 in Terraform 1.15. The plan has the state before and after.
     let look = "terraform plan -refresh-only -input=false -out=refresh >/dev/null && python3 -m zipfile -e refresh both && grep -q etcd_cluster_status both/tfstate
         diff both/tfstate-prev both/tfstate | grep '^[<>]' | grep -v '\"serial\"\\|\"lineage\"' | cut -c1-300; true";
