@@ -21,6 +21,7 @@ jobs:
           - disasters
           - interruptions
           - power-cuts
+          - life
           - ten-clusters
           - survivors-log
           - rare-cases

@@ -15,7 +15,10 @@ impl Chance {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(1, |now| now.as_secs());
-        let seed = given.unwrap_or(now);
+        Self::with_seed(given.unwrap_or(now))
+    }
+
+    pub(crate) fn with_seed(seed: u64) -> Self {
         Self { seed, number: seed }
     }
 

@@ -51,6 +51,7 @@ mod judge;
 mod k3s;
 mod keys;
 mod kubernetes;
+mod life;
 mod lost_cluster;
 mod lost_quorum;
 mod machines;
@@ -65,6 +66,7 @@ mod off_site;
 mod openrc;
 mod outbound;
 mod outside;
+mod own_machines;
 mod own_programs;
 mod partitions;
 mod patroni;
@@ -109,6 +111,7 @@ mod untouched;
 mod upgrades;
 mod user;
 mod versions;
+mod vms;
 mod writer;
 
 /// The prefix of a test's lab. `ACCEPTANCE_PREFIX` keeps two runs apart that share a machine.

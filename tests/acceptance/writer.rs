@@ -4,7 +4,7 @@
 //! Each member has a stream of its own, so the longest time without any acknowledged write is the cluster's pause, and not that of a
 //! client that happened to ask the wrong member.
 
-mod client;
+pub(crate) mod client;
 mod report;
 
 use std::collections::BTreeMap;

@@ -28,9 +28,11 @@ path=/etc/etcd/main/etcd.yaml
 if test -e "$path"; then echo "$path"; sed -n 's/^listen-client-urls: .*:\([0-9]*\)[^0-9]*$/\1/p' "$path"; fi"#;
 
 /// A client of the member on one host of the cluster `main`.
-pub(super) struct Client {
+pub(crate) struct Client {
     prefix: String,
     host: String,
+    /// The name of the certificate on the host that it shows.
+    certificate: &'static str,
     way: Option<Way>,
     looking: Option<JoinHandle<Result<Way>>>,
     connected: Option<etcd_client::Client>,
@@ -48,14 +50,21 @@ struct Way {
 
 impl Client {
     /// A client that looks up where the member is when it first needs it.
-    pub(super) fn new(prefix: &str, host: &str) -> Self {
+    pub(crate) fn new(prefix: &str, host: &str) -> Self {
         Self {
             prefix: prefix.to_owned(),
             host: host.to_owned(),
+            certificate: "server",
             way: None,
             looking: None,
             connected: None,
         }
+    }
+
+    /// The same with root's certificate, which access control lets do everything.
+    pub(crate) fn with_roots_certificate(mut self) -> Self {
+        self.certificate = "operator";
+        self
     }
 
     /// The member's host.
@@ -63,19 +72,31 @@ impl Client {
         &self.host
     }
 
-    /// Writes a key. A connection on which something failed is not used again.
     pub(super) async fn put(&mut self, key: &str, patience: Duration) -> Result<()> {
-        let mut client = self.client(patience).await?;
-        let Ok(put) = timeout(patience, client.put(key, key, None)).await else {
+        let put = self.ask(patience, |mut etcd| async move { etcd.put(key, key, None).await });
+        put.await.map(drop)
+    }
+
+    /// Sends one request. A connection on which something failed is not used again.
+    pub(crate) async fn ask<T, F>(
+        &mut self,
+        patience: Duration,
+        request: impl FnOnce(etcd_client::Client) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T, etcd_client::Error>>,
+    {
+        let client = self.client(patience).await?;
+        let Ok(answer) = timeout(patience, request(client.clone())).await else {
             self.connected = None;
             bail!("no answer in {patience:?}");
         };
-        self.connected = put.is_ok().then_some(client);
-        if put.is_err() {
+        self.connected = answer.is_ok().then_some(client);
+        if answer.is_err() {
             // The certificates may be others by now.
             self.way = None;
         }
-        Ok(put.map(drop)?)
+        Ok(answer?)
     }
 
     /// The numbers of all keys that begin with `keys`, read from a quorum.
@@ -127,7 +148,9 @@ impl Client {
         if let Some(way) = &self.way {
             return Ok(way.clone());
         }
-        let looking = self.looking.get_or_insert_with(|| look_up(&self.prefix, &self.host));
+        let looking = self
+            .looking
+            .get_or_insert_with(|| look_up(&self.prefix, &self.host, self.certificate));
         let found = timeout(patience, looking).await.context("the look goes on")?;
         self.looking = None;
         Ok(self.way.insert(found??).clone())
@@ -135,7 +158,7 @@ impl Client {
 }
 
 /// The look takes processes of their own, and a thread where it may take its time.
-fn look_up(prefix: &str, host: &str) -> JoinHandle<Result<Way>> {
+fn look_up(prefix: &str, host: &str, certificate: &'static str) -> JoinHandle<Result<Way>> {
     let (prefix, host) = (prefix.to_owned(), host.to_owned());
     tokio::task::spawn_blocking(move || {
         let lab = Lab::attach(&prefix)?;
@@ -160,10 +183,12 @@ fn look_up(prefix: &str, host: &str) -> JoinHandle<Result<Way>> {
                 return Ok(Way { address, tls });
             }
         }
-        let script = "cd /etc/etcd/main && test -e etcd.yaml && cd pki 2>/dev/null || exit 0; sed -n 's/^name: *//p' ../etcd.yaml; echo =; cat client-ca.crt; echo; echo =; \
-                      cat server.crt; echo; echo =; cat server.key; test -s server.key";
+        let script = format!(
+            "cd /etc/etcd/main && test -e etcd.yaml && cd pki 2>/dev/null || exit 0; sed -n 's/^name: *//p' ../etcd.yaml; echo =; cat client-ca.crt; echo; echo =; \
+                      cat {certificate}.crt; echo; echo =; cat {certificate}.key; test -s {certificate}.key"
+        );
         ensure!(has("/etc/etcd/main/etcd.yaml"), "no member on {host} yet");
-        let files = lab.exec(&host, script)?.ok()?;
+        let files = lab.exec(&host, &script)?.ok()?;
         let tls = match files.split("\n=\n").collect::<Vec<_>>()[..] {
             [name, authority, certificate, key] => {
                 let name = ServerName::try_from(format!("{}.main.etcd.internal", name.trim_matches(['"', '\n', ' '])))?;

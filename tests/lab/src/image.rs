@@ -40,6 +40,12 @@ impl System {
             Self::DebianNext => ("sid", with_systemd("sudo-rs,rust-coreutils")),
             Self::CloudInit => ("bookworm", with_systemd("sudo,cloud-init")),
             Self::OpenRc => ("bookworm", "sudo,sysvinit-core,openrc,socat".to_owned()),
+            Self::Vm | Self::VmWithSelinux => (
+                "bookworm",
+                with_systemd(
+                    "sudo,udev,kmod,e2fsprogs,linux-image-cloud-amd64,selinux-basics,selinux-policy-default,auditd",
+                ),
+            ),
         }
     }
 }
@@ -77,6 +83,30 @@ pub(crate) fn ensure(system: System) -> Result<PathBuf> {
         build(&folder, &root, &public_key, (release, &packages))?;
     }
     Ok(root)
+}
+
+/// The disk that virtual machines begin with: their root as a file system, with the labels for SELinux.
+pub(crate) fn ensure_disk(system: System) -> Result<PathBuf> {
+    let root = ensure(system)?;
+    let (disk, unfinished) = (root.with_extension("img"), root.with_extension("unfinished"));
+    let lock = File::create(root.with_extension("lock")).context("making the lock of the disk")?;
+    flock(&lock, FlockOperation::LockExclusive).context("waiting for another run that makes the disk")?;
+    if disk.exists() {
+        return Ok(disk);
+    }
+    let inside = |words: &str| {
+        let mut command = Command::new("unshare");
+        command.arg(format!("--mount-proc={}/proc", root.display()));
+        must(command.arg("chroot").arg(&root).args(words.split(' ')), "")
+    };
+    inside("systemctl enable systemd-networkd")?;
+    // Without these, the first boot builds caches that the root has already.
+    inside("touch /etc/.updated /var/.updated")?;
+    inside("setfiles -F -e /proc /etc/selinux/default/contexts/files/file_contexts /")?;
+    let mut format = Command::new("mkfs.ext4");
+    must(format.args(["-q", "-F", "-d"]).args([&root, &unfinished]).arg("4G"), "")?;
+    fs::rename(&unfinished, &disk).context("giving the disk its name")?;
+    Ok(disk)
 }
 
 /// Builds beside the final name and renames, so that what has that name is whole.

@@ -135,9 +135,11 @@ impl Lab {
     }
 
     pub(crate) fn machine(&self, host: &str) -> Result<Machine<'_>> {
+        let spec = self.spec.host_named(host)?;
         Ok(Machine {
             prefix: &self.spec.prefix,
-            spec: self.spec.host_named(host)?,
+            spec,
+            site: self.spec.site_named(&spec.site)?,
             folder: self.folder.join("hosts").join(host),
             cgroup: Cgroup::of_lab(&self.spec.prefix)?.child(host),
         })

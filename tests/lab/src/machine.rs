@@ -12,7 +12,8 @@ use crate::command::{must, run};
 use crate::image::{self, cache_folder};
 use crate::network::namespace;
 use crate::root_disk::RootDisk;
-use crate::spec::{HostSpec, Init};
+use crate::spec::{HostSpec, Init, Site};
+use crate::vm::Vm;
 
 const BOOT: &str = include_str!("boot.sh");
 /// A host that needs longer than this to boot is broken, on the busiest machine too.
@@ -22,6 +23,7 @@ const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 pub(crate) struct Machine<'a> {
     pub(crate) prefix: &'a str,
     pub(crate) spec: &'a HostSpec,
+    pub(crate) site: &'a Site,
     /// `upper` (what the host wrote; outlives a power cut), `work` and `root` of the overlay, and `console.log`.
     pub(crate) folder: PathBuf,
     pub(crate) cgroup: Cgroup,
@@ -54,8 +56,12 @@ impl Machine<'_> {
                 .args(["-q", "-t", "ed25519", "-N", "", "-C", name, "-f"])
                 .arg(key),
             "",
-        )
-        .map(drop)
+        )?;
+        self.vm().map_or(Ok(()), |vm| vm.prepare())
+    }
+
+    fn vm(&self) -> Option<Vm<'_>> {
+        self.spec.system.is_vm().then_some(Vm(self))
     }
 
     /// The host's public key as it was made, type and base64.
@@ -88,6 +94,9 @@ impl Machine<'_> {
             self.root_disk().wait_until_released()?;
         }
         self.cgroup.create()?;
+        if let Some(vm) = self.vm() {
+            return vm.start();
+        }
         let script = self.folder.join("boot.sh");
         fs::write(&script, BOOT).context("writing boot.sh")?;
         let log = fs::OpenOptions::new()
@@ -131,6 +140,9 @@ impl Machine<'_> {
 
     /// Waits until the host has booted, its sshd included; `not` is a process 1 that doesn't count (the one before a reboot).
     pub(crate) fn wait_until_up(&self, not: Option<u32>) -> Result<()> {
+        if let Some(vm) = self.vm() {
+            return vm.wait_until_up();
+        }
         let question = match self.spec.init {
             // A system that is stuck must not be waited for beyond our own patience.
             Init::Systemd => "timeout 5 systemctl is-system-running --wait",
@@ -202,15 +214,19 @@ impl Machine<'_> {
     pub(crate) fn command(&self) -> Result<Command> {
         match self.leader() {
             Some(leader) => Ok(self.inside(leader)),
+            None if self.vm().is_some() => bail!("{} is a virtual machine, which only `exec` enters", self.spec.name),
             None => bail!("{} is off", self.spec.name),
         }
     }
 
     pub(crate) fn exec(&self, script: &str, input: &[u8]) -> Result<crate::Output> {
+        if let Some(vm) = self.vm() {
+            return vm.exec(script, input);
+        }
         run(self.command()?.args(["sh", "-c", script]), input).with_context(|| format!("on {}", self.spec.name))
     }
 
-    fn console(&self) -> PathBuf {
+    pub(crate) fn console(&self) -> PathBuf {
         self.folder.join("console.log")
     }
 }

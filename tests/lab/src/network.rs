@@ -14,6 +14,8 @@ use crate::hold::DEVICE;
 use crate::spec::{Builder, Hairpin, HostSpec, Public, Site};
 use crate::wan::{CONTROLLER, CONTROLLER_ADDRESS, CONTROLLER_IPV6};
 
+/// The device in a host's namespace that its virtual machine is plugged into.
+pub(crate) const TAP: &str = "tap0";
 const INTERNET: &str = "inet";
 const INTERNET_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
@@ -36,7 +38,7 @@ fn ip6(namespace: &str, lines: &str) -> Result<()> {
     must(Command::new("ip").args(["-6", "-n", namespace, "-batch", "-"]), lines).map(drop)
 }
 
-fn router_of(site: &Site) -> String {
+pub(crate) fn router_of(site: &Site) -> String {
     format!("r-{}", site.name.to_lowercase())
 }
 
@@ -188,6 +190,15 @@ impl Builder {
             &router,
             &format!("link add l-{name} type veth peer name eth0 netns {space}\nlink set l-{name} master lan up\n"),
         )?;
+        if host.system.is_vm() {
+            return ip(
+                &space,
+                &format!(
+                    "link add vm up type bridge stp_state 0 forward_delay 0\ntuntap add {TAP} mode tap\n\
+                     link set {TAP} master vm up\nlink set eth0 master vm up\n"
+                ),
+            );
+        }
         let (private, length, gateway) = (host.private, site.prefix_length, site.gateway);
         ip(
             &space,

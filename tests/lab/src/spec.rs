@@ -68,6 +68,16 @@ pub enum System {
     CloudInit,
     /// Debian 12 with OpenRC in place of systemd.
     OpenRc,
+    /// Debian 12 in a virtual machine, with its own kernel and disk.
+    Vm,
+    /// The same with SELinux enforcing.
+    VmWithSelinux,
+}
+
+impl System {
+    pub(crate) fn is_vm(self) -> bool {
+        matches!(self, Self::Vm | Self::VmWithSelinux)
+    }
 }
 
 /// The file system of a host's own disk.
