@@ -142,8 +142,8 @@ fn of_refusals_about_a_token() -> Result<()> {
 
     // A quorum is lost, and a server does not say whose its data is.
     on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
-    let unreadable = "systemctl stop etcd-main; rm /etc/etcd/main/token; chmod 0 /var/lib/etcd/main/member/wal";
-    on(&lab, "b1", unreadable)?;
+    let nameless = "systemctl stop etcd-main; rm -f /etc/etcd/main/token /etc/etcd/main/founded";
+    on(&lab, "b1", nameless)?;
     let words = "main goes on from c1, and what only others had is lost";
     let recovery = format!(
         "{{ survivor = \"c1\", lost = [], accept_data_loss = {} }}",
@@ -157,11 +157,7 @@ fn of_refusals_about_a_token() -> Result<()> {
         &["holds data of an unknown cluster", "write the cluster's `token` into"],
     )?;
     let file = between(&said, "write the cluster's `token` into ", " there, and apply")?;
-    on(
-        &lab,
-        "b1",
-        &format!("echo ours >{file}; chmod 700 /var/lib/etcd/main/member/wal"),
-    )?;
+    on(&lab, "b1", &format!("echo ours >{file}"))?;
     night.refused(&recovering, &["Take `recovery` out of the configuration, and apply"])?;
     night.leads_out(&usual, &THREE).context("a quorum has its data")
 }

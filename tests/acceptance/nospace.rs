@@ -125,13 +125,13 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
     ensure!(member_list(&lab, "a2")?.len() == 4);
     let three = ["a2", "b1", "c1"];
     let leaves = id_of(&lab, "a1")?;
-    raise(&lab, "a2", leaves, "NOSPACE")?;
     write(&scene, base(&three, LARGER)?)?;
     scene.terraform.apply().context("4 to 3")?;
     ensure!(member_list(&lab, "a2")?.len() == 3);
     scene.hosts = three.to_vec();
 
-    // Its alarm stays when it has left.
+    // A change of members disarms the alarms of those that have left. One that comes later is shown.
+    raise(&lab, "a2", leaves, "NOSPACE")?;
     let orphaned = format!("the alarm NOSPACE of a member that has left (ID {leaves:x}) is raised still");
     let left = seen(&scene)?;
     ensure!(

@@ -141,7 +141,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
           config {{
             cluster   = etcd_cluster.main
             directory = "s3://backups/"
-            max_age   = "1s"
+            keep      = 1
           }}
         }}
         action "etcd_snapshot" "beside" {{

@@ -67,6 +67,8 @@ impl Wanted {
         }
         let snapshot = |file: &Path| snapshots::resource(&format!("path = {}", quoted(&file.display().to_string())));
         let snapshot = self.snapshot.as_deref().map(snapshot).unwrap_or_default();
-        Ok(configuration.render() + &snapshot + if self.access { ACCESS } else { "" })
+        // Without the outputs of the status, which change while a fault dies away.
+        let access = ACCESS.split_once("data ").filter(|_| self.access).unwrap_or_default().0;
+        Ok(configuration.render() + &snapshot + access)
     }
 }
