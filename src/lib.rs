@@ -2,42 +2,31 @@
 //!
 //! The code map, from the inside out:
 //!
-//! * [`topology`]: PURE. Servers, networks, and the addresses that each server uses for the others.
-//! * [`membership`]: PURE. Decides the next step from the observed and the desired state.
-//! * [`access`]: PURE. Users, roles and their keys: the calls from what there is to what is wanted.
+//! * [`core`]: NO I/O. Topology, membership and access decide, and the loops observe, decide and perform through their ports.
 //! * [`input`]: PURE. Keys, certificates and paths as people save and paste them.
 //! * [`ambient`]: the wall clock and randomness.
-//! * [`platform`]: the differences between Linux, macOS and Windows.
 //! * [`plugin`]: Terraform's protocol. Knows nothing of etcd.
 //! * [`host`]: the only way to a machine (SSH).
 //! * [`etcd`]: etcd: its API, configuration, certificates, releases.
-//! * [`s3`]: objects in a bucket.
-//! * [`reconcile`]: the loops that observe, decide and perform.
-//! * [`shared`]: the code that more than one block uses.
-//! * [`backend`]: performs the steps of those loops on real servers. Knows nothing of Terraform.
-//! * [`resource`], [`data_source`], [`action`], [`ephemeral`], [`list`], [`function`]: one file per block.
+//! * [`store`]: where snapshots are kept: files and buckets.
+//! * [`config`]: what a configuration says: schemas, models, SSH settings, and the codes of refusals and warnings.
+//! * [`fleet`]: the servers of a cluster and their members, for etcd and k3s alike.
+//! * [`backend`]: performs the steps of the loops on real servers. Knows nothing of Terraform.
+//! * [`blocks`]: resources, data sources, actions, ephemeral resources, lists and functions.
 //! * [`provider`]: the provider's schema and the registry of blocks.
 
-pub mod access;
-pub mod action;
 pub mod ambient;
 pub mod backend;
-pub mod data_source;
-pub mod ephemeral;
+pub mod blocks;
+pub mod config;
+pub mod core;
 pub mod etcd;
-pub mod function;
+pub mod fleet;
 pub mod host;
 pub mod input;
-pub mod list;
-pub mod membership;
-pub mod platform;
 pub mod plugin;
 pub mod provider;
-pub mod reconcile;
-pub mod resource;
-pub mod s3;
-pub mod shared;
-pub mod topology;
+pub mod store;
 
 #[cfg(test)]
 mod tests;

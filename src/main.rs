@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
+use terraform_provider_etcd::fleet::other_aliases;
 use terraform_provider_etcd::plugin::serve::{About, serve};
 use terraform_provider_etcd::provider;
-use terraform_provider_etcd::shared::ownership::other_aliases;
 
 fn main() -> ExitCode {
     let about = About {

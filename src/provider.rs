@@ -5,40 +5,39 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::action::compact::Compact;
-use crate::action::defragment::Defragment;
-use crate::action::disarm_alarms::DisarmAlarms;
-use crate::action::move_leader::MoveLeader;
-use crate::action::restart::Restart;
-use crate::action::snapshot::Snapshot;
-use crate::data_source::cluster_status::ClusterStatus;
-use crate::data_source::keys::Keys;
-use crate::data_source::snapshots::Snapshots;
-use crate::ephemeral::client_certificate::ClientCertificate;
-use crate::ephemeral::k3s_kubeconfig::K3sKubeconfig;
-use crate::ephemeral::tunnel::Tunnel;
-use crate::function::{AccessFlows, InitialCluster, K3sFlows, PeerAddresses, PeerFlows, TopologyDiagram};
-use crate::list::cluster::Clusters;
+use crate::blocks::action::compact::Compact;
+use crate::blocks::action::defragment::Defragment;
+use crate::blocks::action::disarm_alarms::DisarmAlarms;
+use crate::blocks::action::move_leader::MoveLeader;
+use crate::blocks::action::restart::Restart;
+use crate::blocks::action::snapshot::Snapshot;
+use crate::blocks::data_source::cluster_status::ClusterStatus;
+use crate::blocks::data_source::keys::Keys;
+use crate::blocks::data_source::snapshots::Snapshots;
+use crate::blocks::ephemeral::client_certificate::ClientCertificate;
+use crate::blocks::ephemeral::k3s_kubeconfig::K3sKubeconfig;
+use crate::blocks::ephemeral::tunnel::Tunnel;
+use crate::blocks::function::{AccessFlows, InitialCluster, K3sFlows, PeerAddresses, PeerFlows, TopologyDiagram};
+use crate::blocks::list::cluster::Clusters;
+use crate::blocks::resource::auth::AuthResource;
+use crate::blocks::resource::client_certificate::ClientCertificateResource;
+use crate::blocks::resource::cluster::ClusterResource;
+use crate::blocks::resource::k3s_cluster::K3sClusterResource;
+use crate::blocks::resource::k3s_server::K3sServerResource;
+use crate::blocks::resource::key::KeyResource;
+use crate::blocks::resource::member::MemberResource;
+use crate::blocks::resource::role::RoleResource;
+use crate::blocks::resource::server::ServerResource;
+use crate::blocks::resource::snapshot::SnapshotResource;
+use crate::blocks::resource::user::UserResource;
+use crate::config::provider::PROVIDER;
+use crate::config::ssh_settings::{ConfigError, SSH, SshConfig};
+use crate::fleet::other_aliases;
+use crate::fleet::servers::connections::{AuthorityKeys, Connections};
 use crate::plugin::block::{Action, Context, DataSource, Deferral, Ephemeral, Function, List, Provider, Resource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
-use crate::resource::auth::AuthResource;
-use crate::resource::client_certificate::ClientCertificateResource;
-use crate::resource::cluster::ClusterResource;
-use crate::resource::k3s_cluster::K3sClusterResource;
-use crate::resource::k3s_server::K3sServerResource;
-use crate::resource::key::KeyResource;
-use crate::resource::member::MemberResource;
-use crate::resource::role::RoleResource;
-use crate::resource::server::ServerResource;
-use crate::resource::snapshot::SnapshotResource;
-use crate::resource::user::UserResource;
-use crate::shared::ownership::other_aliases;
-use crate::shared::schema::provider::PROVIDER;
-use crate::shared::servers::connections::{AuthorityKeys, Connections};
-use crate::shared::servers::ssh_settings::{ConfigError, SSH, SshConfig};
-use crate::shared::snapshot::stores::Stores;
 
 #[must_use]
 pub fn provider() -> impl Provider {
@@ -117,7 +116,7 @@ impl Provider for Etcd {
 
     async fn configure(&self, context: &Context, config: &Value) -> Diagnostics {
         self.connections
-            .configure_stores(Stores::new(config, context.stop.clone()));
+            .configure_stores(crate::config::provider::stores(config, context.stop.clone()));
         let Some(ssh) = ssh_config(config) else {
             // Known only after apply: blocks say so if they need a server before.
             return Diagnostics::new();

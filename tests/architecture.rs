@@ -5,109 +5,36 @@ use std::path::{Path, PathBuf};
 
 /// Each room, and the other rooms that it may use.
 const ROOMS: &[(&str, &[&str])] = &[
-    ("topology", &[]),
-    ("membership", &[]),
-    ("reconcile", &["membership"]),
-    ("access", &[]),
-    ("platform", &[]),
+    ("core", &[]),
     ("ambient", &[]),
     ("input", &[]),
     ("plugin", &["ambient", "input"]),
-    ("host", &["topology", "ambient", "input", "platform"]),
-    ("etcd", &["topology", "access", "ambient", "input", "host"]),
-    ("s3", &["input", "host"]),
+    ("host", &["core", "ambient", "input"]),
+    ("etcd", &["core", "ambient", "input", "host"]),
+    ("store", &["core", "ambient", "input", "host", "etcd"]),
     (
-        "shared",
-        &[
-            "topology",
-            "membership",
-            "reconcile",
-            "access",
-            "ambient",
-            "input",
-            "platform",
-            "host",
-            "etcd",
-            "s3",
-            "plugin",
-        ],
+        "config",
+        &["core", "ambient", "input", "plugin", "host", "etcd", "store"],
+    ),
+    (
+        "fleet",
+        &["core", "ambient", "input", "plugin", "host", "etcd", "store", "config"],
     ),
     (
         "backend",
-        &[
-            "topology",
-            "membership",
-            "reconcile",
-            "ambient",
-            "input",
-            "host",
-            "etcd",
-            "shared",
-        ],
+        &["core", "ambient", "input", "host", "etcd", "store", "config", "fleet"],
     ),
     (
-        "resource",
+        "blocks",
         &[
-            "topology",
-            "membership",
-            "reconcile",
-            "access",
-            "ambient",
-            "input",
-            "host",
-            "etcd",
-            "plugin",
-            "shared",
-            "backend",
+            "core", "ambient", "input", "plugin", "host", "etcd", "store", "config", "fleet", "backend",
         ],
     ),
-    ("function", &["topology", "plugin", "shared"]),
-    (
-        "data_source",
-        &[
-            "topology",
-            "membership",
-            "access",
-            "ambient",
-            "host",
-            "etcd",
-            "plugin",
-            "shared",
-            "backend",
-        ],
-    ),
-    (
-        "action",
-        &[
-            "topology",
-            "membership",
-            "reconcile",
-            "host",
-            "etcd",
-            "plugin",
-            "shared",
-            "backend",
-        ],
-    ),
-    (
-        "ephemeral",
-        &["topology", "platform", "host", "etcd", "plugin", "shared", "backend"],
-    ),
-    ("list", &["topology", "host", "etcd", "plugin", "shared", "backend"]),
-    (
-        "provider",
-        &[
-            "plugin",
-            "shared",
-            "resource",
-            "data_source",
-            "action",
-            "ephemeral",
-            "list",
-            "function",
-        ],
-    ),
+    ("provider", &["plugin", "config", "fleet", "blocks"]),
 ];
+
+/// The folders of `blocks` that have one file or folder for each block.
+const KINDS: [&str; 6] = ["resource", "data_source", "action", "ephemeral", "list", "function"];
 
 fn sources(path: &Path, found: &mut Vec<PathBuf>) {
     if path.is_dir() {
@@ -180,16 +107,16 @@ fn rooms_use_only_what_they_may() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The rooms keep the kinds of blocks from each other's code. This test adds the scripts, and the blocks of one kind.
 #[test]
 fn no_block_uses_the_code_or_the_scripts_of_another() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&src, &mut files);
-    files.retain(|file| !file.ends_with("src/provider.rs") && !file.ends_with("resource/tests.rs"));
+    files.retain(|file| !file.ends_with("src/provider.rs") && !file.ends_with("blocks/resource/tests.rs"));
     files.retain(|file| *file != src.join("tests.rs"));
     let mut wrong = Vec::new();
-    for room in ["resource", "data_source", "action", "ephemeral", "list"] {
+    let src = src.join("blocks");
+    for room in KINDS.into_iter().filter(|kind| *kind != "function") {
         for entry in std::fs::read_dir(src.join(room)).unwrap() {
             let block = entry.unwrap().path().with_extension("");
             let name = block.file_name().unwrap().to_string_lossy();
@@ -199,7 +126,7 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
             }
             for file in files.iter().filter(|file| !file.with_extension("").starts_with(&block)) {
                 let text = std::fs::read_to_string(file).unwrap();
-                let mut marks = vec![format!("../{room}/{name}"), format!("crate::{room}::{name}")];
+                let mut marks = vec![format!("../{room}/{name}"), format!("crate::blocks::{room}::{name}")];
                 if file.starts_with(src.join(room)) {
                     marks.extend([format!("../{name}/"), format!("{room}::{{")]);
                     // In a block's folder, `super` is that block.
@@ -227,15 +154,7 @@ fn no_block_has_a_script() {
         files.iter().any(|file| file.starts_with("backend/")),
         "the test sees no script"
     );
-    let blocks = [
-        "resource/",
-        "data_source/",
-        "action/",
-        "ephemeral/",
-        "list/",
-        "function/",
-    ];
-    files.retain(|file| blocks.iter().any(|room| file.starts_with(room)));
+    files.retain(|file| KINDS.iter().any(|kind| file.starts_with(&format!("blocks/{kind}/"))));
     assert!(files.is_empty(), "move the script to `backend`: {files:#?}");
 }
 
@@ -263,7 +182,7 @@ fn only_the_transport_knows_its_library() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&src, &mut files);
-    files.retain(|file| !file.starts_with(src.join("host/link/libssh2")));
+    files.retain(|file| !file.starts_with(src.join("host/ssh/libssh2")));
     files.retain(|file| {
         std::fs::read_to_string(file)
             .unwrap()
@@ -371,7 +290,9 @@ fn no_decision_reads_a_sentence() {
     let mut wrong = Vec::new();
     for file in files {
         let code = product(&file);
-        let drift = !file.with_extension("").starts_with(src.join("resource/member/drift"))
+        let drift = !file
+            .with_extension("")
+            .starts_with(src.join("blocks/resource/member/drift"))
             && code.contains("(MEMBER.drift())");
         let found = READS_SENTENCES.iter().filter(|one| code.contains(**one)).copied();
         let found = found.chain(drift.then_some("MEMBER.drift()")).collect::<Vec<_>>();
@@ -411,13 +332,13 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
     let ways = [".contains(\"", ".starts_with(\"", ".ends_with(\"", " has(\""];
     let reads = |code: &str| ways.iter().any(|way| code.split(*way).skip(1).any(is_phrase));
     let readers = [
+        // The upgrade of old states, which have sentences without a code.
+        "blocks/resource/member/drift/sentences.rs",
+        "core/topology/dialled.rs",
         "etcd/api/reason.rs",
         "host/carried.rs",
         "host/framing.rs",
-        "host/link/libssh2/reason.rs",
-        // The upgrade of old states, which have sentences without a code.
-        "resource/member/drift/sentences.rs",
-        "topology/dialled.rs",
+        "host/ssh/libssh2/reason.rs",
     ];
     assert_eq!(files_with(reads), readers);
 }
@@ -434,9 +355,9 @@ fn the_wall_clock_and_randomness_have_one_place_each() {
 fn the_loops_share_one_survey_and_one_lock() {
     let declares = |line: &str| line.ends_with(';') && (line.contains("fn survey(") || line.contains("fn lock("));
     let declared = files_with(|code| code.lines().any(declares));
-    assert_eq!(declared, ["reconcile/ports/admin.rs"]);
+    assert_eq!(declared, ["core/reconcile/ports/admin.rs"]);
     let taken = files_with(|code| code.contains("turn.lock("));
-    assert_eq!(taken, ["reconcile/ports/admin.rs"]);
+    assert_eq!(taken, ["core/reconcile/ports/admin.rs"]);
 }
 
 /// A story of the simulation has to repeat exactly. The rooms already keep this code from `ambient`.
@@ -451,9 +372,8 @@ fn decisions_and_loops_do_not_differ_between_runs() {
             // Without `biased`, tokio picks a branch at random.
             || dense.matches("select!").count() != dense.matches("select!{biased;").count()
     };
-    let rooms = ["reconcile/", "membership/", "topology/", "access/"];
     let mut wrong = files_with(differs);
-    wrong.retain(|file| rooms.iter().any(|room| file.starts_with(room)));
+    wrong.retain(|file| file.starts_with("core/"));
     assert!(wrong.is_empty(), "{wrong:#?}");
     let samples = ["use std::time::{Duration, Instant};", "select! { () = one => {} }"];
     assert!(samples.into_iter().all(differs), "the test sees nothing");
@@ -476,7 +396,7 @@ fn warnings_are_rendered_in_their_own_files() {
         ways.iter().any(|way| code.contains(way))
     });
     assert!(
-        files.contains(&src.join("shared/warnings.rs")),
+        files.contains(&src.join("config/warnings.rs")),
         "the test sees no warning"
     );
     files.retain(|file| !file.ends_with("warnings.rs") && !file.starts_with(src.join("plugin")));
@@ -529,38 +449,11 @@ fn paths(code: &str) -> Vec<String> {
     found
 }
 
-/// The modules that are part of a circle of imports, or lead to one. `code` is by the module's path from `src`.
-fn circles(code: &BTreeMap<PathBuf, String>) -> BTreeMap<&Path, BTreeSet<PathBuf>> {
-    let resolve = |from: &Path, path: &str| {
-        let mut at = from.to_owned();
-        for part in path.split("::") {
-            match part {
-                "crate" => at.clear(),
-                "super" => drop(at.pop()),
-                name => at.push(name),
-            }
-        }
-        let module = at.ancestors().find(|module| code.contains_key(*module))?;
-        (!from.starts_with(module)).then(|| module.to_owned())
-    };
-    let imports = code.iter().map(|(from, text)| {
-        (
-            from.as_path(),
-            paths(text).iter().filter_map(|path| resolve(from, path)).collect(),
-        )
-    });
-    let mut imports: BTreeMap<&Path, BTreeSet<PathBuf>> = imports.collect();
-    while let Some((&leaf, _)) = imports.iter().find(|(_, used)| used.is_empty()) {
-        imports.remove(leaf);
-        for used in imports.values_mut() {
-            used.remove(leaf);
-        }
-    }
-    imports
-}
+/// The modules that each module imports, but those that contain it.
+type Imports = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
-#[test]
-fn files_import_each_other_in_no_circle() {
+/// The product's code, by the module's path from `src`.
+fn modules() -> BTreeMap<PathBuf, String> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&src, &mut files);
@@ -574,10 +467,83 @@ fn files_import_each_other_in_no_circle() {
     });
     let mut code: BTreeMap<PathBuf, String> = modules.collect();
     code.retain(|module, _| !module.iter().any(|part| part == "tests" || part == "world"));
-    assert!(circles(&code).is_empty(), "{:#?}", circles(&code));
+    code
+}
+
+fn imports(code: &BTreeMap<PathBuf, String>) -> Imports {
+    let resolve = |from: &Path, path: &str| {
+        let mut at = from.to_owned();
+        for part in path.split("::") {
+            match part {
+                "crate" => at.clear(),
+                "super" => drop(at.pop()),
+                name => at.push(name),
+            }
+        }
+        let module = at.ancestors().find(|module| code.contains_key(*module))?;
+        (!from.starts_with(module)).then(|| module.to_owned())
+    };
+    let of_module = |(from, text): (&PathBuf, &String)| {
+        (
+            from.clone(),
+            paths(text).iter().filter_map(|path| resolve(from, path)).collect(),
+        )
+    };
+    code.iter().map(of_module).collect()
+}
+
+/// The same between the parts of rooms: a file directly in a room, or a folder with all that is in it.
+fn of_parts(imports: &Imports) -> Imports {
+    let part = |module: &PathBuf| module.iter().take(2).collect::<PathBuf>();
+    let mut parts = Imports::new();
+    for (from, used) in imports {
+        let others = used.iter().map(part).filter(|other| *other != part(from));
+        parts.entry(part(from)).or_default().extend(others);
+    }
+    parts
+}
+
+/// The modules that are part of a circle of imports, or lead to one.
+fn circles(mut imports: Imports) -> Imports {
+    while let Some(leaf) = imports
+        .iter()
+        .find_map(|(leaf, used)| used.is_empty().then(|| leaf.clone()))
+    {
+        imports.remove(&leaf);
+        for used in imports.values_mut() {
+            used.remove(&leaf);
+        }
+    }
+    imports
+}
+
+#[test]
+fn files_import_each_other_in_no_circle() {
+    let mut code = modules();
+    assert_eq!(circles(imports(&code)), Imports::new());
     code.insert(
-        "backend/member/model".into(),
+        "backend/etcd/member/model".into(),
         "use super::{file, observe::Seen};".into(),
     );
-    assert!(!circles(&code).is_empty(), "the test sees no circle");
+    assert!(!circles(imports(&code)).is_empty(), "the test sees no circle");
+}
+
+#[test]
+fn the_parts_of_a_room_import_each_other_in_no_circle() {
+    let mut code = modules();
+    assert_eq!(circles(of_parts(&imports(&code))), Imports::new());
+    code.insert("fleet/servers/new".into(), "use crate::fleet::members::log;".into());
+    assert!(circles(imports(&code)).is_empty());
+    assert!(
+        !circles(of_parts(&imports(&code))).is_empty(),
+        "the test sees no circle"
+    );
+}
+
+#[test]
+fn only_the_loops_use_another_part_of_the_core() {
+    let mut parts = of_parts(&imports(&modules()));
+    parts.retain(|part, used| part.parent() == Some(Path::new("core")) && !used.is_empty());
+    let loops = ("core/reconcile".into(), ["core/membership".into()].into());
+    assert_eq!(parts, Imports::from([loops]));
 }

@@ -63,7 +63,7 @@ fn every_environment_variable_is_on_the_providers_page() {
         found.dedup();
         found
     };
-    let read_by_the_code = variables(&read("src/shared/servers/ssh_settings.rs"));
+    let read_by_the_code = variables(&read("src/config/ssh_settings.rs"));
     assert!(read_by_the_code.len() > 5, "{read_by_the_code:?}");
     assert_eq!(variables(&read("docs/index.md")), read_by_the_code);
 }
@@ -329,7 +329,7 @@ fn balanced(text: &str) -> Result<(), String> {
 fn the_guide_has_the_words_that_a_recovery_takes() {
     let guide = read("docs/guides/disaster-recovery.md");
     let lost = ["b1", "c1"].map(str::to_owned).into();
-    let words = terraform_provider_etcd::membership::recovery::acknowledgement("main", "a1", &lost);
+    let words = terraform_provider_etcd::core::membership::recovery::acknowledgement("main", "a1", &lost);
     assert!(guide.contains(&format!("accept_data_loss = {words:?}")), "{words}");
     assert!(guide.contains("survivor         = \"a1\"") && guide.contains("lost             = [\"b1\", \"c1\"]"));
 }

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use terraform_provider_etcd::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, Leaf, LeafRequest, Serial, revocation_list};
 use terraform_provider_etcd::etcd::config::table::{EtcdOption, OPTIONS, OptionKind};
 use terraform_provider_etcd::etcd::config::{ClientTls, InitialClusterState, MemberConfig, PeerTls, render};
 use terraform_provider_etcd::etcd::version::Version;
-use terraform_provider_etcd::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 use time::OffsetDateTime;
 
 fn binaries() -> Vec<(Version, PathBuf)> {

@@ -81,7 +81,10 @@ fn answers_are_told() {
     only_in(
         "an answer is printed without `tell`",
         // Their output goes into a file of root's, or is a line of another protocol.
-        &["membership/preflight/network/listen.sh", "backend/cluster/catch_up.sh"],
+        &[
+            "core/membership/preflight/network/listen.sh",
+            "backend/etcd/cluster/catch_up.sh",
+        ],
         |line| printed(line),
     );
 }
@@ -114,10 +117,10 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
         "host/init/unit.rs",
         "host/init/units.sh",
         // Advice in a file on the servers. Each change of it is drift.
-        "shared/k3s/guard.sh",
+        "backend/k3s/guard.sh",
         // Advice for k3s and for adoption, which need systemd. `membership` is pure, and can't use `host`.
-        "membership/k3s.rs",
-        "membership/member/refusal.rs",
+        "core/membership/k3s.rs",
+        "core/membership/member/refusal.rs",
     ];
     let marks = [
         "systemctl",
@@ -203,8 +206,8 @@ fn settings_are_read_by_one_function() {
 fn one_function_says_whether_a_member_has_data() {
     let allowed = [
         "etcd/wal/has_log.sh",
-        "backend/member/old_entries.sh",
-        "backend/member/old_api.sh",
+        "backend/etcd/member/old_entries.sh",
+        "backend/etcd/member/old_api.sh",
         "etcd/foreign.rs",
     ];
     only_in("use has_log", &allowed, |line| {
@@ -267,7 +270,7 @@ fn changes_of_files_outlast_a_power_cut() {
     only_in(
         "use write_text or Script::write_file",
         // The guard writes `trusts` at each start. The other one only sets the time of a mark that is on the disk.
-        &["shared/k3s/guard.sh", "backend/member/snapshot.sh"],
+        &["backend/k3s/guard.sh", "backend/etcd/member/snapshot.sh"],
         |line| after(line, ">") || after(line, "touch "),
     );
     // These rename what is written again when it is lost: caches, metrics and notes. `put_place` and `put_aside` leave the sync to their callers, and
@@ -277,11 +280,11 @@ fn changes_of_files_outlast_a_power_cut() {
         "etcd/textfile.sh",
         "etcd/scheduled/bucket.rs",
         "etcd/scheduled/copy.sh",
-        "shared/k3s/translation.sh",
+        "backend/k3s/translation.sh",
         "host/files.sh",
         "host/privilege.sh",
         "etcd/put_away.rs",
-        "membership/founding/refusal.rs",
+        "core/membership/founding/refusal.rs",
     ];
     for (name, lines) in scripts() {
         let Some(last) = lines
@@ -313,7 +316,7 @@ fn nothing_is_deleted_through_mounts() {
         "host/hosts_file/edit.sh",
         "etcd/restoring/restore_data.sh",
         "etcd/put_away.rs",
-        "shared/k3s/unit.rs",
+        "backend/k3s/unit.rs",
     ];
     only_in("rm -r", &others, |line| {
         line.contains("rm -r") || line.contains("rm -fr") || (line.contains("find ") && line.contains(" -delete"))
@@ -328,7 +331,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     let others = [
         "etcd/release/fetch.sh",
         "host/hosts_file/edit.sh",
-        "backend/member/adopt.sh",
+        "backend/etcd/member/adopt.sh",
     ];
     only_in("root works in the data directory", &others, |line| {
         let touches = [

@@ -21,8 +21,8 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::pem::Pem;
 
 use super::version::Minor;
+use crate::core::topology::{ClusterName, Domain, Server, ServerName};
 use crate::input::{flaw, tidy};
-use crate::topology::{ClusterName, Domain, Server, ServerName};
 pub use parse::{CertificateInfo, count, ended, have_ended, parse, parse_all};
 pub use revocation::{Serial, revocation_list};
 

@@ -1,9 +1,10 @@
 //! `etcdctl-<cluster>`: etcd's client with the endpoint and the certificates of the member on this server, for root.
 
 use super::layout::Layout;
+use crate::host::Fragment;
 
 /// The shell functions `has_command CLUSTER`, `link_command CLUSTER` and `forget_command CLUSTER`.
-pub const SCRIPT: &str = include_str!("command.sh");
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("command.sh"), &[]);
 
 /// The file that the command links to. `root:<group>`, 0700.
 #[must_use]

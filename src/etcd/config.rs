@@ -19,9 +19,10 @@ pub use options::{OptionError, check_option, owned_option};
 pub use read_back::{extra_options, written_option};
 
 use super::version::{Minor, Version};
+use crate::host::Fragment;
 
 /// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`.
-pub const CONFIG_VALUE: &str = include_str!("config/value.sh");
+pub const CONFIG_VALUE: Fragment = Fragment::functions(include_str!("config/value.sh"), &[]);
 
 /// The certificates and the trusted authority for peer connections. Paths on the server.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use sha2::{Digest, Sha256};
 
 use super::config::{ClientTls, PeerTls};
 use super::version::Version;
+use crate::core::topology::ClusterName;
 use crate::host::unit::unit_path;
-use crate::topology::ClusterName;
 
 /// The longest name that a Linux user may have.
 const USER_NAME_MAX: usize = 32;

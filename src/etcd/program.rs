@@ -1,7 +1,9 @@
 //! Which version of etcd a program on a server is, without root running what another user could have put there.
 
+use crate::host::{Fragment, PRIVILEGE};
+
 /// Shell functions: `version_of`, `version_of_process`, `known_program`, `loose_program`. They need [`PRIVILEGE`](crate::host::PRIVILEGE).
-pub const SCRIPT: &str = include_str!("program.sh");
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("program.sh"), &[PRIVILEGE]);
 
 #[cfg(test)]
 mod tests {
@@ -84,7 +86,8 @@ mod tests {
                 .expect("it runs");
             fs::remove_file(&copy).expect("removed");
             // The shell that the process runs says who runs it, in place of a version.
-            let text = SCRIPT.replace("--version", "-c 'id -u'") + "version_said() { cat; }; version_of_process \"$1\"";
+            let text =
+                SCRIPT.text().replace("--version", "-c 'id -u'") + "version_said() { cat; }; version_of_process \"$1\"";
             let id = child.id().to_string();
             let answer = said(&text, Path::new(&id));
             drop(child.stdin.take());

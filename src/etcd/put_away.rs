@@ -62,15 +62,15 @@ pub fn command(layout: &Layout) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::ClusterName;
+    use crate::core::topology::ClusterName;
 
     #[test]
     fn the_command_names_what_the_providers_own_removal_does() {
         let removal = [
-            include_str!("../shared/scripts/remove_member.sh"),
-            include_str!("../shared/scripts/scheduled_snapshots.sh"),
-            include_str!("../shared/scripts/tcp_retries.sh"),
-            include_str!("../shared/linking/forget.sh"),
+            include_str!("../fleet/scripts/remove_member.sh"),
+            include_str!("../fleet/scripts/scheduled_snapshots.sh"),
+            include_str!("../fleet/scripts/tcp_retries.sh"),
+            include_str!("../fleet/links/forget.sh"),
             include_str!("../host/hosts_file/look_up/forget.sh"),
         ];
         let removal = removal.concat().replace("$links_of", "main").replace("$1", "main");

@@ -1,11 +1,11 @@
 //! Making a member's data of a snapshot, on its server.
 
 use super::version::{Minor, Version};
-use crate::host::Output;
-use crate::topology::ClusterName;
+use crate::core::topology::ClusterName;
+use crate::host::{Fragment, Output, PRIVILEGE};
 
 /// The shell functions `made_for MEMBER_FOLDER` and `tell_made_for DATA`.
-pub const MADE_FOR: &str = include_str!("restoring/made_for.sh");
+pub const MADE_FOR: Fragment = Fragment::functions(include_str!("restoring/made_for.sh"), &[PRIVILEGE]);
 
 /// The token of the cluster that a member's data was restored for, from the answer of `tell_made_for`.
 #[must_use]
@@ -69,10 +69,7 @@ pub fn tool(version: &Version) -> &'static str {
 }
 
 /// The shell function `restore_data`, which makes a member's data in the folder `restoring` of its data directory. The script documents its inputs.
-#[must_use]
-pub fn script() -> &'static str {
-    include_str!("restoring/restore_data.sh")
-}
+pub const RESTORE_DATA: Fragment = Fragment::functions(include_str!("restoring/restore_data.sh"), &[PRIVILEGE]);
 
 #[cfg(test)]
 mod tests {

@@ -7,15 +7,13 @@
 pub mod bucket;
 
 use super::layout::{Layout, PathError, ServerPath};
-use super::program;
-use super::restoring;
 use super::snapshot::name;
-use super::textfile;
 use super::version::Version;
+use super::{program, restoring, textfile};
+use crate::core::topology::ClusterName;
 use crate::host::sandbox::{Programs, Sandbox, Writes};
 use crate::host::unit::{MANAGED, Started, Unit, unit_path};
 use crate::host::{DISK, PRIVILEGE, SERVICE_STATE};
-use crate::topology::ClusterName;
 use bucket::Bucket;
 
 /// How many mebibytes are left free on the disk.

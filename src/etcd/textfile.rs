@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use time::OffsetDateTime;
 
-use crate::topology::ClusterName;
+use crate::core::topology::ClusterName;
 
 /// Only root writes there, and all users read. `textfile.sh` has the path too.
 pub const FOLDER: &str = "/var/lib/etcd-metrics";

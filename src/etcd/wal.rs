@@ -3,13 +3,14 @@
 //! Source: etcd `server/storage/wal/encoder.go` (a frame is a length and a record) and `walpb`. A segment begins with a record of its checksum
 //! and one of metadata, which is etcd's `Metadata { NodeID, ClusterID }`.
 
+use crate::host::Fragment;
 use prost::Message;
 
 /// A POSIX shell function: `has_log DATA`.
-pub const HAS_LOG: &str = include_str!("wal/has_log.sh");
+pub const HAS_LOG: Fragment = Fragment::functions(include_str!("wal/has_log.sh"), &[]);
 
 /// A POSIX shell function: `tell_log_head DATA [COMMAND...]`. [`member_id_of_hex`] decodes its answer.
-pub const TELL_HEAD: &str = include_str!("wal/tell_head.sh");
+pub const TELL_HEAD: Fragment = Fragment::functions(include_str!("wal/tell_head.sh"), &[HAS_LOG]);
 
 /// How much of a segment is enough.
 pub const HEAD: usize = 128;

@@ -8,13 +8,13 @@ use super::errors::ConnectError;
 use super::host_certificate::HostCertificate;
 use super::identity::Identity;
 use super::known_hosts::{self, HostKey, Known, Verdict};
-use super::link::{Attempt, Fault, Methods, Session, Transport};
 use super::methods;
 use super::said::one_line;
 use super::target::{Credential, Target};
 use crate::ambient::clock;
+use crate::host::platform::Socket;
+use crate::host::ssh::{Attempt, Fault, Methods, Session, Transport};
 use crate::input;
-use crate::platform::Socket;
 use changed_key::Expected;
 
 const PINNED: &str = "the pinned host key";

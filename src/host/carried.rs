@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use super::connecting::DIAL;
 use super::errors::ConnectError;
-use super::link::{Link, Near};
 use super::shell::quote;
+use crate::host::ssh::{Near, Ssh};
 
 /// Connects, says so, and carries bytes until either end is closed. bash alone can connect without a further program.
 const SCRIPT: &str = "exec 3<>\"/dev/tcp/$0/$1\" || exit 1; printf connected:; exec 4<&0; cat <&3 & cat <&4 >&3 & wait -n; kill $(jobs -p)";
@@ -31,20 +31,20 @@ const AT_ONCE: usize = 3;
 const FURTHER: usize = 5;
 
 /// Whether the machine can make connections in either way. It costs some round trips.
-pub(super) async fn is_possible(link: &Link) -> bool {
-    let Ok((_tunnel, opened)) = link.tcp("127.0.0.1", 1) else {
+pub(super) async fn is_possible(ssh: &Ssh) -> bool {
+    let Ok((_tunnel, opened)) = ssh.tcp("127.0.0.1", 1) else {
         return true;
     };
     if !matches!(timeout(DIAL, opened).await, Ok(Ok(Err(refusal))) if forwards_none(&refusal)) {
         return true;
     }
-    let sessions = (0..AT_ONCE).map(|_| start(link, IDLE.to_owned()));
+    let sessions = (0..AT_ONCE).map(|_| start(ssh, IDLE.to_owned()));
     futures::future::join_all(sessions).await.iter().all(Result::is_ok)
 }
 
 /// Whether the machine starts no bash. A timeout or a lost connection proves nothing.
-pub(super) async fn has_no_shell(link: &Link) -> bool {
-    matches!(timeout(DIAL / 2, start(link, IDLE.to_owned())).await, Ok(Err(_))) && link.fate().reason().is_none()
+pub(super) async fn has_no_shell(ssh: &Ssh) -> bool {
+    matches!(timeout(DIAL / 2, start(ssh, IDLE.to_owned())).await, Ok(Err(_))) && ssh.fate().reason().is_none()
 }
 
 /// Why a connection is not carried.
@@ -61,7 +61,7 @@ pub(super) enum NotCarried {
 /// The SSH connections to one machine whose sessions carry TCP connections.
 pub(super) struct Carriers {
     places: Arc<Semaphore>,
-    further: [Mutex<Option<Arc<Link>>>; FURTHER],
+    further: [Mutex<Option<Arc<Ssh>>>; FURTHER],
 }
 
 impl Carriers {
@@ -75,13 +75,13 @@ impl Carriers {
     /// Opens one, over the first SSH connection that has a session left. `connect` makes another SSH connection.
     pub(super) async fn open<F>(
         &self,
-        first: &Link,
+        first: &Ssh,
         connect: impl Fn() -> F,
         address: &str,
         port: u16,
     ) -> Result<Near, NotCarried>
     where
-        F: Future<Output = Result<Arc<Link>, ConnectError>>,
+        F: Future<Output = Result<Arc<Ssh>, ConnectError>>,
     {
         let command = format!("exec bash -c {} {} {port}", quote(SCRIPT), quote(address));
         if let Ok(place) = Arc::clone(&self.places).try_acquire_owned() {
@@ -96,12 +96,12 @@ impl Carriers {
         }
         for further in &self.further {
             let mut kept = further.lock().await;
-            let link = match kept.clone().filter(|link| link.fate().reason().is_none()) {
-                Some(link) => link,
+            let ssh = match kept.clone().filter(|ssh| ssh.fate().reason().is_none()) {
+                Some(ssh) => ssh,
                 None => Arc::clone(kept.insert(connect().await?)),
             };
             drop(kept);
-            match start(&link, command.clone()).await {
+            match start(&ssh, command.clone()).await {
                 Err(NotCarried::NoSession) => {}
                 opened => return opened,
             }
@@ -110,8 +110,8 @@ impl Carriers {
     }
 }
 
-async fn start(link: &Link, command: String) -> Result<Near, NotCarried> {
-    let mut running = link
+async fn start(ssh: &Ssh, command: String) -> Result<Near, NotCarried> {
+    let mut running = ssh
         .execute(command)
         .map_err(|error| NotCarried::Shell(error.to_string()))?;
     let mut said = Vec::new();
@@ -131,7 +131,7 @@ async fn start(link: &Link, command: String) -> Result<Near, NotCarried> {
     match connected.unwrap_or_else(|_| Err(format!("no answer within {} s", DIAL.as_secs()))) {
         Ok(()) => Ok(running.stdio),
         Err(why) if why.is_empty() => {
-            if link.fate().reason().is_none() && matches!(running.started.try_recv(), Ok(Err(_))) {
+            if ssh.fate().reason().is_none() && matches!(running.started.try_recv(), Ok(Err(_))) {
                 return Err(NotCarried::NoSession);
             }
             let mut reason = Vec::new();

@@ -1,4 +1,4 @@
-//! From a target to an authenticated link: name, TCP or bastion, handshake; and patience with a machine that is only being created.
+//! From a target to an authenticated connection: name, TCP or bastion, handshake; and patience with a machine that is only being created.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::authentication::{LoginFailure, Shown, establish};
 use super::errors::ConnectError;
 use super::known_hosts::HostKey;
-use super::link::{Fate, Link, QuickAck, Wire};
 use super::methods::{Offer, Reading};
 use super::target::Target;
-use crate::platform::{Socket, Stream};
+use crate::host::platform::{Socket, Stream};
+use crate::host::ssh::{Fate, QuickAck, Ssh, Wire};
 
 /// The longest that one attempt may take: a machine that drops packets must not eat all of the patience.
 const ATTEMPT: Duration = Duration::from_secs(30);
@@ -198,7 +198,7 @@ pub(super) async fn log_in(
     until: Instant,
     seen_before: Option<HostKey>,
     spare_channel: bool,
-) -> Result<(Link, Shown), LoginFailure> {
+) -> Result<(Ssh, Shown), LoginFailure> {
     let server = target.to_string();
     let asked = Instant::now();
     let broken = |error: std::io::Error| ConnectError::Broken {
@@ -238,9 +238,9 @@ pub(super) async fn log_in(
             None => error,
         })?;
     fate.logged_in();
-    let link = Link::start(session, watched, target.keep_alive, fate, spare_channel).map_err(broken)?;
+    let ssh = Ssh::start(session, watched, target.keep_alive, fate, spare_channel).map_err(broken)?;
     breaker.keep();
-    Ok((link, shown))
+    Ok((ssh, shown))
 }
 
 /// Asks a machine, over a fresh wire, which methods it offers, after a handshake found none in common. `None` if that is not the reason.

@@ -6,14 +6,13 @@ use std::time::SystemTime;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::carried;
 use super::clock::ClockOffset;
 use super::errors::RunError;
 use super::hosts::Host;
 use super::init::{self, InitSystem};
 use super::output::Output;
-use super::said;
 use super::script::Script;
+use super::{carried, said};
 use crate::ambient::clock;
 
 /// The facts that a machine reports about itself.
@@ -70,7 +69,7 @@ impl Host {
         let mut facts = parse(&output, clock::system_time());
         // Most machines have bash and ten sessions. They are spared the round trips.
         if output.value("few_means").is_some() {
-            facts.has_tunnels = carried::is_possible(&self.link_and_sudo().await?.0).await;
+            facts.has_tunnels = carried::is_possible(&self.ssh_and_sudo().await?.0).await;
         }
         Ok(facts)
     }

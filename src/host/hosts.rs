@@ -19,10 +19,10 @@ use super::clock::ClockOffset;
 use super::connecting::{DIAL, compare_methods, dial, log_in, with_patience};
 use super::errors::{ConnectError, RunError, TunnelError};
 use super::known_hosts::HostKey;
-use super::link::{Fate, Link, Near, Wire};
 use super::proxy::Proxy;
 use super::root_shell::{RootShell, ShellError};
 use super::target::{Sudo, Target};
+use crate::host::ssh::{Fate, Near, Ssh, Wire};
 
 /// A TCP connection that starts on the machine. It outlives the [`Host`] that opened it.
 pub type Tunnel = Near;
@@ -81,7 +81,7 @@ struct Slot {
 
 #[derive(Clone)]
 struct Connection {
-    link: Arc<Link>,
+    ssh: Arc<Ssh>,
     shell: RootShell,
     carriers: Arc<carried::Carriers>,
 }
@@ -173,7 +173,7 @@ impl Hosts {
             })?;
         if let Some(connection) = cached
             .as_ref()
-            .filter(|connection| connection.link.fate().reason().is_none())
+            .filter(|connection| connection.ssh.fate().reason().is_none())
         {
             self.fits_pins(target)?;
             return Ok(connection.clone());
@@ -184,7 +184,7 @@ impl Hosts {
         // A bastion's first channel is a tunnel: one to run commands would only delay it.
         let spare_channel = role == Role::Destination;
         let seen_before = slot.shown.get().map(|shown| shown.key.clone());
-        let (link, shown) = match log_in(target, wire, fate, until, seen_before, spare_channel).await {
+        let (ssh, shown) = match log_in(target, wire, fate, until, seen_before, spare_channel).await {
             Ok(entered) => entered,
             Err(refusal) if refusal.disagrees => {
                 let wire = self.wire(target, &Arc::default(), until).await?;
@@ -192,13 +192,13 @@ impl Hosts {
             }
             Err(refusal) => return Err(refusal.error),
         };
-        let link = Arc::new(link);
+        let ssh = Arc::new(ssh);
         // The first key stays; later ones were compared with it.
         let _ = slot.shown.set(shown);
         let connection = Connection {
-            shell: RootShell::new(Arc::clone(&link), target.sudo.clone(), self.cancelled.clone()),
+            shell: RootShell::new(Arc::clone(&ssh), target.sudo.clone(), self.cancelled.clone()),
             carriers: Arc::new(carried::Carriers::new()),
-            link,
+            ssh,
         };
         tracing::info!(server = %target, millis = u64::try_from(waiting.elapsed().as_millis()).unwrap_or(u64::MAX), "connected");
         *cached = Some(connection.clone());
@@ -257,7 +257,7 @@ impl Hosts {
                 ..
             }) = &tunnel
                 && let Ok(connection) = host.connection().await
-                && carried::has_no_shell(&connection.link).await
+                && carried::has_no_shell(&connection.ssh).await
             {
                 return Err(ConnectError::BastionProhibits {
                     server: server(),
@@ -327,21 +327,21 @@ impl Host {
         let carried = || async {
             let opened = connection
                 .carriers
-                .open(&connection.link, || self.further_link(), address, port);
+                .open(&connection.ssh, || self.further_ssh(), address, port);
             let refused = |why| refusal(format!("its SSH server forwards no connections, and {why}"), true);
             opened.boxed().await.map_err(refused)
         };
-        if connection.link.forwards_none() {
+        if connection.ssh.forwards_none() {
             return carried().await;
         }
         let (tunnel, opened) = connection
-            .link
+            .ssh
             .tcp(address, port)
             .map_err(|error| refused(error.to_string()))?;
         let lost = || {
             refused(
                 connection
-                    .link
+                    .ssh
                     .fate()
                     .reason()
                     .unwrap_or("the connection has ended")
@@ -357,24 +357,24 @@ impl Host {
             Err(refusal) if carried::forwards_none(&refusal) => {
                 tracing::debug!(server = %self.target, "its SSH server forwards no connections: a shell there carries them");
                 // `PermitOpen` may prohibit only this address. So later connections skip forwarding only if the shell works.
-                carried().await.inspect(|_| connection.link.note_forwards_none())
+                carried().await.inspect(|_| connection.ssh.note_forwards_none())
             }
             Err(refusal) => Err(refused(refusal)),
         }
     }
 
     /// A connection of its own to the same machine, for a server that allows one session for each (`MaxSessions 1`).
-    pub(super) async fn further_link(&self) -> Result<Arc<Link>, ConnectError> {
+    pub(super) async fn further_ssh(&self) -> Result<Arc<Ssh>, ConnectError> {
         let until = Instant::now() + ConnectOptions::default().timeout;
         let fate = Arc::default();
         let wire = self.hosts.wire(&self.target, &fate, until).boxed().await?;
         let key = Some(self.shown.key.clone());
         let entered = log_in(&self.target, wire, fate, until, key, true).boxed().await;
-        entered.map(|(link, _)| Arc::new(link)).map_err(|refusal| refusal.error)
+        entered.map(|(ssh, _)| Arc::new(ssh)).map_err(|refusal| refusal.error)
     }
 
-    pub(super) async fn link_and_sudo(&self) -> Result<(Arc<Link>, Sudo), ConnectError> {
-        Ok((self.connection().await?.link, self.target.sudo.clone()))
+    pub(super) async fn ssh_and_sudo(&self) -> Result<(Arc<Ssh>, Sudo), ConnectError> {
+        Ok((self.connection().await?.ssh, self.target.sudo.clone()))
     }
 
     pub(super) async fn cancelled(&self) {

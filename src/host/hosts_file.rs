@@ -12,7 +12,8 @@ use super::files::FileSpec;
 use super::output::Output;
 use super::privilege::PRIVILEGE;
 use super::script::Script;
-use crate::topology::{ClusterName, Topology, View};
+use crate::core::topology::{ClusterName, Topology, View};
+use crate::host::Fragment;
 
 /// The place of the file on every server.
 pub const PATH: &str = "/etc/hosts";
@@ -86,7 +87,7 @@ const CHECK: &str = include_str!("hosts_file/names.sh");
 /// ```text
 /// look_up_names BLOCK KNOWN; all_known BLOCK; at_present PLACE...
 /// ```
-pub const LOOK_UP: &str = include_str!("hosts_file/look_up.sh");
+pub const LOOK_UP: Fragment = Fragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE]);
 
 /// Tells the lines of the cluster's block. Needs [`with_marks`].
 pub const TELL: &str = include_str!("hosts_file/tell.sh");
@@ -98,7 +99,7 @@ pub const REMOVE: &str = concat!(
 
 /// Gives a script the functions that edit the file and its templates.
 pub fn with_editor(script: Script) -> Script {
-    script.line(PRIVILEGE).line(EDIT).line(TEMPLATES)
+    script.include(PRIVILEGE).line(EDIT).line(TEMPLATES)
 }
 
 /// Gives a script the first and the last line of the cluster's block.

@@ -177,7 +177,7 @@ impl Init {
             );
             let supervisor = format!(
                 "#!/bin/sh\n{MANAGED}\n{}",
-                without_comments(&[PRIVILEGE, shared, include_str!("init/openrc/supervisor.sh")].concat())
+                without_comments(&[PRIVILEGE.text(), shared, include_str!("init/openrc/supervisor.sh")].concat())
             );
             let functions = without_comments(
                 &[

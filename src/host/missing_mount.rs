@@ -1,9 +1,10 @@
 //! Finds a disk that is to be mounted and is not. An empty mount point says nothing about the data on its disk. PURE.
 
 use super::{Output, said};
+use crate::host::Fragment;
 
 /// Shell functions: `missing_mount FOLDER`, and `tell_missing_mount FOLDER` and `lacks_mount FOLDER`, whose answer [`read`] decodes.
-pub const SCRIPT: &str = include_str!("missing_mount.sh");
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("missing_mount.sh"), &[]);
 
 /// The mount point at which nothing is mounted.
 pub fn read(output: &Output) -> Option<String> {
@@ -23,7 +24,7 @@ mod tests {
             let folder = tempfile::tempdir().expect("a folder");
             let root = folder.path().canonicalize().expect("it is there").display().to_string();
             std::fs::write(format!("{root}/fstab"), fstab.replace('@', &root)).expect("a file");
-            let functions = SCRIPT.replace("/etc/fstab", "fstab");
+            let functions = SCRIPT.text().replace("/etc/fstab", "fstab");
             let script =
                 format!("{functions}mount_units() {{ echo '{unit}'; }}\n{prepare}\nmissing_mount @/data/member");
             let script = script.replace('@', &root);

@@ -8,12 +8,12 @@
 //!
 //! From the inside out:
 //!
-//! * [`shell`], [`script`], `answers`, `output`, `files`, `framing`, `marks`, [`said`], [`known_hosts`], `identity`, [`methods`], [`facts`],
+//! * [`shell`], [`script`], `fragment`, `answers`, `output`, `files`, `framing`, `marks`, [`said`], [`known_hosts`], `identity`, [`methods`], [`facts`],
 //!   `clock`: PURE. Quoting, scripts and their answers, the conversation with the root shell, host keys, keys of an agent, the handshake's
 //!   methods, what a machine says about itself.
-//! * `link`: one thread for each connection, which owns libssh2's session and carries all its channels.
+//! * `ssh`: one thread for each connection, which owns libssh2's session and carries all its channels.
 //! * `root_shell`: the shell that runs scripts, one at a time.
-//! * `connecting`: from a target to an authenticated link, through bastions, with patience.
+//! * `connecting`: from a target to an authenticated connection, through bastions, with patience.
 //! * [`hosts`]: the pool, and what a caller does with a host.
 
 mod answers;
@@ -24,6 +24,7 @@ mod connecting;
 mod errors;
 pub mod facts;
 mod files;
+mod fragment;
 pub mod framing;
 mod host_certificate;
 pub mod hosts;
@@ -31,12 +32,12 @@ pub mod hosts_file;
 mod identity;
 mod init;
 pub mod known_hosts;
-mod link;
 pub mod marks;
 pub mod methods;
 pub mod missing_mount;
 mod mounts;
 mod output;
+pub mod platform;
 mod privilege;
 mod proxy;
 #[cfg(feature = "acceptance")]
@@ -46,6 +47,7 @@ pub mod said;
 pub mod script;
 mod secret;
 pub mod shell;
+mod ssh;
 mod target;
 mod upload;
 
@@ -54,6 +56,7 @@ pub use clock::ClockOffset;
 pub use errors::{ConnectError, RootError, RunError, TunnelError, UploadError};
 pub use facts::{CloudInit, Facts, interface_addresses};
 pub use files::{Contents, FileSpec};
+pub use fragment::Fragment;
 pub use hosts::{ConnectOptions, Host, Hosts, Tunnel};
 pub use identity::Identity;
 pub use init::state::ServiceState;
@@ -74,6 +77,6 @@ pub use upload::{Upload, UploadOutcome};
 /// has them. A script that is stored on a server includes them itself.
 pub const DISK: &str = include_str!("disk.sh");
 /// A POSIX shell function: `download URL FILE MIB`.
-pub const DOWNLOAD: &str = include_str!("download.sh");
-/// POSIX shell functions: `closed_to USER PATH`, `is_noexec PATH` and `needs_other_place USUAL OTHER`. They need [`PRIVILEGE`].
-pub const PLACES: &str = include_str!("places.sh");
+pub const DOWNLOAD: Fragment = Fragment::functions(include_str!("download.sh"), &[]);
+/// POSIX shell functions: `closed_to USER PATH`, `is_noexec PATH` and `needs_other_place USUAL OTHER`.
+pub const PLACES: Fragment = Fragment::functions(include_str!("places.sh"), &[PRIVILEGE]);

@@ -1,8 +1,10 @@
 //! Finds mounts below folders, and deletes without crossing them. PURE.
 
+use crate::host::Fragment;
+
 /// Shell functions: `mounts`, `decode`, `nothing_mounted_below`, `delete_trees`, `close_folders`.
 /// They need [`super::ANSWERS`], which every script has.
-pub const MOUNTS: &str = include_str!("mounts.sh");
+pub const MOUNTS: Fragment = Fragment::functions(include_str!("mounts.sh"), &[]);
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,9 @@
 //! Keeps root from running or touching files that other users could have planted. PURE.
 
+use crate::host::Fragment;
+
 /// Shell functions: `without_root`, `as_owner`, `others_write`, `alone_on`.
-pub const PRIVILEGE: &str = include_str!("privilege.sh");
+pub const PRIVILEGE: Fragment = Fragment::functions(include_str!("privilege.sh"), &[]);
 
 #[cfg(test)]
 mod tests {
@@ -123,7 +125,7 @@ mod tests {
         );
         mode("a", 0o755);
         // Where it can't be told it is not root's.
-        let blind = PRIVILEGE.replace("find \"$@\"", "no-such-find \"$@\"");
+        let blind = PRIVILEGE.text().replace("find \"$@\"", "no-such-find \"$@\"");
         let ran = Command::new("sh")
             .arg("-euc")
             .arg(format!("{blind}others_write \"$1\""))

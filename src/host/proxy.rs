@@ -13,9 +13,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout};
 use tokio::time::{Sleep, sleep};
 
-use super::link::Fate;
 use super::said::last_lines;
-use crate::platform::shell_line;
+use crate::host::platform::shell_line;
+use crate::host::ssh::Fate;
 
 /// Bytes of its errors that are kept.
 const MOST_BUFFERED: usize = 4096;

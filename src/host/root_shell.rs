@@ -13,13 +13,13 @@ use tokio_util::sync::CancellationToken;
 use super::errors::RootError;
 use super::framing::{Frame, Input, password_line, root_command, root_error};
 use super::init::Init;
-use super::link::{Link, Near, RemoteCommand};
 use super::marks::{Excess, MOST_ERRORS, MOST_OUTPUT, Marked};
 use super::output::Output;
 use super::said::{last_lines, text};
 use super::script::Script;
 use super::target::Sudo;
 use crate::ambient::random;
+use crate::host::ssh::{Near, RemoteCommand, Ssh};
 
 const PIECE: usize = 16 * 1024;
 
@@ -63,9 +63,9 @@ impl std::fmt::Debug for Job {
 
 impl RootShell {
     /// The shell is opened with the first script. It ends with the last clone of this.
-    pub(super) fn new(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken) -> Self {
+    pub(super) fn new(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken) -> Self {
         let (jobs, queue) = mpsc::channel(64);
-        tokio::spawn(serve(link, sudo, cancelled, queue));
+        tokio::spawn(serve(ssh, sudo, cancelled, queue));
         Self { jobs }
     }
 
@@ -92,7 +92,7 @@ impl RootShell {
     }
 }
 
-async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut queue: mpsc::Receiver<Job>) {
+async fn serve(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken, mut queue: mpsc::Receiver<Job>) {
     let mut open: Option<Open> = None;
     // Until the machine turns out to have no gzip.
     let mut packs = true;
@@ -109,7 +109,7 @@ async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut qu
         let started = Instant::now();
         let mut shell = match open.take() {
             Some(shell) => shell,
-            None => match Open::start(&link, &sudo) {
+            None => match Open::start(&ssh, &sudo) {
                 Ok(shell) => shell,
                 Err(error) => {
                     let _ = job.reply.send(Err(ShellError::Lost {
@@ -127,7 +127,7 @@ async fn serve(link: Arc<Link>, sudo: Sudo, cancelled: CancellationToken, mut qu
             let bytes = packed.unwrap_or_else(|| frame.encode(&text, Input::Nothing));
             let mut answer = Answer::of(&frame);
             let result = match timeout(job.script.allowed_time(), shell.converse(&mut answer, &bytes)).await {
-                Ok(result) => result.map_err(|ended| shell.explain(ended, &answer, &link)),
+                Ok(result) => result.map_err(|ended| shell.explain(ended, &answer, &ssh)),
                 Err(_) => Err(ShellError::TimedOut {
                     waited: job.script.allowed_time(),
                 }),
@@ -205,8 +205,8 @@ impl From<Excess> for Ended {
 }
 
 impl Open {
-    pub(super) fn start(link: &Link, sudo: &Sudo) -> io::Result<Self> {
-        let command = link.execute(root_command(sudo))?;
+    pub(super) fn start(ssh: &Ssh, sudo: &Sudo) -> io::Result<Self> {
+        let command = ssh.execute(root_command(sudo))?;
         Ok(Self {
             command,
             first_line: Some(password_line(sudo)),
@@ -265,10 +265,10 @@ impl Open {
     }
 
     /// Puts a name to the end of a shell: no root, no connection, or too much. After the last of these nothing that the server says is believed.
-    fn explain(&mut self, ended: Ended, answer: &Answer, link: &Link) -> ShellError {
+    fn explain(&mut self, ended: Ended, answer: &Answer, ssh: &Ssh) -> ShellError {
         let (sent, error) = match ended {
             Ended::TooMuch(excess) => {
-                link.end(format!("the server sent {excess}"));
+                ssh.end(format!("the server sent {excess}"));
                 return ShellError::TooMuch(excess);
             }
             Ended::Lost { sent, error } => (sent, error),
@@ -281,7 +281,7 @@ impl Open {
         }
         let ran = self.answered || answer.stdout.has_begun();
         let said = text(answer.stderr.so_far());
-        match (link.fate().reason(), error) {
+        match (ssh.fate().reason(), error) {
             (Some(reason), _) => ShellError::Lost {
                 sent,
                 detail: reason.to_owned(),
@@ -317,10 +317,10 @@ impl Open {
     }
 
     /// The output of the script that [`Self::feed`] sent, once its input was shut down.
-    pub(super) async fn finish(mut self, frame: &Frame, link: &Link) -> Result<Output, ShellError> {
+    pub(super) async fn finish(mut self, frame: &Frame, ssh: &Ssh) -> Result<Output, ShellError> {
         let mut answer = Answer::of(frame);
         let result = self.converse(&mut answer, &[]).await;
-        result.map_err(|ended| self.explain(ended, &answer, link))
+        result.map_err(|ended| self.explain(ended, &answer, ssh))
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::answers;
 use super::clock::TELL_CLOCK;
 use super::files::{FUNCTIONS, FileSpec, put};
+use super::fragment::Fragment;
 use super::init::Init;
 use super::shell::{is_variable_name, quote, without_comments};
 
@@ -28,6 +29,8 @@ pub struct Script {
     tells_time: bool,
     /// Files that are to be written together, as nothing else came in between.
     files: Vec<FileSpec>,
+    /// The texts of the fragments with functions that it has.
+    defined: Vec<&'static str>,
 }
 
 impl Script {
@@ -40,6 +43,7 @@ impl Script {
             is_fixed: false,
             tells_time: false,
             files: Vec::new(),
+            defined: Vec::new(),
         }
     }
 
@@ -94,6 +98,21 @@ impl Script {
         self
     }
 
+    /// Appends a fragment, after the functions that it needs.
+    #[must_use]
+    pub fn include(mut self, fragment: Fragment) -> Self {
+        if self.defined.contains(&fragment.text) {
+            return self;
+        }
+        self.defined.extend(fragment.only_defines.then_some(fragment.text));
+        fragment
+            .needs
+            .iter()
+            .copied()
+            .fold(self, Self::include)
+            .line(fragment.text)
+    }
+
     /// Writes a file if it differs in contents, mode or owner. Afterwards `$changed` is 1 if that or an earlier file of this script was written,
     /// and `changed-file` in its answers tells. A failure ends the script.
     ///
@@ -121,7 +140,7 @@ impl Script {
     }
 
     /// The text without the functions that every script has.
-    pub(super) fn own_text(&self) -> String {
+    pub(crate) fn own_text(&self) -> String {
         let last = if self.files.is_empty() {
             String::new()
         } else {

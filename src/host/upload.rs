@@ -6,15 +6,14 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::DISK;
-use super::answers;
 use super::errors::UploadError;
 use super::framing::Frame;
 use super::hosts::Host;
-use super::link::Link;
 use super::root_shell::{Open, rand_nonce};
 use super::script::Script;
 use super::shell::quote;
+use super::{DISK, answers};
+use crate::host::ssh::Ssh;
 
 /// Bytes that are read and sent at once.
 const PIECE: usize = 256 * 1024;
@@ -80,16 +79,16 @@ impl Host {
             detail,
         };
         let started = std::time::Instant::now();
-        let (mut link, sudo) = self
-            .link_and_sudo()
+        let (mut ssh, sudo) = self
+            .ssh_and_sudo()
             .await
             .map_err(|error| UploadError::Run(error.into()))?;
         let frame = Frame::new(rand_nonce());
-        let start = |link: &Link| Open::start(link, &sudo).map_err(|error| broken(error.to_string()));
-        let mut shell = start(&link)?;
+        let start = |ssh: &Ssh| Open::start(ssh, &sudo).map_err(|error| broken(error.to_string()));
+        let mut shell = start(&ssh)?;
         if shell.is_refused().await {
-            link = { self.further_link().await }.map_err(|error| UploadError::Run(error.into()))?;
-            shell = start(&link)?;
+            ssh = { self.further_ssh().await }.map_err(|error| UploadError::Run(error.into()))?;
+            shell = start(&ssh)?;
         }
         let stall = STALL.max(self.remaining());
         let stalled = || broken(format!("the server took nothing for {} s", stall.as_secs()));
@@ -97,7 +96,7 @@ impl Host {
         let shell = tokio::time::timeout(stall, shell.feed(&frame, &script)).await;
         let mut shell = shell
             .map_err(|_| stalled())?
-            .map_err(|error| broken(link.fate().reason().map_or_else(|| error.to_string(), str::to_owned)))?;
+            .map_err(|error| broken(ssh.fate().reason().map_or_else(|| error.to_string(), str::to_owned)))?;
         let mut piece = vec![0; PIECE];
         let mut bytes = 0;
         let mut digest = Sha256::new();
@@ -126,7 +125,7 @@ impl Host {
         let sent = format!("{:x}", digest.finalize());
         let output = tokio::time::timeout(
             self.remaining().max(Duration::from_secs(300)),
-            shell.finish(&frame, &link),
+            shell.finish(&frame, &ssh),
         )
         .await
         .map_err(|_| broken("no answer after all of it was sent".to_owned()))?

@@ -21,7 +21,7 @@ pub(crate) const HANG_UP: &str = concat!(
     "unit=etcd-main.service ports=2380 dead= lost=\n",
     include_str!("../../src/host/answers.sh"),
     include_str!("../../src/host/init/systemd.sh"),
-    include_str!("../../src/shared/members/stale_connections.sh")
+    include_str!("../../src/fleet/members/stale_connections.sh")
 );
 
 fn retries(lab: &Lab, host: &str) -> Result<String> {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use terraform_provider_etcd::config::model::server::ServerModel;
+use terraform_provider_etcd::config::ssh_settings::{ShownKeys, SshConfig};
+use terraform_provider_etcd::fleet::servers::connections::{ConnectionError, Connections};
 use terraform_provider_etcd::host::{ConnectError, Host};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
-use terraform_provider_etcd::shared::model::server::ServerModel;
-use terraform_provider_etcd::shared::servers::connections::{ConnectionError, Connections};
-use terraform_provider_etcd::shared::servers::ssh_settings::{ShownKeys, SshConfig};
 use tokio_util::sync::CancellationToken;
 
 use crate::sshd::{PASSWORD, Sshd, User};

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use terraform_provider_etcd::core::topology::ClusterName;
 use terraform_provider_etcd::etcd::api::{Api, ApiError, ApiTarget, Pages, TlsMaterial};
 use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, Leaf, LeafRequest};
 use terraform_provider_etcd::etcd::metrics::Metrics;
 use terraform_provider_etcd::host::{ConnectOptions, Host, Secret};
-use terraform_provider_etcd::topology::ClusterName;
 use time::OffsetDateTime;
 
 use crate::hosts;

@@ -2,9 +2,9 @@
 
 use std::process::{Command, Stdio};
 
+use terraform_provider_etcd::config::ssh_settings::{Pins, SshConfig, SshOverrides};
 use terraform_provider_etcd::host::{ConnectError, Target};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
-use terraform_provider_etcd::shared::servers::ssh_settings::{Pins, SshConfig, SshOverrides};
 
 use crate::connect;
 use crate::sshd::{Agent, Sshd, certify, make_key, succeed};

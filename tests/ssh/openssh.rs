@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use terraform_provider_etcd::config::ssh_settings::{Pins, SshConfig, SshOverrides};
 use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Host, HostKeyPolicy, Target};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
-use terraform_provider_etcd::shared::servers::ssh_settings::{Pins, SshConfig, SshOverrides};
 
 use crate::sshd::{Agent, Sshd, add_key_with_passphrase, certify, make_key};
 use crate::{hosts, says};

@@ -1,7 +1,7 @@
 //! Keys and known_hosts files as people save them.
 
+use terraform_provider_etcd::config::ssh_settings::{Pins, SshConfig, SshOverrides};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
-use terraform_provider_etcd::shared::servers::ssh_settings::{Pins, SshConfig, SshOverrides};
 
 use crate::connect;
 use crate::sshd::Sshd;

@@ -7,7 +7,7 @@ use etcd_client::{Permission, PermissionType, RoleRevokePermissionOptions, UserA
 
 use super::reason::Reason;
 use super::{Api, ApiError, bounds};
-use crate::access::{Access, Call, KeyRange, Permissions};
+use crate::core::access::{Access, Call, KeyRange, Permissions};
 use crate::host::Secret;
 
 fn access_of(kind: i32) -> Access {

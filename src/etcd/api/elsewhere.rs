@@ -8,11 +8,12 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::etcd::config::CONFIG_VALUE;
-use crate::host::{Host, Script};
+use crate::host::{Fragment, Host, Script};
 
 /// How long an answer is good for. Where a member only starts, no port is its own yet, and dials follow each other quickly.
 const FRESH: Duration = Duration::from_secs(5);
 const QUESTION: Duration = Duration::from_secs(5);
+const ELSEWHERE: Fragment = Fragment::steps(include_str!("elsewhere.sh"), &[CONFIG_VALUE]);
 
 /// Where else than at the wanted port a member may listen for clients. Asked only after the wanted one was refused.
 #[derive(Clone, Debug)]
@@ -54,8 +55,7 @@ impl Elsewhere {
         let script = Script::new("looking at which port the member listens")
             .timeout(QUESTION)
             .set("cluster", &self.0.cluster)
-            .line(CONFIG_VALUE)
-            .line(include_str!("elsewhere.sh"));
+            .include(ELSEWHERE);
         let output = host.run_checked(&script).await.ok();
         let port = output.and_then(|output| output.value("port")?.parse().ok());
         let port = port.filter(|port| *port != wanted);

@@ -3,7 +3,7 @@ use std::process::Command;
 use time::macros::datetime;
 
 use super::*;
-use crate::topology::NetworkName;
+use crate::core::topology::NetworkName;
 
 const WINDOW: Duration = Duration::days(30);
 

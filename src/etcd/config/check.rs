@@ -4,13 +4,13 @@
 //! data directory. So the check starts etcd with the desired configuration, an impossible data directory, and free loopback ports. Then etcd exits,
 //! and its last log lines show whether the configuration was at fault.
 
-use crate::host::Output;
+use crate::host::{Fragment, Output, PRIVILEGE};
 
 /// A folder that even root can't create.
 const NOWHERE: &str = "/proc/etcd-is-only-asked";
 
 /// Needs `host/privilege.sh`.
-pub const SCRIPT: &str = include_str!("check.sh");
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("check.sh"), &[PRIVILEGE]);
 
 /// The configuration with which etcd ends before it touches anything.
 #[must_use]

@@ -8,7 +8,9 @@ use tokio::time::timeout;
 
 use super::{OUTLIVES, QUESTION};
 use crate::ambient::random;
-use crate::host::{Host, PRIVILEGE, Script};
+use crate::host::{Fragment, Host, PRIVILEGE, Script};
+
+const HOLD: Fragment = Fragment::steps(include_str!("hold.sh"), &[PRIVILEGE]);
 
 /// The servers of a cluster's voters.
 #[derive(Clone, Debug)]
@@ -60,8 +62,7 @@ impl Servers {
             .set("holder", &holder.token)
             .set("who", &holder.who)
             .set("seconds", hold.as_secs().to_string())
-            .line(PRIVILEGE)
-            .line(include_str!("hold.sh"));
+            .include(HOLD);
         let asked = self.hosts.iter().map(|host| {
             let script = script.clone();
             async move {

@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use super::{RESERVE_MIB, Scheduled};
+use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile;
 use crate::host::sandbox::Sandbox;
 use crate::host::unit::{MANAGED, Started, Unit, unit_path};
 use crate::host::{PRIVILEGE, SERVICE_STATE};
-use crate::topology::ClusterName;
 
 /// Functions of the shell that write and delete objects.
 pub const FUNCTIONS: &str = concat!(include_str!("../snapshot/name.sh"), include_str!("bucket.sh"));

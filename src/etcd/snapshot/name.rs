@@ -1,5 +1,6 @@
 //! The name of a snapshot's file: `main-20260131T235959Z-r4711.db`, with `.age` behind it if it is encrypted.
 
+use crate::host::Fragment;
 use std::fmt;
 
 use time::format_description::BorrowedFormatItem;
@@ -7,7 +8,7 @@ use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
 /// The same grammar as shell functions, for the scripts on servers.
-pub const SCRIPT: &str = include_str!("name.sh");
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("name.sh"), &[]);
 
 const STAMP: &[BorrowedFormatItem<'_>] =
     time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use super::*;
-use crate::topology::ClusterName;
+use crate::core::topology::ClusterName;
 
 /// A server's files below a temporary folder, with a stand-in for etcd that tells which file it was started with.
 struct Machine {

@@ -47,13 +47,13 @@ impl Host {
     /// # Errors
     /// [`RunError`], but never [`RunError::Failed`].
     pub async fn run_beside(&self, script: &Script) -> Result<Output, RunError> {
-        let run_on = |link| async {
-            let shell = RootShell::new(link, self.target.sudo.clone(), self.hosts.cancelled.clone());
+        let run_on = |ssh| async {
+            let shell = RootShell::new(ssh, self.target.sudo.clone(), self.hosts.cancelled.clone());
             shell.run(script.clone(), TURN).await
         };
-        let ran = match run_on(self.connection().await?.link).await {
+        let ran = match run_on(self.connection().await?.ssh).await {
             // Its SSH server may allow one session for each connection.
-            Err(ShellError::Lost { sent: false, .. }) => run_on(self.further_link().await?).await,
+            Err(ShellError::Lost { sent: false, .. }) => run_on(self.further_ssh().await?).await,
             ran => ran,
         };
         ran.map_err(|error| self.explain(script.title(), error))

@@ -1,11 +1,10 @@
 //! Servers whose public address is a name: each other server looks it up again and again, and keeps its hosts file up to date without Terraform.
 
 use super::{EDIT, LOOK_UP, PATH, RESOLVER, WRITES_HOSTS, copy, view};
-use crate::host::DISK;
+use crate::core::topology::{ClusterName, Topology};
 use crate::host::init::sandbox::{Sandbox, Writes};
 use crate::host::init::unit::{MANAGED, Started, Unit, unit_path};
-use crate::host::{FileSpec, PRIVILEGE, Script};
-use crate::topology::{ClusterName, Topology};
+use crate::host::{DISK, FileSpec, PRIVILEGE, Script};
 
 /// The shell function that takes all of this away.
 pub(super) const FORGET: &str = include_str!("look_up/forget.sh");
@@ -31,7 +30,7 @@ pub fn is_needed_on(topology: &Topology, server: &str) -> bool {
 #[must_use]
 pub(super) fn resolve(script: Script) -> Script {
     script
-        .line(LOOK_UP)
+        .include(LOOK_UP)
         .line("block=$(look_up_names \"$block\" \"$(cat /etc/hosts 2>/dev/null)\"); all_known \"$block\"")
 }
 

@@ -263,7 +263,7 @@ fn the_cause_of_a_wrong_address_is_named() {
     let block = render(&main, &lines(&["10.0.0.11 a1.main.etcd.internal"]));
     let check = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        let functions = [PRIVILEGE, CHECK].concat();
+        let functions = [PRIVILEGE.text(), CHECK].concat();
         let script = format!("{functions}\nnames_hold \"$1\" \"$2\"");
         let ran = Command::new("sh")
             .args(["-c", &script, "sh"])

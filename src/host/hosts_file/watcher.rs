@@ -4,10 +4,10 @@
 //! from it before each start of etcd; and since etcd looks a name up at each dial, a path unit has the guard do so whenever the file changes.
 
 use super::{PATH, WRITES_HOSTS, block, copy};
+use crate::core::topology::{ClusterName, Topology};
 use crate::host::init::sandbox::{Sandbox, Writes};
 use crate::host::init::unit::{Started, Unit, unit_path};
 use crate::host::script::Script;
-use crate::topology::{ClusterName, Topology};
 
 /// Starts the path unit, now and at each boot.
 pub fn start(script: Script, topology: &Topology, server: &str) -> Script {

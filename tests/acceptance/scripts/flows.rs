@@ -182,6 +182,7 @@ impl Recording {
         if std::env::var_os("ACCEPTANCE_PROVIDER").is_some() {
             return Ok(());
         }
+        super::every_variable_is_set(self.0.path())?;
         let (all, parts) = (sent(self.0.path())?, parts()?);
         for Flow(name, steps) in flows {
             let texts = steps.iter().map(|step| step.render(lab, &all, &parts));

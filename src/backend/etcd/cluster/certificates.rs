@@ -1,0 +1,58 @@
+//! The certificates that the servers of a cluster have, and whether their members run with them.
+
+use super::READ;
+use crate::backend::k3s::TRUST;
+use crate::config::model::cluster::{Authorities, ClusterModel};
+use crate::etcd::certificates::{Serial, parse};
+use crate::fleet::members::certificates;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::{Each, on_each};
+use crate::host::{Fragment, Output, Script};
+
+const CERTIFICATES_SCRIPT: Fragment = Fragment::steps(include_str!("certificates.sh"), &[certificates::SCRIPT, TRUST]);
+
+/// The answer of one server.
+pub(crate) struct Certificates(Output);
+
+/// Asks all servers at once.
+pub(crate) async fn observe(connections: &Connections, cluster: &ClusterModel) -> Each<Certificates> {
+    let script = &Script::new("observing the certificates")
+        .set("cluster", &cluster.name)
+        .include(CERTIFICATES_SCRIPT);
+    let seen = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
+        host.run_checked(script).await.map(Certificates)
+    });
+    seen.await
+}
+
+impl Certificates {
+    /// Whether the member, and a k3s beside it, run with both authorities. A file that one was not restarted for is not read yet.
+    pub(crate) fn trusts(&self, authorities: &Authorities) -> bool {
+        self.0.value("running").is_some()
+            && self.0.value("restart-pending").is_none()
+            && self.0.values("stale-client").next().is_none()
+            && certificates::pem(&self.0, "peer-ca") == Some(authorities.peer.trusted())
+            && certificates::pem(&self.0, "client-ca") == Some(authorities.client.trusted())
+    }
+
+    pub(crate) fn is_issued(&self, authorities: &Authorities) -> bool {
+        [
+            ("peer", &authorities.peer),
+            ("peer-client", &authorities.peer),
+            ("server", &authorities.client),
+            ("operator", &authorities.client),
+        ]
+        .into_iter()
+        .all(|(name, authority)| {
+            let leaf = certificates::pem(&self.0, name).and_then(|pem| parse(pem).ok());
+            let issuer = parse(&authority.certificate);
+            matches!((leaf, issuer), (Some(leaf), Ok(issuer)) if leaf.was_signed_by(&issuer))
+        })
+    }
+
+    /// The serial numbers of the member's own certificates, by file.
+    pub(crate) fn serials(&self) -> impl Iterator<Item = (&'static str, Serial)> {
+        let files = ["peer", "peer-client", "server", "operator"].into_iter();
+        files.filter_map(|file| Some((file, parse(certificates::pem(&self.0, file)?).ok()?.serial)))
+    }
+}

@@ -1,0 +1,99 @@
+//! A cluster as its state has it: asked whether it was founded, and taken off its servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::READ;
+use super::observation::Observation;
+use super::servers::{clear, observe, seen};
+use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::founding::known;
+use crate::core::membership::phase::Phase;
+use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::core::topology::Topology;
+use crate::core::topology::links::Traffic;
+use crate::fleet::links::Linking;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::{Each, on_each, with_causes};
+
+/// A cluster as its state has it.
+pub(crate) struct Before {
+    /// The cluster, with its authorities.
+    pub cluster: ClusterModel,
+    pub topology: Topology,
+    /// As the state has it. A create ends before its members start.
+    pub phase: Phase,
+}
+
+impl Before {
+    /// Asks the servers, unless the cluster is known to be founded: another run may have founded it. `None` if they don't say.
+    pub(crate) async fn ask_founded(&self, connections: &Connections) -> Option<bool> {
+        let session = connections.session(self.cluster.token());
+        if self.phase == Phase::Founded || session.seen.is_founded() == Some(true) {
+            return Some(true);
+        }
+        let servers = seen(&observed(connections, &self.cluster, &self.topology).await);
+        known(self.cluster.token(), &self.cluster.founders(), &servers)
+            .inspect(|founded| session.seen.note_founded(*founded))
+    }
+}
+
+/// Observes all servers at once.
+pub(crate) async fn observed(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    topology: &Topology,
+) -> Each<Observation> {
+    let observed = on_each(connections, &cluster.servers, READ, false, |name, host| async move {
+        observe(&host, topology, name, None).await
+    });
+    observed.await
+}
+
+/// The servers of a cluster that is in the state.
+pub(crate) struct Previous<'a> {
+    pub connections: &'a Connections,
+    pub before: &'a Before,
+    /// How long a server may take to be reached.
+    pub within: Duration,
+}
+
+#[async_trait]
+impl Clear for Previous<'_> {
+    async fn founded(&self) -> Option<bool> {
+        self.before.ask_founded(self.connections).await
+    }
+
+    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+        let Before { cluster, topology, .. } = self.before;
+        let mut servers = cluster.servers.clone();
+        servers.retain(|name, _| names.contains(name));
+        let cleared = on_each(
+            self.connections,
+            &servers,
+            self.within,
+            false,
+            |name, host| async move { clear(&host, topology, name, cluster.token(), members).await },
+        );
+        let cleared = cleared.await;
+        let gone = |name: &str| {
+            cleared
+                .get(name)
+                .is_some_and(|outcome| matches!(outcome, Ok(cleared) if cleared.is_gone()))
+        };
+        let linking = Linking {
+            connections: self.connections,
+            cluster,
+            topology,
+            traffic: Traffic::Peers,
+            rotation: None,
+            before: BTreeSet::new(),
+            kept: BTreeMap::new(),
+            within: self.within,
+        };
+        linking.unmake(gone).await;
+        with_causes(cleared)
+    }
+}

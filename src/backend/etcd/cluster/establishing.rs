@@ -1,0 +1,356 @@
+//! Performs the steps of making or changing a cluster. [`crate::core::reconcile::establish`] says which and when.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+
+use super::clearing::{Before, Previous};
+use super::observation::Observation;
+use super::preflight::Preflight;
+use super::restoring::Restoring;
+use super::servers::{observe_and_borrow, prepare};
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::server::ServerModel;
+use crate::core::membership::member_list::MemberList;
+use crate::core::membership::phase::Phase;
+use crate::core::membership::preflight::{Findings, Verdict, judge};
+use crate::core::membership::whereabouts::Misplaced;
+use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
+use crate::core::reconcile::establish::{self, Backend, Change, Kind, ObservedFleet, Permit};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::Admin;
+use crate::core::topology::Topology;
+use crate::core::topology::links::Traffic;
+use crate::etcd::lock::Lock;
+use crate::fleet::links::{Down, Linking, linked};
+use crate::fleet::members::etcd_client::{EtcdClient, Lent};
+use crate::fleet::members::survey::{Survey, survey_as};
+use crate::fleet::members::turn::take_lock;
+use crate::fleet::servers::answering::Answering;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::{Each, on_each, with_causes};
+use crate::fleet::servers::whereabouts;
+
+/// A cluster that is made or changed.
+pub(crate) struct Establishing<'a> {
+    connections: &'a Connections,
+    pub cluster: &'a ClusterModel,
+    pub topology: &'a Topology,
+    /// The cluster as its state has it.
+    previous: Option<Previous<'a>>,
+    /// The servers that come, or are at another place now.
+    fresh: BTreeSet<String>,
+    /// Those whose members are to listen for peers at another port.
+    moved: BTreeSet<String>,
+    preflight: Preflight<'a>,
+    linking: Linking<'a>,
+    /// The links that did not come up, once all were made.
+    down: OnceLock<Vec<Down>>,
+    /// The certificates that servers lent when they were last observed.
+    lent: Mutex<Vec<Lent>>,
+    within: Duration,
+}
+
+pub(crate) struct Look {
+    staying: Each<Observation>,
+    leaving: Each<Observation>,
+}
+
+/// The keys of links are replaced together with the certificate authorities.
+fn ca_rotation(cluster: &ClusterModel) -> Option<&str> {
+    cluster.tls.as_ref()?.ca_rotation.as_deref()
+}
+
+impl<'a> Establishing<'a> {
+    pub(crate) fn new(
+        connections: &'a Connections,
+        (cluster, topology): (&'a ClusterModel, &'a Topology),
+        previous: Option<Previous<'a>>,
+        (fresh, moved): (BTreeSet<String>, BTreeSet<String>),
+        within: Duration,
+        nonce: String,
+    ) -> Self {
+        let before = previous.as_ref().map(|previous| linked(&previous.before.topology));
+        let kept = previous.as_ref().map(|previous| {
+            crate::fleet::links::way_in::of_leaving(
+                &previous.before.cluster,
+                &previous.before.topology,
+                Traffic::Peers,
+                cluster,
+            )
+        });
+        Self {
+            linking: Linking {
+                kept: kept.unwrap_or_default(),
+                connections,
+                cluster,
+                topology,
+                traffic: Traffic::Peers,
+                rotation: ca_rotation(cluster),
+                before: before.unwrap_or_default(),
+                within,
+            },
+            down: OnceLock::new(),
+            lent: Mutex::default(),
+            preflight: Preflight::new(connections, cluster, topology, fresh.clone(), moved.clone(), nonce),
+            connections,
+            cluster,
+            topology,
+            previous,
+            fresh,
+            moved,
+            within,
+        }
+    }
+
+    /// The change for the loop.
+    pub(crate) fn change(&self, recovers: bool) -> Change {
+        let before = self.before().map(|before| establish::Before {
+            servers: before.cluster.servers.keys().cloned().collect(),
+            founders: before.cluster.founders(),
+            stranded: before.phase == Phase::Stranded,
+            recovers,
+        });
+        Change {
+            kind: Kind::Etcd,
+            token: self.cluster.token().to_owned(),
+            servers: whereabouts::servers(self.topology, |name| self.fresh.contains(name), |_| None),
+            before,
+            fresh: self.fresh.clone(),
+            moved: self.moved.clone(),
+        }
+    }
+
+    /// Tries out the servers that come, and leaves nothing there. For a change that begins with something that can't be taken back.
+    pub(crate) async fn try_out(&self) -> Verdict {
+        let look = Backend::observe(self, &BTreeSet::new()).await;
+        let findings = Backend::preflight(self, &look, &self.fresh).await;
+        self.end_preflight(&look).await;
+        judge(&findings)
+    }
+
+    pub(crate) fn before(&self) -> Option<&'a Before> {
+        self.previous.as_ref().map(|previous| previous.before)
+    }
+
+    /// Makes the links, once for a change.
+    async fn link(&self) -> &[Down] {
+        if self.down.get().is_none() {
+            let down = self.linking.make().await;
+            let _ = self.down.set(down);
+        }
+        self.down.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Ends the links of the servers that have left. `remaining` are those that have not.
+    pub(crate) async fn end_links(&self, remaining: &BTreeSet<String>) {
+        self.linking.end_kept(remaining).await;
+    }
+
+    /// Puts the links back as they were.
+    async fn unlink(&self) {
+        if self.down.get().is_none() {
+            return;
+        }
+        let before = self.before();
+        let stays = |name: &str| before.is_some_and(|before| before.cluster.servers.contains_key(name));
+        self.linking.unmake(|name| !stays(name)).await;
+        if let Some(before) = before {
+            let previous = Linking {
+                cluster: &before.cluster,
+                topology: &before.topology,
+                rotation: ca_rotation(&before.cluster),
+                before: linked(self.topology),
+                kept: BTreeMap::new(),
+                ..self.linking
+            };
+            previous.make().await;
+        }
+    }
+
+    async fn look(
+        &self,
+        servers: &BTreeMap<String, ServerModel>,
+        preflight: Option<&Preflight<'_>>,
+        borrow: bool,
+    ) -> Each<Observation> {
+        let topology = self.topology;
+        let observed = on_each(self.connections, servers, self.within, false, |name, host| async move {
+            if let Some(preflight) = preflight {
+                preflight.keep_listening(&host, name);
+            }
+            observe_and_borrow(&host, topology, name, preflight, borrow).await
+        });
+        observed.await
+    }
+}
+
+#[async_trait]
+impl Clear for Establishing<'_> {
+    async fn founded(&self) -> Option<bool> {
+        match &self.previous {
+            Some(previous) => previous.founded().await,
+            None => Some(false),
+        }
+    }
+
+    async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+        match &self.previous {
+            Some(previous) => previous.clear(servers, members).await,
+            None => BTreeMap::new(),
+        }
+    }
+}
+
+#[async_trait]
+impl Admin for Establishing<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+        let Some(before) = self.before() else { return Ok(None) };
+        let lent = self.lent.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let borrow = |lent: Option<Lent>| EtcdClient::borrow(self.connections, &before.cluster, &before.topology, lent);
+        let etcd_client = lent.into_iter().find_map(|lent| borrow(Some(lent)));
+        let Some(etcd_client) = etcd_client.or_else(|| borrow(None)) else {
+            return Ok(None);
+        };
+        Ok(survey_as(&etcd_client, "", None, &before.topology).await)
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.list.clone()
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, String> {
+        let lock = take_lock(survey, limits.deadline).await;
+        lock.map_err(|error| error.to_string())
+    }
+}
+
+#[async_trait]
+impl Backend for Establishing<'_> {
+    type Look = Look;
+    type Snapshot = Restoring;
+
+    async fn read_snapshot(&self) -> Result<Option<Restoring>, String> {
+        Restoring::read(&self.connections.stores(), self.cluster).await
+    }
+
+    async fn observe(&self, leave: &BTreeSet<String>) -> Look {
+        let servers = self.before().map(|before| before.cluster.servers.clone());
+        let mut leaving = servers.unwrap_or_default();
+        leaving.retain(|name, _| leave.contains(name));
+        let borrow = !leave.is_empty();
+        let (mut staying, leaving) = tokio::join!(
+            self.look(&self.cluster.servers, Some(&self.preflight), borrow),
+            self.look(&leaving, None, borrow)
+        );
+        self.preflight.forget(&mut staying);
+        let observed = staying.values().chain(leaving.values()).flatten();
+        let lent = observed.filter_map(|seen| seen.lent.clone()).collect();
+        *self.lent.lock().unwrap_or_else(PoisonError::into_inner) = lent;
+        Look { staying, leaving }
+    }
+
+    fn fleet(&self, look: &Look) -> ObservedFleet {
+        let each = |servers: &Each<Observation>| {
+            let seen = servers.iter().map(|(name, outcome)| {
+                let seen = outcome.as_ref().map(Observation::observed);
+                (name.clone(), seen.map_err(ToString::to_string))
+            });
+            seen.collect()
+        };
+        ObservedFleet {
+            k3s: BTreeMap::new(),
+            staying: each(&look.staying),
+            leaving: each(&look.leaving),
+        }
+    }
+
+    async fn answered_by_others(&self, _: &Self::Look, staying: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
+        let before = self.before();
+        let Some(authorities) = before.and_then(|before| before.cluster.certificate_authorities.as_ref()) else {
+            return BTreeMap::new();
+        };
+        let topology = self.topology;
+        let names = topology.servers().keys();
+        let reached = staying.iter().filter_map(|(name, seen)| {
+            let seen = seen.as_ref().ok()?;
+            Some((name.clone(), seen.runs && seen.machine.member.as_ref() == Some(name)))
+        });
+        let answering = Answering {
+            connections: self.connections,
+            servers: &self.cluster.servers,
+            topology,
+            authority_pem: authorities.peer.trusted(),
+            names: names
+                .map(|name| (topology.domain().stable_name(name), name.to_string()))
+                .collect(),
+            reached: reached.collect(),
+        };
+        answering.by_others(&self.fresh).await
+    }
+
+    async fn preflight(&self, look: &Look, fresh: &BTreeSet<String>) -> Findings {
+        let started = Instant::now();
+        let down = self.link().await;
+        let findings = self.preflight.run(&look.staying, fresh, down, self.within).await;
+        let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        tracing::debug!(millis, servers = self.cluster.servers.len(), "preflight");
+        findings
+    }
+
+    async fn end_preflight(&self, look: &Look) {
+        tokio::join!(self.preflight.end(&look.staying, self.within), self.unlink());
+    }
+
+    async fn bring(&self, snapshot: &Restoring) -> BTreeMap<String, String> {
+        snapshot.bring(self.connections, self.cluster, self.within).await
+    }
+
+    async fn write(
+        &self,
+        look: Option<&Look>,
+        permit: Option<Permit<'_, Restoring>>,
+    ) -> BTreeMap<String, Result<(), Failure>> {
+        let (cluster, topology) = (self.cluster, self.topology);
+        let preflight = look.map(|_| &self.preflight);
+        let order = { permit.as_ref() }.and_then(|permit| Some(permit.snapshot?.order(cluster, topology)));
+        let permit = permit.map(|permit| Permit {
+            founders: permit.founders,
+            snapshot: order.as_ref(),
+        });
+        let down = self.link().await;
+        let written = on_each(
+            self.connections,
+            &cluster.servers,
+            self.within,
+            false,
+            |name, host| async move { prepare(&host, topology, name, cluster.token(), permit, preflight).await },
+        );
+        let mut written = with_causes(written.await);
+        for link in down {
+            let why = format!(
+                "the link from {} to {} does not work: {}",
+                link.keeper, link.relay, link.why
+            );
+            let why = match link.may_be_blocked {
+                true => format!(
+                    "the member on {} is not reached from {}: {}",
+                    link.to, link.from, link.why
+                ),
+                false => why,
+            };
+            let failure = Failure {
+                cause: Cause::Failed,
+                why,
+            };
+            written.insert(link.keeper.clone(), Err(failure));
+        }
+        written
+    }
+}

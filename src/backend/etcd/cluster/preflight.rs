@@ -1,0 +1,343 @@
+//! The preflight: servers listen where their members will, dial each other, and measure their disks, before anything is changed. The next step stops
+//! the listeners, or they time out.
+
+mod reading;
+mod renewing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::observation::Observation;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::preflight::PreflightModel;
+use crate::core::membership::preflight::{CHECKS, Findings, Firewall, IS_FREE, Outcome, PORTS, Pair, Server, network};
+use crate::core::topology::{ClusterName, Topology};
+use crate::fleet::links::{self, Down};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::dialling::{self, Target};
+use crate::fleet::servers::each::{Each, StepError, on_each};
+use crate::host::{Host, Output, PLACES, RunError, Script};
+use renewing::Renewing;
+
+/// How long opening a connection may take, in seconds: time for a first packet that was lost to be sent again twice.
+const DIALLING: u64 = 5;
+/// How long the end of what listens may take to reach a server: it ends by itself too.
+const ENDING: Duration = Duration::from_secs(15);
+
+pub(crate) struct Preflight<'a> {
+    connections: &'a Connections,
+    cluster: &'a ClusterModel,
+    topology: &'a Topology,
+    checks: PreflightModel,
+    fresh: BTreeSet<String>,
+    /// Those whose members run, and are to listen for peers at another port.
+    moved: BTreeSet<String>,
+    /// Those that were asked to listen.
+    asked: BTreeSet<String>,
+    nonce: String,
+    renewing: Renewing,
+}
+
+impl<'a> Preflight<'a> {
+    /// Of these servers, with those of the others that they have to do with; and of the new ports of those that are `moved`.
+    pub(super) fn new(
+        connections: &'a Connections,
+        cluster: &'a ClusterModel,
+        topology: &'a Topology,
+        fresh: BTreeSet<String>,
+        moved: BTreeSet<String>,
+        nonce: String,
+    ) -> Self {
+        Self {
+            connections,
+            cluster,
+            topology,
+            checks: cluster.preflight.clone().unwrap_or_default(),
+            asked: fresh.union(&moved).cloned().collect(),
+            fresh,
+            moved,
+            nonce,
+            renewing: Renewing::default(),
+        }
+    }
+
+    /// Appends the scripts of the checks and the listener to the observation of a server. They run at the same time.
+    pub(super) fn begin(&self, script: Script, server: &str) -> Script {
+        let (fresh, moved) = (self.fresh.contains(server), self.moved.contains(server));
+        let Some((_, place)) = self.topology.find(server).ok().filter(|_| fresh || moved) else {
+            return script;
+        };
+        let mut script = match fresh {
+            true => script.line(IS_FREE),
+            // Its member runs at another port.
+            false => script.line("is_free() { true; }"),
+        };
+        let checks = CHECKS.iter().filter(|check| self.checks.is_on(check.name));
+        let probes: Vec<_> = checks.filter_map(|check| check.probe.as_ref()).collect();
+        if fresh && !probes.is_empty() {
+            let data = self.checks.data_dir.clone();
+            script = script
+                .set(
+                    "disk_of",
+                    data.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster())),
+                )
+                .include(PLACES);
+            for probe in probes {
+                let call = format!("if is_free; then {} & fi", probe.function);
+                script = script.line(probe.script).line(call);
+            }
+        }
+        if self.listens() {
+            let place = place.peer_listener();
+            script = script
+                .set("preflight_unit", unit(self.topology.cluster()))
+                .set("listen", place.to_string())
+                .set("port", place.port().to_string())
+                .set("answer", network::answer(server, place.port()))
+                .set("nonce", &self.nonce)
+                .line(network::LISTEN);
+        }
+        script.line("wait")
+    }
+
+    /// Keeps the listener that [`Self::begin`] starts on this server alive, until the pairs have been dialled.
+    pub(super) fn keep_listening(&self, host: &Host, server: &str) {
+        if self.asked.contains(server) && self.listens() {
+            self.renewing.begin(host.clone(), &unit(self.topology.cluster()));
+        }
+    }
+
+    fn listens(&self) -> bool {
+        self.checks.dials() && self.topology.servers().len() > 1
+    }
+
+    /// Leaves out of what was observed what is not to be looked at.
+    pub(super) fn forget(&self, observed: &mut Each<Observation>) {
+        for observation in observed.values_mut().flatten() {
+            if !self.checks.is_on(PORTS.name) {
+                observation.holding.ports_taken.clear();
+            }
+        }
+    }
+
+    /// Dials all pairs that one of the servers is part of that are `fresh`, and have nothing of a member yet.
+    pub(crate) async fn run(
+        &self,
+        observed: &Each<Observation>,
+        fresh: &BTreeSet<String>,
+        down: &[Down],
+        within: Duration,
+    ) -> Findings {
+        let names = CHECKS.iter().map(|check| check.name);
+        let mut findings = Findings {
+            switched_off: names.filter(|name| !self.checks.is_on(name)).collect(),
+            ..Findings::default()
+        };
+        let mut scripts = BTreeMap::new();
+        for (name, outcome) in observed {
+            let Ok(observation) = outcome else { continue };
+            let Ok((_, place)) = self.topology.find(name) else {
+                continue;
+            };
+            let is_fresh = fresh.contains(name);
+            let checked = is_fresh.then(|| observation.checked.clone());
+            let server = Server {
+                network: place.network.to_string(),
+                new: is_fresh,
+                clock: observation.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
+                ports_taken: if is_fresh || self.moved.contains(name) {
+                    observation.holding.ports_taken.clone()
+                } else {
+                    Vec::new()
+                },
+                ..checked.unwrap_or_default()
+            };
+            findings.servers.insert(name.clone(), server);
+            let (mut plain, mut probes) = (Vec::new(), Vec::new());
+            for (target, listens) in self.targets(name, (observed, fresh), &mut findings.pairs) {
+                if listens { &mut probes } else { &mut plain }.push(target);
+            }
+            if !plain.is_empty() || !probes.is_empty() {
+                scripts.insert(name.clone(), self.script(&probes, &plain));
+            }
+        }
+        let servers = self
+            .cluster
+            .servers
+            .iter()
+            .filter(|(name, _)| scripts.contains_key(*name));
+        let servers = servers.map(|(name, model)| (name.clone(), model.clone())).collect();
+        let scripts = &scripts;
+        let outputs = on_each(self.connections, &servers, within, false, |name, host| async move {
+            let Some(script) = scripts.get(name) else {
+                return Ok::<Option<Output>, RunError>(None);
+            };
+            host.run_checked(script).await.map(Some)
+        })
+        .await;
+        self.renewing.end();
+        for (name, outcome) in outputs {
+            match outcome {
+                Ok(Some(output)) => self.read(&name, &output, observed, &mut findings),
+                Ok(None) => {}
+                Err(error) => {
+                    for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
+                        pair.outcome = Outcome::Untried(error.to_string());
+                    }
+                }
+            }
+        }
+        findings.settle_round_trips();
+        links::note(down, &mut findings);
+        findings.firewalls = self.firewalls(&findings.pairs, within).await;
+        findings
+    }
+
+    /// Asks only servers that others did not reach. So a good preflight has no further round trip.
+    async fn firewalls(&self, pairs: &[Pair], within: Duration) -> BTreeMap<String, Firewall> {
+        let mut servers = self.cluster.servers.clone();
+        servers.retain(|name, _| pairs.iter().filter_map(Pair::stopped).any(|(_, to, _)| to == name));
+        let script = &Script::new("looking for a firewall")
+            .timeout(ENDING)
+            .line(Firewall::SCRIPT);
+        let answers = on_each(self.connections, &servers, within, false, |_, host| async move {
+            host.run_checked(script).await
+        })
+        .await;
+        answers
+            .into_iter()
+            .filter_map(|(name, output)| Some((name, Firewall::of(&output.ok()?)?)))
+            .collect()
+    }
+
+    /// The servers that `from` connects to, and whether the preflight listens there instead of a running etcd. Connections that can't be tried are
+    /// noted in `pairs`.
+    fn targets(
+        &self,
+        from: &str,
+        (observed, fresh): (&Each<Observation>, &BTreeSet<String>),
+        pairs: &mut Vec<Pair>,
+    ) -> Vec<(Target, bool)> {
+        let mut targets = Vec::new();
+        if !self.checks.dials() {
+            return targets;
+        }
+        for (to, outcome) in observed.iter().filter(|(to, _)| *to != from) {
+            let Ok(there) = outcome else { continue };
+            if ![from, to].iter().any(|name| fresh.contains(*name)) && !self.moved.contains(to) {
+                continue;
+            }
+            let Ok(place) = self.topology.dials(from, to) else {
+                continue;
+            };
+            let outcome = match (&there.listening, there.runs) {
+                (Some(Ok(_)), _) | (None, true) => Outcome::Untried("there is no answer".to_owned()),
+                (Some(Err(why)), _) => Outcome::Untried(format!("nothing can listen on {to}: {why}")),
+                (None, false) => Outcome::Untried(format!("nothing listens on {to}")),
+            };
+            let listens = matches!(there.listening, Some(Ok(_)));
+            pairs.push(Pair {
+                from: from.to_owned(),
+                to: to.clone(),
+                address: place.to_string(),
+                port: place.port,
+                linked: place.socket().is_some_and(|place| place.ip().is_loopback()),
+                may_be_apart: {
+                    self.cluster
+                        .servers
+                        .get(from)
+                        .zip(self.cluster.servers.get(to.as_str()))
+                }
+                .is_some_and(|(one, other)| one.network == other.network && one.public_address != other.public_address),
+                expected_sources: self.sources(from, to),
+                outcome,
+            });
+            if listens || (there.listening.is_none() && there.runs) {
+                let target = Target {
+                    name: to.clone(),
+                    port: place.port,
+                    address: place.address,
+                };
+                targets.push((target, listens));
+            }
+        }
+        targets
+    }
+
+    /// The addresses that one server may come from, as far as its configuration says, the likeliest first.
+    fn sources(&self, from: &str, to: &str) -> Vec<IpAddr> {
+        let (Ok((_, one)), Ok((_, other))) = (self.topology.find(from), self.topology.find(to)) else {
+            return Vec::new();
+        };
+        let mut all = Vec::new();
+        if one.network == other.network {
+            all.push(one.private_address);
+        }
+        all.extend(&one.egress_addresses);
+        all.extend(one.public_ip());
+        all.push(one.private_address);
+        all.iter().map(IpAddr::to_canonical).collect()
+    }
+
+    fn script(&self, probes: &[Target], plain: &[Target]) -> Script {
+        let script = Script::new("trying the network")
+            .set("probes", dialling::script_argument(probes))
+            .set("nonce", &self.nonce)
+            .set("seconds", DIALLING.to_string());
+        let script = dialling::resolving(script, probes, "probes").line(network::PROBE);
+        dialling::append_with(script, plain, "$plain", DIALLING, 1).line("wait")
+    }
+
+    fn read(&self, name: &str, output: &Output, observed: &Each<Observation>, findings: &mut Findings) {
+        let dialled = dialling::outcomes(output, DIALLING);
+        let times = self.checks.times();
+        for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
+            let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
+            let machine = listening.and_then(|seen| seen.listening.as_ref()?.as_ref().ok());
+            let plain = dialled.get(&pair.to).map(reading::attempt);
+            network::read(pair, output, machine.map(String::as_str), plain, times);
+        }
+    }
+
+    /// Ends what listens, where nothing else is to be done: also on a server whose observation failed, which may have begun to before.
+    pub(super) async fn end(&self, observed: &Each<Observation>, within: Duration) {
+        self.renewing.end();
+        let began = |outcome: &Result<Observation, StepError>| match outcome {
+            Ok(seen) => seen.listening.is_some(),
+            Err(StepError::Run(_)) => true,
+            Err(StepError::Connections(_)) => false,
+        };
+        let listening = { self.cluster.servers.iter() }
+            .filter(|(name, _)| self.asked.contains(*name) && observed.get(*name).is_some_and(began));
+        let servers = listening.map(|(name, model)| (name.clone(), model.clone())).collect();
+        let script = self.ending(Script::new("ending the preflight"));
+        let script = &script;
+        // Where that fails it ends by itself.
+        on_each(
+            self.connections,
+            &servers,
+            within.min(ENDING),
+            false,
+            |_, host| async move { host.run_checked(script).await },
+        )
+        .await;
+    }
+
+    /// Appends the end of what listens to a script.
+    pub(super) fn ending(&self, script: Script) -> Script {
+        script.line(network::END).line(end(self.topology.cluster()))
+    }
+}
+
+/// The unit that answers.
+fn unit(cluster: &ClusterName) -> String {
+    format!("preflight-etcd-{cluster}.service")
+}
+
+fn end(cluster: &ClusterName) -> String {
+    format!("end_preflight {}", unit(cluster))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,184 @@
+use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::process::{Command, Stdio};
+
+use super::*;
+use crate::core::membership::preflight::{Bulk, checked};
+use crate::core::topology::Dialled;
+use crate::host::{ANSWERS, PRIVILEGE, shells};
+
+fn pair(to: &str, outcome: Outcome) -> Pair {
+    Pair {
+        from: "a1".to_owned(),
+        to: to.to_owned(),
+        address: "203.0.113.21:2380".to_owned(),
+        port: 2380,
+        linked: false,
+        may_be_apart: false,
+        expected_sources: vec!["203.0.113.11".parse().unwrap()],
+        outcome,
+    }
+}
+
+fn probed(said: &str, to: &str) -> Outcome {
+    let mut pair = pair(to, Outcome::Untried(String::new()));
+    network::read(&mut pair, &Output::of_answers(said), Some("x86_64"), None, true);
+    pair.outcome
+}
+
+#[test]
+fn a_failed_probe_has_a_reason() {
+    let closed = |exit: &str| match probed(&format!("probe[]=b1 code {exit}\n"), "b1") {
+        Outcome::Closed(why) => why,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(closed("124 "), "no answer within 5 s");
+    assert_eq!(closed("1 Connection refused"), "connection refused");
+}
+
+#[test]
+fn disks_are_measured_in_every_shell_and_nothing_is_left() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let data = folder.path().join("not/there/yet");
+    // Another user's: root measures none of its own below /tmp, where everybody can write.
+    if rustix::process::geteuid().is_root() {
+        std::os::unix::fs::chown(folder.path(), Some(65534), Some(65534)).expect("root may");
+    }
+    for shell in shells() {
+        let text = format!(
+            "LC_ALL=C; disk_of='{}'\n{ANSWERS}{PRIVILEGE}{}measure_disk",
+            data.display(),
+            include_str!("../../../../core/membership/preflight/disk.sh")
+        );
+        let ran = Command::new(shell[0])
+            .args(&shell[1..])
+            .arg("-euc")
+            .arg(text)
+            .output()
+            .expect("it runs");
+        let said = String::from_utf8_lossy(&ran.stdout).into_owned();
+        let place = format!("disk={}\n", folder.path().display());
+        assert!(
+            ran.status.success() && said.starts_with(&place),
+            "{shell:?}: {said} {ran:?}"
+        );
+        assert!(said.contains("disk_free_kib="), "{shell:?}: {said}");
+        let disk = checked(&Output::of_answers(&said)).disk.expect("a disk");
+        assert!(disk.free_mib.is_some() && disk.writes_ms.len() >= 5, "{disk:?}");
+        let writes = said
+            .lines()
+            .filter_map(|line| line.strip_prefix("write[]=")?.split_once(' '))
+            .map(|(seconds, count)| {
+                assert!(seconds.parse::<f64>().is_ok(), "{said}");
+                count.parse::<u32>().expect("a count")
+            });
+        assert!(writes.sum::<u32>() >= 5, "{shell:?}: {said}");
+        assert_eq!(std::fs::read_dir(folder.path()).expect("readable").count(), 0);
+    }
+}
+
+/// Answers one connection as a server does, or as a stranger; the port.
+fn answered_by(text: impl Fn(u16) -> String) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    let text = text(port);
+    std::thread::spawn(move || {
+        let (socket, _) = listener.accept().expect("a connection");
+        let output: OwnedFd = socket.try_clone().expect("a copy").into();
+        let mut answer = Command::new("sh");
+        answer
+            .arg("-c")
+            .arg(text)
+            .stdin(OwnedFd::from(socket))
+            .stdout(Stdio::from(output));
+        answer.status().expect("the shell runs");
+    });
+    port
+}
+
+fn answer(name: &'static str) -> impl Fn(u16) -> String {
+    move |port| format!("PREFLIGHT_NONCE=n1 {}", network::answer(name, port))
+}
+
+/// Others can connect to the port too. They get nothing without the word, and little with it.
+#[test]
+fn an_answer_is_bounded() {
+    use std::io::{Read as _, Write as _};
+    for (line, most) in [("n2 0 1000", 0), ("n1 0 9999999", 0), ("n1 0 x", 0), ("n1 0 100", 300)] {
+        let port = answered_by(answer("b1"));
+        let mut socket = std::net::TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+        writeln!(socket, "{line}").expect("it is sent");
+        socket.shutdown(std::net::Shutdown::Write).expect("it is closed");
+        let mut got = Vec::new();
+        socket.read_to_end(&mut got).expect("an end");
+        assert!(
+            got.len() <= most && (most == 0 || got.len() > 100),
+            "{line}: {}",
+            got.len()
+        );
+    }
+}
+
+#[test]
+fn probes_and_answers_understand_each_other() {
+    let without_ss = move |port: u16| answer("g1")(port).replace("command -v ss ", "command -v no-ss ");
+    let closed = {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        listener.local_addr().expect("an address").port()
+    };
+    let ports = [
+        ("b1", answered_by(answer("b1"))),
+        ("c1", answered_by(answer("d1"))),
+        (
+            "e1",
+            answered_by(|_| "echo HTTP/1.1 400 Bad Request; sleep 1".to_owned()),
+        ),
+        ("f1", closed),
+        ("g1", answered_by(without_ss)),
+    ];
+    let targets: Vec<String> = ports
+        .iter()
+        .map(|(name, port)| format!("{name} 127.0.0.1 {port}"))
+        .collect();
+    let text = format!(
+        "LC_ALL=C; probes='{}' seconds=5 nonce=n1\n{ANSWERS}{}\nwait",
+        targets.join(" "),
+        network::PROBE
+    );
+    let ran = Command::new("sh")
+        .arg("-euc")
+        .arg(text)
+        .output()
+        .expect("the shell runs");
+    let said = String::from_utf8_lossy(&ran.stdout).into_owned();
+    let outcome = |to: &str| probed(&said, to);
+    for to in ["b1", "g1"] {
+        let Outcome::Open(trip) = outcome(to) else {
+            panic!("{said}");
+        };
+        // How large it is depends on how long the handshake took.
+        let complete = |bulk: Option<Bulk>| bulk.is_some_and(|bulk| bulk.sent > 0 && bulk.sent == bulk.arrived);
+        assert!(complete(trip.out) && complete(trip.back), "{said}");
+        assert_eq!(trip.source, Some("127.0.0.1".parse().unwrap()), "{said}");
+    }
+    assert!(matches!(outcome("c1"), Outcome::Other(name) if name == "d1"), "{said}");
+    assert!(matches!(outcome("e1"), Outcome::Stranger), "{said}");
+    assert!(
+        matches!(outcome("f1"), Outcome::Closed(why) if why == "connection refused"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_member_that_is_being_restarted_is_no_closed_port() {
+    let plain = |dialled: Dialled, machine: Option<&str>| {
+        let mut pair = pair("b1", Outcome::Stranger);
+        let attempt = Some(reading::attempt(&dialled));
+        network::read(&mut pair, &Output::of_answers(""), machine, attempt, true);
+        pair.outcome
+    };
+    assert!(matches!(plain(Dialled::Refused, None), Outcome::Untried(_)));
+    assert!(matches!(plain(Dialled::Refused, Some("x86_64")), Outcome::Closed(_)));
+    assert!(matches!(plain(Dialled::TimedOut(5), None), Outcome::Closed(_)));
+    assert!(matches!(plain(Dialled::NoProgram, None), Outcome::Untried(_)));
+}

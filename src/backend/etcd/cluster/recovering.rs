@@ -1,0 +1,128 @@
+//! Performs the steps of a recovery. [`crate::core::reconcile::recover`] says which and when.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+
+use super::observation::Observation;
+use super::servers::observe;
+use super::survivor::{self, QUESTION, Recovering};
+use crate::core::membership::recovery::{Holding, Seen, Wanted};
+use crate::core::membership::{founding, unmounted};
+use crate::core::reconcile::clear::Failure;
+use crate::core::reconcile::recover::Backend;
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::layout::unit_name;
+use crate::etcd::restoring;
+use crate::etcd::restoring::MADE_FOR;
+use crate::fleet::members::borrowing::borrow;
+use crate::fleet::servers::each::{on_each, root_file, stamp};
+use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
+
+const FENCE: Fragment = Fragment::steps(include_str!("fence.sh"), &[PRIVILEGE, CONFIG_VALUE]);
+
+impl Recovering<'_> {
+    /// The servers whose members say that they know a leader.
+    async fn knowing_a_leader(&self) -> BTreeSet<String> {
+        let Ok(etcd_client) = borrow(self.connections, self.before, self.topology, QUESTION * 2).await else {
+            return BTreeSet::new();
+        };
+        let servers: Vec<String> = self.before.servers.keys().cloned().collect();
+        let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
+        answers.retain(|(_, _, status)| status.has_leader());
+        answers.into_iter().map(|(name, ..)| name).collect()
+    }
+}
+
+#[async_trait]
+impl Backend for Recovering<'_> {
+    type Reader = survivor::Reader;
+
+    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen> {
+        let (topology, after) = (self.topology, wanted.after.as_str());
+        let observed = on_each(
+            self.connections,
+            &self.before.servers,
+            self.within,
+            false,
+            |name, host| async move {
+                let observation = observe(&host, topology, name, None).await?;
+                let recovered = match &observation.holding.data {
+                    Some(data) => made_for(&host, &unit_name(topology.cluster()), data, after).await?,
+                    None => false,
+                };
+                Ok((observation, recovered))
+            },
+        );
+        let (observed, leaders) = tokio::join!(observed, self.knowing_a_leader());
+        let seen = observed.into_iter().map(|(name, outcome)| {
+            let seen = match outcome {
+                // Its data is not lost unless the user says so, and it can't be set aside.
+                Ok((
+                    Observation {
+                        holding:
+                            founding::Holding {
+                                unmounted: Some(point), ..
+                            },
+                        ..
+                    },
+                    _,
+                )) => Seen::Unreached(unmounted::advice(&point)),
+                Ok((observation, recovered)) => Seen::Reached(Holding {
+                    token: observation.holding.token,
+                    data: observation.holding.data.is_some(),
+                    recovered,
+                    leader: leaders.contains(&name),
+                }),
+                Err(error) => Seen::Unreached(error.to_string()),
+            };
+            (name, seen)
+        });
+        seen.collect()
+    }
+
+    async fn fence(&self, wanted: &Wanted, fenced: &BTreeSet<String>) -> BTreeMap<String, Failure> {
+        let mut servers = self.before.servers.clone();
+        servers.retain(|name, _| fenced.contains(name));
+        let script = Script::new("stopping the member of the cluster that lost its quorum")
+            .set("cluster", &self.before.name)
+            .set("stamp", stamp())
+            .include(FENCE)
+            .write_file(&root_file(
+                format!("/etc/etcd/{}/token", self.before.name),
+                &wanted.after,
+            ));
+        let script = &script;
+        let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
+            host.run_checked(script).await.map(drop)
+        });
+        let failed = done
+            .await
+            .into_iter()
+            .filter_map(|(name, outcome)| Some((name, outcome.err()?.into())));
+        failed.collect()
+    }
+
+    async fn read_log(&self, wanted: &Wanted) -> Result<Self::Reader, String> {
+        survivor::read_log(self, wanted).await
+    }
+
+    async fn remake(&self, wanted: &Wanted, reader: Self::Reader) -> Result<(), String> {
+        survivor::remake(self, wanted, reader).await
+    }
+
+    async fn until_it_leads(&self, wanted: &Wanted) -> Result<(), String> {
+        survivor::leads(self, &wanted.survivor).await
+    }
+}
+
+/// Whether data was made for the cluster with this token.
+async fn made_for(host: &Host, unit: &str, data: &str, token: &str) -> Result<bool, RunError> {
+    let script = Script::new("looking what the data was made for")
+        .set("data", data)
+        .set("unit", unit)
+        .include(MADE_FOR)
+        .line("user=$(unit_user \"$unit\")")
+        .line("tell_made_for \"$data\"");
+    Ok(restoring::made_for(&host.run_checked(&script).await?) == Some(token))
+}

@@ -1,0 +1,101 @@
+//! Reads the snapshot that a cluster is founded from, and brings it to every server before any permit.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use crate::config::model::cluster::ClusterModel;
+use crate::core::topology::{ClusterName, Topology};
+use crate::etcd::restoring::{Order, snapshot_folder};
+use crate::etcd::snapshot::Facts;
+use crate::fleet::servers::connections::Connections;
+use crate::host::{Host, Script, Upload};
+use crate::store::stores::{Fetched, Stores};
+
+/// A snapshot that a cluster is founded from.
+pub(crate) struct Restoring {
+    snapshot: Fetched,
+    bump_revision: Option<u64>,
+}
+
+impl Restoring {
+    /// Reads the cluster's snapshot, all of it; `None` if it has none.
+    ///
+    /// # Errors
+    /// If it is damaged, cut off, or something else.
+    pub(crate) async fn read(stores: &Stores, cluster: &ClusterModel) -> Result<Option<Self>, String> {
+        let Some(restore) = &cluster.restore else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            snapshot: stores
+                .fetch(&restore.snapshot_file)
+                .await
+                .map_err(|error| error.to_string())?,
+            bump_revision: restore.bump_revision,
+        }))
+    }
+
+    pub(crate) fn facts(&self) -> &Facts {
+        &self.snapshot.facts
+    }
+
+    /// The instructions for restoring that the servers get.
+    pub(super) fn order(&self, cluster: &ClusterModel, topology: &Topology) -> Order {
+        Order {
+            token: cluster.token().to_owned(),
+            snapshot: remote(topology.cluster()),
+            bump_revision: self.bump_revision,
+            minor: self.snapshot.facts.needs_minor(),
+        }
+    }
+
+    /// Brings the file to all servers at once; where it is already it stays. Returns the servers that it could not be brought to.
+    pub(super) async fn bring(
+        &self,
+        connections: &Connections,
+        cluster: &ClusterModel,
+        within: Duration,
+    ) -> BTreeMap<String, String> {
+        let Ok(name) = ClusterName::parse(&cluster.name) else {
+            return BTreeMap::new();
+        };
+        let brought = cluster.servers.iter().map(|(server, model)| {
+            let name = &name;
+            async move {
+                let brought = async {
+                    let host = connections
+                        .connect(model, within, false)
+                        .await
+                        .map_err(|error| error.to_string())?;
+                    self.bring_to(&host, name).await
+                };
+                Some((server.clone(), brought.await.err()?))
+            }
+        });
+        join_all(brought).await.into_iter().flatten().collect()
+    }
+
+    async fn bring_to(&self, host: &Host, cluster: &ClusterName) -> Result<(), String> {
+        // The snapshot and the restored data may be on the same disk.
+        let needed = (self.snapshot.facts.size / 1024 + 1) * 2;
+        let prepare = Script::new("making room for the snapshot")
+            .set("folder", snapshot_folder(cluster))
+            .set("needed", needed.to_string())
+            .line(include_str!("make_room.sh"));
+        host.run_checked(&prepare).await.map_err(|error| error.to_string())?;
+        let upload = Upload {
+            from: self.snapshot.file.clone(),
+            to: remote(cluster),
+            mode: 0o600,
+            sha256: self.snapshot.facts.sha256.clone(),
+            look_first: true,
+        };
+        host.upload(&upload).await.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+fn remote(cluster: &ClusterName) -> String {
+    format!("{}/snapshot.db", snapshot_folder(cluster))
+}

@@ -1,0 +1,315 @@
+//! The operations of `etcd_cluster` on its servers: observe, write every server's view, leave permits, clear up. All servers at once, one script
+//! each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use super::observation::Observation;
+use super::preflight::Preflight;
+use crate::ambient::clock;
+use crate::core::membership::founding::{Holding, Seen};
+use crate::core::membership::preflight::{checked, network};
+use crate::core::reconcile::clear::{Cleared, Members};
+use crate::core::reconcile::establish::Permit;
+use crate::core::topology::links::Traffic;
+use crate::core::topology::{ClusterName, Topology};
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::restoring::Order;
+use crate::etcd::wal::HAS_LOG;
+use crate::fleet::links;
+use crate::fleet::members::etcd_client::Lent;
+use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, REMOVE_MEMBER, STOPPED, TOKEN};
+use crate::fleet::servers::each::{Each, root_file, stamp};
+use crate::fleet::servers::{cleared, ports, whereabouts};
+use crate::host::hosts_file::{self, look_up};
+use crate::host::{ClockOffset, Fragment, Host, MOUNTS, Output, RunError, Script, ServiceState, missing_mount, said};
+
+const OBSERVE: Fragment = Fragment::steps(
+    include_str!("observe.sh"),
+    &[
+        missing_mount::SCRIPT,
+        CONFIG_VALUE,
+        HAS_LOG,
+        AWAIT_START,
+        PERMIT,
+        TOKEN,
+        ports::SCRIPT,
+    ],
+);
+const NOT_FOUNDED: Fragment = Fragment::steps(include_str!("not_founded.sh"), &[CONFIG_VALUE, HAS_LOG]);
+const CLEAR: Fragment = Fragment::steps(
+    include_str!("clear.sh"),
+    &[
+        missing_mount::SCRIPT,
+        MOUNTS,
+        CONFIG_VALUE,
+        HAS_LOG,
+        REMOVE_MEMBER,
+        TOKEN,
+    ],
+);
+
+/// Observes one server. Changes nothing; with a preflight, it listens for that from now on.
+///
+/// # Errors
+/// If the script can't run.
+pub(crate) async fn observe(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    preflight: Option<&Preflight<'_>>,
+) -> Result<Observation, RunError> {
+    observe_and_borrow(host, topology, server, preflight, false).await
+}
+
+/// The same, and lends the certificate with which the members can be talked to.
+///
+/// # Errors
+/// If the script can't run.
+pub(super) async fn observe_and_borrow(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    preflight: Option<&Preflight<'_>>,
+    borrow: bool,
+) -> Result<Observation, RunError> {
+    let cluster = topology.cluster();
+    let ports = topology
+        .find(server)
+        .map(|(_, server)| format!("{} {}", server.peer_port, server.client_port))
+        .unwrap_or_default();
+    let mut script = Script::new("observing the server");
+    if let Some(preflight) = preflight {
+        // A listener from an earlier preflight may still hold the port.
+        script = preflight.ending(script);
+    }
+    script = script.set("cluster", cluster.as_str()).set("ports", ports);
+    script = hosts_file::with_marks(script, cluster)
+        .include(OBSERVE)
+        .line(hosts_file::TELL)
+        .line(whereabouts::SCRIPT);
+    let units = finding(topology, server);
+    if !units.is_empty() {
+        script = script.set("units", units.join(" ")).include(STOPPED);
+        script = links::observe_keys(script, topology, Traffic::Peers);
+    }
+    if borrow {
+        script = script.include(LEND).line("lend \"$etc/pki\"");
+    }
+    if let Some(preflight) = preflight {
+        script = preflight.begin(script, server);
+    }
+    let output = host
+        .run_checked(&script.line("tell date_last \"$(date +%s.%N)\""))
+        .await?;
+    Ok(observation(&output, topology, clock::system_time()))
+}
+
+/// The services by which a server's member finds others, beside its hosts file.
+fn finding(topology: &Topology, server: &str) -> Vec<String> {
+    let mut units = links::units_of(topology, Traffic::Peers, server);
+    if look_up::is_needed_on(topology, server) {
+        units.push(look_up::timer_name(topology.cluster()));
+    }
+    units
+}
+
+fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Observation {
+    let names = topology.servers_by_stable_name();
+    let mut addresses: BTreeMap<String, String> = BTreeMap::new();
+    for line in hosts_file::Line::all(output) {
+        let address = line.configured();
+        let server = names.get(line.member).map_or(line.member, |server| server.as_str());
+        addresses
+            .entry(server.to_owned())
+            .and_modify(|all| *all = format!("{all}, {address}"))
+            .or_insert_with(|| address.to_owned());
+    }
+    let holding = Holding {
+        token: output.value("token").map(str::to_owned),
+        // Earlier versions of the provider did not write down for which peer URLs it is.
+        permit: output.value("permit").is_some()
+            && output
+                .value("permit-peers")
+                .is_none_or(|peers| peers == topology.name_form()),
+        data: output.value("data").map(str::to_owned),
+        founders: output.value("founding").map(names_in),
+        founded: output.value("founded").is_some(),
+        ports_taken: ports::read(output),
+        unmounted: missing_mount::read(output),
+        token_damaged: output.value("token-damaged").is_some(),
+    };
+    let machine = whereabouts::machine(output, |name| Some(said::name(name)));
+    let runs = ServiceState::of(output).process().is_some();
+    Observation {
+        holding,
+        aside: output.values("aside").map(str::to_owned).collect(),
+        runs,
+        clock: ClockOffset::of(output, received),
+        listening: network::listening(output),
+        checked: checked(output),
+        machine,
+        lent: Lent::of(output),
+        addresses,
+        keys_due: output.value("link-keys-due").is_some(),
+        stopped: output.values("stopped").map(said::name).collect(),
+    }
+}
+
+/// The servers in the form that the decision on founding takes.
+pub(crate) fn seen(observations: &Each<Observation>) -> BTreeMap<String, Seen> {
+    observations
+        .iter()
+        .map(|(name, outcome)| {
+            let seen = match outcome {
+                Ok(observation) => Seen::Reached(observation.holding.clone()),
+                Err(error) => Seen::Unreached(error.to_string()),
+            };
+            (name.clone(), seen)
+        })
+        .collect()
+}
+
+fn names_in(initial_cluster: &str) -> BTreeSet<String> {
+    let entries = initial_cluster.split(',').filter_map(|entry| entry.split_once('='));
+    entries.map(|(name, _)| name.to_owned()).collect()
+}
+
+/// Writes one server's view into its hosts file and, where it is to found, leaves the permit.
+///
+/// # Errors
+/// If the script fails: the hosts file can't be edited, the disk is full, or another run has founded the cluster meanwhile.
+pub(super) async fn prepare(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    token: &str,
+    permit: Option<Permit<'_, Order>>,
+    preflight: Option<&Preflight<'_>>,
+) -> Result<(), RunError> {
+    let cluster = topology.cluster();
+    let directory = format!("/etc/etcd/{cluster}");
+    let mut script = Script::new("writing the server's view into /etc/hosts");
+    if let Some(preflight) = preflight {
+        // Before anything that may fail.
+        script = preflight.ending(script);
+    }
+    script = hosts_file::write(script, topology, server, |script| {
+        script
+            .set("directory", &directory)
+            .set("data", format!("/var/lib/etcd/{cluster}"))
+            .line("umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"")
+    });
+    if let Some(Permit { snapshot: order, .. }) = permit {
+        // Write the token first: a permit must never exist without it.
+        script = script
+            .include(NOT_FOUNDED)
+            .write_file(&root_file(format!("{directory}/token"), token))
+            // A configuration of an earlier founding may name other servers. The member's create writes the one for this permit.
+            .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"");
+        if let Some(order) = order {
+            // Before the permit: a member that is to start with a snapshot's data must never found without.
+            script = script.write_file(&root_file(format!("{directory}/restore"), &order.render()));
+        }
+        // The peer URLs make the cluster's ID: with others this permit is void.
+        let permit = format!("{token}\n{}", topology.name_form());
+        script = script.write_file(&root_file(format!("{directory}/founding-permit"), &permit));
+    }
+    host.run_checked(&script).await.map(drop)
+}
+
+/// For the script that clears a server.
+fn argument(members: Members) -> &'static str {
+    match members {
+        Members::Refuse => "refuse",
+        Members::RefuseRunning => "refuse-running",
+        Members::Take => "take",
+    }
+}
+
+/// Takes away what the cluster has on a server.
+///
+/// # Errors
+/// If the script fails.
+pub(crate) async fn clear(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    token: &str,
+    members: Members,
+) -> Result<Cleared, RunError> {
+    let name = topology.cluster();
+    let script = hosts_file::with_editor(Script::new("taking the cluster off the server"))
+        .set("cluster", name.as_str())
+        .set("token", token)
+        .set("server", server);
+    let script = hosts_file::with_marks(script, name)
+        .set("stamp", stamp())
+        .set("members", argument(members))
+        .include(REMOVE_MEMBER)
+        .line(hosts_file::REMOVE)
+        .include(CLEAR);
+    Ok(cleared::read(&host.run_checked(&script).await?))
+}
+
+/// The names of the clusters that have something on a server.
+pub(crate) async fn clusters_on(host: &Host, within: Duration) -> Result<BTreeSet<String>, RunError> {
+    let script = Script::new("looking for clusters")
+        .timeout(within)
+        .line(include_str!("clusters.sh"));
+    let output = host.run_checked(&script).await?;
+    let names = output.values("cluster").filter(|name| ClusterName::parse(name).is_ok());
+    Ok(names.map(str::to_owned).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use crate::host::{ANSWERS, shells};
+
+    /// The member's user has made three links to data of others. A folder's name has a link's name as its first line.
+    const SERVER: &str = r#"
+        cluster=of-a-test ports=
+        mkdir -p data/member.before-1 others/main.removed-1 others/member.before-1
+        ln -s ../others/main.removed-1 data/member.before-2
+        ln -s ../others/member.before-1 data/member.before-3
+        mkdir "$(printf 'data/member.before-3\nx')"
+        mkdir -p usual/of-a-test.removed-1 others/own.removed-3
+        ln -s ../others/main.removed-1 usual/of-a-test.removed-2
+        ln -s ../others/own.removed-3 usual/of-a-test.removed-3
+        if [ "$(id -u)" = 0 ]; then chown -h 65534 usual/of-a-test.removed-2; fi
+        locate_data() { data=$(pwd -P)/data; }
+        await_start() { :; }
+        tell_permit() { :; }
+        whole_line() { false; }
+        tell_missing_mount() { :; }
+        has_log() { false; }
+        service_value() { :; }
+        report_ports() { :; }
+        config_value() { :; }
+    "#;
+
+    /// A warning advises the user to delete these folders.
+    #[test]
+    fn no_link_of_another_user_is_named_as_previous_data() {
+        for shell in shells() {
+            let folder = tempfile::tempdir().expect("a folder");
+            let root = folder.path().canonicalize().expect("it is there");
+            let observe = include_str!("observe.sh").replace("/var/lib/etcd", &format!("{}/usual", root.display()));
+            let script = [ANSWERS, SERVER, &observe].concat();
+            let mut command = Command::new(shell[0]);
+            command.args(&shell[1..]).args(["-euc", &script]);
+            let output = command.current_dir(&root).env("LC_ALL", "C").output().expect("it runs");
+            assert!(output.status.success(), "{shell:?}: {output:?}");
+            let said = String::from_utf8_lossy(&output.stdout);
+            let named: Vec<&str> = said.lines().filter(|line| line.starts_with("aside")).collect();
+            let mut own = vec!["usual/of-a-test.removed-1", "data/member.before-1"];
+            if rustix::process::geteuid().is_root() {
+                own.insert(1, "others/own.removed-3");
+            }
+            let own = own.iter().map(|path| format!("aside[]={}/{path}", root.display()));
+            assert_eq!(named, own.collect::<Vec<_>>(), "{shell:?}");
+        }
+    }
+}

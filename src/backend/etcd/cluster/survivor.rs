@@ -1,0 +1,197 @@
+//! How the survivor of a cluster that lost its quorum becomes a cluster of its own: it reads its log to the end, its data is made again, and it
+//! starts and leads.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::recovery::{Log, Wanted};
+use crate::core::topology::Topology;
+use crate::etcd::api::{ApiTarget, Pages};
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::metrics::Metrics;
+use crate::etcd::program;
+use crate::etcd::restoring::{MADE_FOR, RESTORE_DATA};
+use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::{root_file, stamp};
+use crate::fleet::servers::ports;
+use crate::host::{Fragment, Host, Output, PRIVILEGE, Script};
+
+/// How long the survivor may take to read its log, and how long until its data is made again: it is read and written once.
+const REMAKE: Duration = Duration::from_secs(1800);
+/// How long it may take until it leads itself.
+const LEADS: Duration = Duration::from_secs(60);
+/// From one look to the next.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a member may take to answer: without a quorum it may not answer at all.
+pub(crate) const QUESTION: Duration = Duration::from_secs(5);
+const CATCH_UP: Fragment = Fragment::steps(include_str!("catch_up.sh"), &[PRIVILEGE, ports::SCRIPT]);
+const REMAKE_SCRIPT: Fragment = Fragment::steps(
+    include_str!("remake.sh"),
+    &[PRIVILEGE, program::SCRIPT, MADE_FOR, RESTORE_DATA],
+);
+const SURVIVOR: Fragment = Fragment::steps(include_str!("survivor.sh"), &[CONFIG_VALUE, MADE_FOR]);
+
+pub(crate) struct Recovering<'a> {
+    pub connections: &'a Connections,
+    /// The cluster as it was.
+    pub before: &'a ClusterModel,
+    pub topology: &'a Topology,
+    /// How long a server may take to be reached.
+    pub within: Duration,
+}
+
+/// The survivor's process that has read its log.
+pub(crate) struct Reader {
+    host: Host,
+    process: String,
+}
+
+pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &Wanted) -> Result<Reader, String> {
+    let (cluster, name) = (recovering.before, &wanted.survivor);
+    let model = cluster.server(name).map_err(|error| error.to_string())?;
+    let host = recovering
+        .connections
+        .connect(model, recovering.within, false)
+        .await
+        .map_err(|error| error.to_string())?;
+    let script = survivors("having the survivor's member read its log", cluster, wanted).include(CATCH_UP);
+    let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
+    caught_up(recovering, &host, name, &output).await?;
+    let process = output.value("process").unwrap_or_default().to_owned();
+    Ok(Reader { host, process })
+}
+
+pub(super) async fn remake(
+    recovering: &Recovering<'_>,
+    wanted: &Wanted,
+    Reader { host, process }: Reader,
+) -> Result<(), String> {
+    let (cluster, name) = (recovering.before, &wanted.survivor);
+    let (server, _) = recovering.topology.find(name).map_err(|error| error.to_string())?;
+    let url = recovering
+        .topology
+        .peer_url(server)
+        .map_err(|error| error.to_string())?;
+    let token = root_file(format!("/etc/etcd/{}/token", cluster.name), &wanted.after);
+    let script = survivors(
+        "making the survivor's data that of a cluster of its own",
+        cluster,
+        wanted,
+    )
+    .set("stamp", stamp())
+    .set("process", process)
+    .set("name", name)
+    .set("initial_cluster", format!("{name}={url}"))
+    .set("peer_url", url)
+    .set("bump", "")
+    .include(REMAKE_SCRIPT)
+    .write_file(&token)
+    .line(include_str!("go_on.sh"));
+    host.run_checked(&script).await.map_err(|error| error.to_string())?;
+    Ok(())
+}
+
+fn survivors(title: &str, cluster: &ClusterModel, wanted: &Wanted) -> Script {
+    Script::new(title)
+        .allow(REMAKE)
+        .set("cluster", &cluster.name)
+        .set("token", &wanted.after)
+        .include(program::SCRIPT)
+        .include(RESTORE_DATA)
+        .include(SURVIVOR)
+}
+
+/// Waits until the member has everything in its database that its log says is committed.
+async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output: &Output) -> Result<(), String> {
+    let number = |key: &str| output.value(key).and_then(|text| text.parse::<u64>().ok());
+    let (Some(committed), Some(from), Some(port)) = (number("committed"), number("from"), number("port")) else {
+        // Its data was made by an earlier run.
+        return Ok(());
+    };
+    let mut log = Log {
+        committed,
+        from,
+        applied: 0,
+    };
+    let target = ApiTarget {
+        address: std::net::Ipv4Addr::LOCALHOST.into(),
+        port: u16::try_from(port).map_err(|error| error.to_string())?,
+        elsewhere: None,
+        tls: None,
+        server_name: name.to_owned(),
+        other_addresses: Vec::new(),
+    };
+    let pages = Pages::new(host, &target).map_err(|error| error.to_string())?;
+    let began = Instant::now();
+    let mut heard = began;
+    while !log.is_read() {
+        match pages.get("/metrics", QUESTION).await {
+            Ok(text) => {
+                log.applied = Metrics::parse(&text).applied;
+                heard = Instant::now();
+            }
+            // It may look whether its data is whole before it listens.
+            Err(error) if heard.elapsed() > LEADS.max(recovering.within) => {
+                return Err(format!(
+                    "its member was started to read its log, and does not answer: {error}"
+                ));
+            }
+            Err(_) => {}
+        }
+        if began.elapsed() > REMAKE.max(recovering.within) {
+            return Err(format!("its member reads its log still: {log}"));
+        }
+        if !log.is_read() {
+            recovering
+                .connections
+                .pause(PAUSE)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+    }
+    tracing::debug!(%log, "the survivor has read its log");
+    Ok(())
+}
+
+/// Waits until the survivor leads the cluster that it is.
+pub(super) async fn leads(recovering: &Recovering<'_>, name: &str) -> Result<(), String> {
+    let deadline = Instant::now() + LEADS.max(recovering.within);
+    let etcd_client = borrow(
+        recovering.connections,
+        recovering.before,
+        recovering.topology,
+        QUESTION * 2,
+    )
+    .await?;
+    loop {
+        let asked = async {
+            etcd_client
+                .to(name, QUESTION)
+                .await?
+                .status(QUESTION)
+                .await
+                .map_err(Into::into)
+        };
+        let answer: Result<_, EtcdClientError> = asked.await;
+        let last = match answer {
+            Ok(status) if status.is_leader() => return Ok(()),
+            Ok(_) => "it does not lead yet".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        if Instant::now() > deadline {
+            return Err(format!(
+                "its member was started with its data, and did not come to lead itself: {last}"
+            ));
+        }
+        recovering
+            .connections
+            .pause(PAUSE)
+            .await
+            .map_err(|error| error.to_string())?;
+    }
+}

@@ -1,0 +1,340 @@
+//! A member is adopted from the service that ran it before: stopped there, started here with the same data, and then known to the
+//! cluster by its name instead of by addresses. One at a time, and never on the way to less than a quorum.
+
+use std::collections::BTreeSet;
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::install::Plan;
+use super::membership_changes::own_entry;
+use super::observe::Seen;
+use crate::backend::etcd::member::PREPARE;
+use crate::core::membership::member::{Adoption, MemberRefusal, Service};
+use crate::core::topology::{Address, Dialled};
+use crate::etcd::api::Member;
+use crate::etcd::foreign::Endpoint;
+use crate::fleet::members::foreign;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::scripts::START;
+use crate::fleet::servers::dialling::{self, Target};
+use crate::fleet::servers::each::{StepError, on_each, root_file};
+use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
+use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};
+
+/// Describes, for errors, the step that makes the member's name its peer URL.
+const RENAMING: &str = "making its name its peer URL";
+/// How long the other servers may take to dial the member by its name.
+const DIALLING: u64 = 5;
+const ADOPT: Fragment = Fragment::steps(include_str!("adopt.sh"), &[MOUNTS, PRIVILEGE]);
+
+impl BringUp<'_> {
+    /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
+    pub(super) fn adoption(&self, seen: &Seen) -> Option<Adoption> {
+        self.member.cluster.adopted_from.as_ref()?;
+        if seen.adopting {
+            return Some(match seen.service {
+                Service::Running => Adoption::Renaming,
+                _ if seen.foreign_runs() => Adoption::Runs,
+                _ => Adoption::Begun,
+            });
+        }
+        if seen.token.is_some() {
+            return None;
+        }
+        // A new server may have a service of that name which runs no member of the cluster.
+        if !self.existed {
+            return (seen.foreign_runs() && seen.port_taken.is_some()).then_some(Adoption::NotImported);
+        }
+        seen.foreign_service.map(|foreign_service| {
+            if foreign_service.runs {
+                Adoption::Runs
+            } else {
+                Adoption::Stopped
+            }
+        })
+    }
+
+    /// Brings the files into place, stops the foreign service, and starts the member's own with the same data, in one script.
+    pub(super) async fn adopt(&self, host: &Host, survey: Option<&Survey>, seen: &Seen) -> Result<Seen, BringUpError> {
+        let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
+        let mut script = Script::new("adopting the member from its previous service")
+            .timeout(self.remaining())
+            .set("user", self.layout.user())
+            .set("directory", self.layout.etc_dir().as_str())
+            .set("pki", self.layout.pki_dir().as_str())
+            .set("data", self.layout.data_dir().as_str())
+            .set("unit", self.layout.unit_name())
+            .set("former", &service)
+            .set("note", self.layout.adopted_from().as_str())
+            .set("adopting", self.layout.adopting().as_str())
+            .include(PREPARE);
+        // Once the adoption has begun, all files are there, and perhaps no member can answer.
+        if self.adoption(seen) != Some(Adoption::Begun) {
+            let survey = survey.ok_or_else(|| self.refused(MemberRefusal::NoQuorum))?;
+            let data = self.still_the_same(host, survey, &service).await?;
+            let plan = self.plan_for(seen, &previous_hosts(survey))?;
+            script = self.asking_etcd(script, &plan, seen)?;
+            script = self.with_files(script, &plan, &service, &data);
+        }
+        script = self
+            .keeping_names(script.include(ADOPT))
+            .set("pending", self.layout.restart_pending().as_str())
+            .set("verb", "start")
+            .include(START);
+        self.run_and_observe(host, script, seen).await
+    }
+
+    fn with_files(&self, mut script: Script, plan: &Plan, service: &str, data: &str) -> Script {
+        for file in &plan.files {
+            script = file.put(script, self.layout);
+        }
+        let note = format!("service={service}\ndata={data}");
+        let token = format!("{}/token", self.layout.etc_dir());
+        script
+            .write_file(&root_file(self.layout.adopted_from().to_string(), &note))
+            // The mark before the token: with the token alone it would count as adopted.
+            .write_file(&root_file(self.layout.adopting().to_string(), service))
+            .write_file(&root_file(token, self.member.cluster.token()))
+    }
+
+    /// The data directory of what runs, if that is the member which was imported and can still be adopted.
+    async fn still_the_same(&self, host: &Host, survey: &Survey, service: &str) -> Result<String, BringUpError> {
+        let coded = |why: String, code: Option<&'static str>| BringUpError::Adoption {
+            server: self.member.server.clone(),
+            service: service.to_owned(),
+            why,
+            code,
+        };
+        let refuse = |why: String| coded(why, None);
+        if survey.list.own != self.member.id() {
+            let id = |id: Option<u64>| id.map_or_else(|| "none".to_owned(), |id| format!("{id:x}"));
+            return Err(refuse(format!(
+                "the member that runs has the ID {}, and the one that was imported {}. Import it again",
+                id(survey.list.own),
+                id(self.member.id())
+            )));
+        }
+        let sight = foreign::look(host, &self.member.cluster.name, service).await?;
+        let server = self.member.cluster.server(&self.member.server)?;
+        let (_, version) = sight
+            .member(service, server)
+            .map_err(|refusal| coded(refusal.why, refusal.code))?;
+        if version.minor() != self.version.minor() {
+            return Err(refuse(format!(
+                "it runs etcd {version}, and {} is wanted. Adopt it as it is, and change its version in a later apply",
+                self.version
+            )));
+        }
+        let place = sight.data_dir(self.layout.cluster()).map_err(refuse)?;
+        if place != self.layout.data_dir().as_str() {
+            return Err(refuse(format!(
+                "its data_dir was to be {}, and would be {place} now. Import it again",
+                self.layout.data_dir()
+            )));
+        }
+        Ok(sight.data.unwrap_or_default())
+    }
+
+    /// Makes the member's name its peer URL, when every other server can connect to it by that. Returns whether it was another one.
+    pub(super) async fn rename(&self, survey: &Survey) -> Result<bool, BringUpError> {
+        let (Some(own), url) = (own_entry(survey), self.own_peer_url()?) else {
+            return Ok(false);
+        };
+        if own.peer_urls == [url.clone()] {
+            return Ok(false);
+        }
+        self.dialled_by_name(survey, own).await?;
+        self.update_urls(RENAMING, survey, own.id, &[url]).await?;
+        self.force_redial(survey, own).await;
+        Ok(true)
+    }
+
+    /// Restores the previous peer URLs, so peers that can't reach the member by name use its address.
+    pub(super) async fn undo_rename(&self, survey: &Survey) {
+        if let Some(own) = own_entry(survey)
+            && let Err(error) = self.update_urls(RENAMING, survey, own.id, &own.peer_urls).await
+        {
+            tracing::debug!(%error, "the member keeps its name as its peer URL");
+        }
+    }
+
+    /// Notes on the server that the member was adopted.
+    pub(super) async fn end_adoption(&self, host: &Host) -> Result<(), BringUpError> {
+        let script = Script::new("noting that the member was adopted")
+            .set("adopting", self.layout.adopting().as_str())
+            .line("remove_files \"$adopting\"");
+        Ok(host.run_checked(&script).await.map(drop)?)
+    }
+
+    fn refused(&self, refusal: MemberRefusal) -> BringUpError {
+        BringUpError::Refused {
+            server: self.member.server.clone(),
+            refusal,
+            down: Vec::new(),
+        }
+    }
+
+    /// Sees on every server with a member that the name is in its hosts file for as long as etcd may not look there again, and leads to
+    /// the member.
+    async fn dialled_by_name(&self, survey: &Survey, own: &Member) -> Result<(), BringUpError> {
+        let refuse = |why: Vec<String>| BringUpError::Rename {
+            server: self.member.server.clone(),
+            url: own.peer_urls.join(","),
+            why: why.join("; "),
+        };
+        let (name, _) = self.topology.find(&self.member.server)?;
+        let stable = self.topology.domain().stable_name(name);
+        let members: BTreeSet<&String> = survey.names.values().collect();
+        let mut servers = self.member.cluster.servers.clone();
+        servers.retain(|server, _| members.contains(server) && *server != self.member.server);
+        let looked = on_each(self.connections, &servers, QUESTION * 2, false, |server, host| {
+            let place = self.topology.dials(server, &self.member.server).ok();
+            let stable = &stable;
+            async move {
+                let targets = place.map(|place| Target {
+                    name: server.to_owned(),
+                    address: place.address,
+                    port: place.port,
+                });
+                let script = Script::new("dialling the member by its name")
+                    .set("name", stable)
+                    .line(HOSTS_AGE).include(PRIVILEGE)
+                    .line("without_root 65534 65534 '' 10 getent ahosts \"$name\" | sed -n 's/^\\([^ ]*\\).*/\\1/p' | sort -u | tell_lines address");
+                let script = dialling::append(script, targets.as_slice(), DIALLING, 1);
+                let output = host.run_checked(&script).await?;
+                let mut wrong = Vec::new();
+                let changes = targets.as_ref().is_some_and(|target| target.address.name().is_some());
+                let wanted = targets.map(|target| target.address.to_string()).unwrap_or_default();
+                let addresses: Vec<&str> = output.values("address").collect();
+                if addresses.is_empty() || !changes && addresses != [wanted.as_str()] {
+                    wrong.push(format!(
+                        "on {server} the name {stable} leads to {addresses:?} instead of {wanted} (is /etc/hosts first in /etc/nsswitch.conf?)"
+                    ));
+                }
+                for outcome in dialling::outcomes(&output, DIALLING).values() {
+                    if !matches!(outcome, Dialled::Open(_)) {
+                        wrong.push(format!("{server} can't dial it at {wanted} ({outcome})"));
+                    }
+                }
+                Ok((wrong, hosts_age(&output)))
+            }
+        })
+        .await;
+        let (mut wrong, mut age) = (Vec::new(), RESOLVER);
+        for (server, outcome) in looked {
+            match outcome {
+                Ok((said, since)) => {
+                    wrong.extend(said);
+                    age = age.min(since);
+                }
+                Err(StepError::Connections(error)) => wrong.push(format!("{server} could not be asked ({error})")),
+                Err(StepError::Run(error)) => wrong.push(format!("{server} could not be asked ({error})")),
+            }
+        }
+        if !wrong.is_empty() {
+            return Err(refuse(wrong));
+        }
+        let wait = RESOLVER.saturating_sub(age);
+        let waited = self.connections.pause(wait).await;
+        waited.map_err(|_| BringUpError::Stopped { runs: true })
+    }
+
+    /// Closes the others' connections to the member, so that it shows at once whether they dial it by its name.
+    async fn force_redial(&self, survey: &Survey, own: &Member) {
+        let members: BTreeSet<&String> = survey.names.values().collect();
+        let mut servers = self.member.cluster.servers.clone();
+        servers.retain(|server, _| members.contains(server) && *server != self.member.server);
+        let mut before = own.peer_urls.iter().filter_map(|url| Endpoint::parse(url));
+        let before = before.find_map(|url| Some((url.address()?, url.port)));
+        on_each(self.connections, &servers, QUESTION, false, |server, host| {
+            let place = self.topology.dials(server, &self.member.server).ok();
+            let before = before.map(|(address, port)| (Address::from(address), port));
+            let places = place.map(|place| (place.address, place.port)).into_iter().chain(before);
+            let places: Vec<String> = places.map(|(address, port)| format!("{address} {port}")).collect();
+            async move {
+                let script = Script::new("closing connections to the member")
+                    .set("places", places.join("\n"))
+                    .line(include_str!("close_connections.sh"));
+                host.run_checked(&script).await.map(drop)
+            }
+        })
+        .await;
+    }
+}
+
+/// The hosts at which the members dial this one.
+fn previous_hosts(survey: &Survey) -> Vec<String> {
+    let urls = own_entry(survey).into_iter().flat_map(|own| &own.peer_urls);
+    urls.filter_map(|url| Some(Endpoint::parse(url)?.host)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use crate::host::{ANSWERS, DISK, MOUNTS, PRIVILEGE, shells};
+
+    /// The previous user is `nobody`. Just before the recursive `chown`, it tries to swap an entry of each folder for a link.
+    const SERVER: &str = r#"
+        mount -t tmpfs -o mode=755 tmpfs /var/lib
+        cd /var/lib
+        mkdir -p tools old/member/wal old/member/open
+        for tool in rm chown chmod find; do ln -s "$(command -v busybox)" "tools/$tool"; done
+        PATH=/var/lib/tools:$PATH
+        touch old/member/wal/log old/member/open/file
+        chmod 777 old/member/open
+        chown -R nobody old
+        echo data=/var/lib/old >note
+        former=etcd.service unit=etcd-main.service user=daemon note=/var/lib/note adopting=/var/lib/note
+        service_value() { echo nobody; }
+        service_disable() { :; }
+        service_enable() { :; }
+        service_do() { :; }
+        attack() {
+          for entry in ./member member/wal member/wal/log member/open/file; do
+            # Root enters for it: a process that was there before needs no way through the folders above.
+            if (cd "${entry%/*}"; as_user nobody 60 sh -c 'mv "$0" gone && ln -s /etc "$0" && rm "$0" && mv gone "$0"' "${entry##*/}")
+            then printf 'swapped '; else printf 'refused '; fi
+          done
+          echo
+        }
+        (cd old; attack)
+        chown() { case $1 in -*R*) attack ;; esac; command chown "$@"; }
+    "#;
+
+    #[test]
+    fn the_previous_user_can_swap_nothing_while_busybox_changes_the_owner() {
+        if !etcd_lab::needs::root() || !etcd_lab::needs::program("busybox") {
+            return;
+        }
+        let (adopt, not_adopted) = (include_str!("adopt.sh"), "find \"$data\" ! -user daemon");
+        let script = [
+            ANSWERS,
+            DISK,
+            PRIVILEGE.text(),
+            MOUNTS.text(),
+            SERVER,
+            adopt,
+            not_adopted,
+        ]
+        .concat();
+        for shell in shells() {
+            // The data stays, moves into a folder below, or moves elsewhere.
+            for data in ["/var/lib/old", "/var/lib/old/main", "/var/lib/etcd/main"] {
+                let mut command = Command::new("unshare");
+                command.args(["--mount", "--propagation", "private"]).args(shell);
+                let output = command
+                    .args(["-euc", &script])
+                    .env("data", data)
+                    .output()
+                    .expect("it runs");
+                assert!(output.status.success(), "{shell:?}, {data}: {output:?}");
+                assert_eq!(
+                    String::from_utf8_lossy(&output.stdout),
+                    "swapped swapped swapped swapped \nrefused refused refused refused \n",
+                    "{shell:?}, {data}: {output:?}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,430 @@
+//! Where a member's binaries come from, and how they get onto its server.
+
+pub(crate) mod owner;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+use tokio::io::AsyncReadExt;
+
+use super::model::{BinaryModel, MemberModel};
+use super::observe::Seen;
+use crate::etcd::layout::{PathError, ServerPath, binaries_dir, other_binaries_dir};
+use crate::etcd::release::{Arch, Archive, FETCH, ReleaseError, Sha256Sum, carried_sum, fetch_arguments, official_url};
+use crate::etcd::version::Version;
+use crate::fleet::scripts::BINARIES;
+use crate::host::shell::quote;
+use crate::host::{Host, PRIVILEGE, RunError, Script, Upload, UploadError};
+use owner::Uploaded;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BinaryError {
+    /// The path on the server can't be used.
+    #[error(transparent)]
+    Path(#[from] PathError),
+    #[error(transparent)]
+    Run(#[from] RunError),
+    #[error(transparent)]
+    Upload(#[from] UploadError),
+    #[error("{path} can't be read: {source}")]
+    Local { path: String, source: std::io::Error },
+    /// The checksum is none.
+    #[error(transparent)]
+    Release(#[from] ReleaseError),
+    /// etcd is not built for the server's processor.
+    #[error("server {server} has a processor that etcd is not built for: {machine}")]
+    Arch {
+        server: String,
+        /// The output of `uname -m`.
+        machine: String,
+    },
+    /// There is no etcd at the path on the server.
+    #[error("server {server} has no etcd at {path}: binary.host_path has to be a file etcd, or a folder with it")]
+    NotThere { server: String, path: String },
+    #[error("the binary at {path} on server {server} is etcd {found}, and version is {wanted}")]
+    OtherVersion {
+        server: String,
+        path: String,
+        /// The version that it reports; empty if it reports none.
+        found: String,
+        wanted: Version,
+    },
+    #[error(
+        "{path} has the SHA-256 sum {found}, and binary.sha256 is {wanted}. Nothing was changed on server {server}"
+    )]
+    OtherSum {
+        server: String,
+        /// The program, here or on the server.
+        path: String,
+        found: String,
+        wanted: String,
+    },
+    /// Nothing says what the archive is to be.
+    #[error(
+        "the provider carries no checksum of etcd {version} for {arch}, the processor of server {server}. Set binary.sha256 to the checksum of the \
+         archive. Nothing was changed on this server"
+    )]
+    NoSum {
+        server: String,
+        version: Version,
+        arch: Arch,
+    },
+    /// It takes another program to run.
+    #[error(
+        "on server {server} {path} is a script. The member's service can execute etcd and nothing else, so name etcd itself. Nothing was \
+         changed on this server"
+    )]
+    IsScript {
+        server: String,
+        /// Where the binaries are to be.
+        path: String,
+    },
+    /// The member's user can't run it.
+    #[error(
+        "on server {server} the user {user} can't run {path}: {why}. Nothing was stopped or started. Each folder above it must let every user pass. \
+         Its file system must not be mounted with noexec (`findmnt -T {path}`). Correct that, or use another place (`binary`), and apply again"
+    )]
+    NotRun {
+        server: String,
+        user: String,
+        path: String,
+        why: String,
+    },
+    /// The folder for the provider's programs has a file of the user's.
+    #[error(
+        "on server {server} the provider did not install {folder}/{name}, and new binaries would replace it. To run the etcd that is there, set \
+         `binary.host_path` to {folder}. Otherwise move that file to another folder. Then apply again. The member was not changed"
+    )]
+    NotOurs {
+        server: String,
+        folder: String,
+        name: String,
+    },
+    /// Others can change it.
+    #[error(
+        "on server {server} another user than root can change what is run from {path} ({loose}). Make it root's alone (`chown root:root`, \
+         `chmod go-w`), the folders above it too, or use another place. Nothing was changed on this server"
+    )]
+    Loose {
+        server: String,
+        /// Where the binaries are to be.
+        path: String,
+        /// The first path that others can change, its owner and its mode.
+        loose: String,
+    },
+}
+
+/// Refuses a program that another user than root can change: root's snapshots run what is beside it, and the member is run from it.
+///
+/// # Errors
+/// [`BinaryError::Loose`].
+pub(super) fn is_roots(member: &MemberModel, version: &Version, seen: &Seen) -> Result<(), BinaryError> {
+    match &seen.loose {
+        None if seen.script => Err(BinaryError::IsScript {
+            server: member.server.clone(),
+            path: place(member, version, seen),
+        }),
+        None => is_as_given(member, version, seen),
+        Some(loose) => Err(BinaryError::Loose {
+            server: member.server.clone(),
+            path: place(member, version, seen),
+            loose: loose.clone(),
+        }),
+    }
+}
+
+/// Refuses a program that is on the server already, and is not what the user says.
+fn is_as_given(member: &MemberModel, version: &Version, seen: &Seen) -> Result<(), BinaryError> {
+    let binary = member.binary.as_ref().filter(|binary| binary.host_path.is_some());
+    match (binary.and_then(|binary| binary.sha256.as_ref()), &seen.binary_sum) {
+        (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(BinaryError::OtherSum {
+            server: member.server.clone(),
+            path: place(member, version, seen),
+            found: found.clone(),
+            wanted: wanted.clone(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// The checksum and origin of the program that a member is to run.
+#[derive(Debug, Default)]
+pub(crate) struct Known {
+    /// The checksum that the user gives, or else the one from the last apply.
+    sum: Option<String>,
+    /// Whether it is to come from elsewhere now, though its version stays.
+    elsewhere: bool,
+    /// Whether this run installed it. If so, the file on the server is right.
+    brought: AtomicBool,
+    /// What the last apply has uploaded.
+    pub(crate) uploaded: Option<Uploaded>,
+}
+
+impl Known {
+    pub(crate) fn new(sum: Option<String>, elsewhere: bool) -> Self {
+        let brought = AtomicBool::new(false);
+        Self {
+            sum,
+            elsewhere,
+            brought,
+            uploaded: None,
+        }
+    }
+
+    /// Whether the program's checksum has to be compared before the program starts.
+    pub(super) fn has_sum(&self) -> bool {
+        self.sum.is_some()
+    }
+
+    pub(crate) fn note_brought(&self) {
+        self.brought.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether it has to be brought to the server: another version is there, or another program.
+    pub(crate) fn is_to_be_brought(&self, version: &Version, seen: &Seen) -> bool {
+        let open = !self.brought.load(Ordering::Relaxed);
+        seen.binary.as_deref() != Some(&version.to_string()) || open && (self.elsewhere || self.other(&seen.binary_sum))
+    }
+
+    /// Whether the process runs another program than the one that is right, from the same place.
+    pub(crate) fn runs_other(&self, seen: &Seen) -> bool {
+        let open = !self.brought.load(Ordering::Relaxed) && self.sum.is_some();
+        seen.running_sum.is_some()
+            && if open {
+                self.other(&seen.running_sum)
+            } else {
+                seen.binary_sum.is_some() && seen.running_sum != seen.binary_sum
+            }
+    }
+
+    fn other(&self, sum: &Option<String>) -> bool {
+        self.sum
+            .as_ref()
+            .zip(sum.as_ref())
+            .is_some_and(|(right, sum)| right != sum)
+    }
+}
+
+/// The file or folder on the server where the binaries are to be.
+pub(crate) fn path(member: &MemberModel, version: &Version) -> String {
+    let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
+    chosen.unwrap_or_else(|| binaries_dir(version).to_string())
+}
+
+/// The same on this server, which may have no use for the usual folder.
+pub(crate) fn place(member: &MemberModel, version: &Version, seen: &Seen) -> String {
+    let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
+    chosen.unwrap_or_else(|| folder(version, seen).to_string())
+}
+
+fn folder(version: &Version, seen: &Seen) -> ServerPath {
+    if seen.other_place {
+        other_binaries_dir(version)
+    } else {
+        binaries_dir(version)
+    }
+}
+
+/// The executable on the server, as the unit names it.
+///
+/// # Errors
+/// If its path can't be used in a unit.
+pub(crate) fn executable(member: &MemberModel, version: &Version, seen: &Seen) -> Result<ServerPath, PathError> {
+    let chosen = place(member, version, seen);
+    let within = format!("{}/etcd", chosen.trim_end_matches('/'));
+    // It is what was chosen, or in it: no server can say otherwise.
+    let found = seen.binary_path.as_ref().filter(|found| **found == chosen);
+    ServerPath::parse(found.unwrap_or(&within))
+}
+
+/// Brings the binaries onto the server, where that is ours to do.
+///
+/// # Errors
+/// If they can't be brought there, or are not the wanted version's.
+pub(super) async fn provide(
+    host: &Host,
+    member: &MemberModel,
+    version: &Version,
+    seen: &Seen,
+    known: &Known,
+    within: Duration,
+) -> Result<(), BinaryError> {
+    let binary = member.binary.clone().unwrap_or_default();
+    // The programs that an archive was unpacked to are changed without its stamp.
+    let is_damaged = seen.binary.as_ref().is_some_and(|found| *found != version.to_string());
+    let again = is_damaged || known.other(&seen.binary_sum);
+    let (directory, before) = (folder(version, seen), known.uploaded.as_ref());
+    match binary {
+        BinaryModel {
+            host_path: Some(path), ..
+        } => {
+            let server = member.server.clone();
+            Err(match &seen.binary {
+                None => BinaryError::NotThere { server, path },
+                Some(found) => BinaryError::OtherVersion {
+                    server,
+                    path,
+                    found: found.clone(),
+                    wanted: version.clone(),
+                },
+            })
+        }
+        BinaryModel {
+            upload: Some(local), ..
+        } => upload(host, member, before, &local, &directory).await,
+        _ => {
+            owner::check_replaceable(host, member, before, &directory, &[]).await?;
+            fetch(host, member, version, seen, again, within).await
+        }
+    }?;
+    let label = Script::new("labelling the binaries").set("folder", folder(version, seen).as_str());
+    host.run_checked(&label.line("relabel -R \"${folder%/*}\"")).await?;
+    known.note_brought();
+    Ok(())
+}
+
+async fn upload(
+    host: &Host,
+    member: &MemberModel,
+    before: Option<&Uploaded>,
+    local: &str,
+    directory: &ServerPath,
+) -> Result<(), BinaryError> {
+    let mut files = Vec::new();
+    for (from, name) in local_files(local)? {
+        let sha256 = sha256_of(&from).await?;
+        files.push((from, name, sha256));
+    }
+    let wanted = member.binary.as_ref().and_then(|binary| binary.sha256.as_ref());
+    if let (Some(wanted), Some((from, _, found))) = (wanted, files.iter().find(|(_, name, _)| *name == "etcd"))
+        && !wanted.eq_ignore_ascii_case(found)
+    {
+        return Err(BinaryError::OtherSum {
+            server: member.server.clone(),
+            path: from.display().to_string(),
+            found: found.clone(),
+            wanted: wanted.clone(),
+        });
+    }
+    let uploads: Vec<(&str, &str)> = files.iter().map(|(_, name, sum)| (*name, sum.as_str())).collect();
+    owner::check_replaceable(host, member, before, directory, &uploads).await?;
+    let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
+    let prepare = Script::new("making the folder for binaries")
+        .set("directory", directory.as_str())
+        .include(PRIVILEGE)
+        .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\"")
+        .include(BINARIES)
+        .line(format!("note_uploaded \"$directory\" {}", names.join(" ")));
+    host.run_checked(&prepare).await?;
+    for (from, name, sha256) in files {
+        let to = format!("{directory}/{name}");
+        host.upload(&Upload {
+            from,
+            to,
+            mode: 0o755,
+            sha256,
+            look_first: true,
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// The local binaries: the file itself, or those that the folder has.
+fn local_files(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError> {
+    let path = PathBuf::from(local);
+    let unreadable = |source| BinaryError::Local {
+        path: local.to_owned(),
+        source,
+    };
+    if !std::fs::metadata(&path).map_err(unreadable)?.is_dir() {
+        return Ok(vec![(path, "etcd")]);
+    }
+    let found = ["etcdctl", "etcdutl", "etcd"].map(|name| (path.join(name), name));
+    let found: Vec<_> = found.into_iter().filter(|(file, _)| file.is_file()).collect();
+    if found.iter().any(|(_, name)| *name == "etcd") {
+        return Ok(found);
+    }
+    Err(unreadable(std::io::Error::new(
+        std::io::ErrorKind::NotFound,
+        "the folder has no file etcd",
+    )))
+}
+
+async fn sha256_of(path: &Path) -> Result<String, BinaryError> {
+    let unreadable = |source| BinaryError::Local {
+        path: path.display().to_string(),
+        source,
+    };
+    let mut file = tokio::fs::File::open(path).await.map_err(unreadable)?;
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0u8; 1 << 18];
+    loop {
+        let read = file.read(&mut buffer).await.map_err(unreadable)?;
+        if read == 0 {
+            break;
+        }
+        hash.update(&buffer[..read]);
+    }
+    Ok(data_encoding::HEXLOWER.encode(&hash.finalize()))
+}
+
+/// The archive that the server fetches, with the sum that the user or the provider knows.
+fn archive(member: &MemberModel, version: &Version, arch: Arch) -> Result<Archive, BinaryError> {
+    let binary = member.binary.clone().unwrap_or_default();
+    let given = binary.sha256.as_deref().map(Sha256Sum::parse).transpose()?;
+    let sha256 = given.or_else(|| carried_sum(version, arch));
+    if binary.url.is_some() && sha256.is_none() {
+        return Err(BinaryError::NoSum {
+            server: member.server.clone(),
+            version: version.clone(),
+            arch,
+        });
+    }
+    let url = binary.url.unwrap_or_else(|| official_url(version, arch));
+    Ok(Archive { url, sha256 })
+}
+
+/// Lets the server fetch an archive itself; `again`, though it has fetched the same one before.
+async fn fetch(
+    host: &Host,
+    member: &MemberModel,
+    version: &Version,
+    seen: &Seen,
+    again: bool,
+    within: Duration,
+) -> Result<(), BinaryError> {
+    let directory = folder(version, seen);
+    let arguments = fetch_arguments(
+        &archive(member, version, arch(&member.server, seen)?)?,
+        version,
+        &directory,
+    );
+    let arguments: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
+    let forget = format!("rm -f {directory}/.archive-sha256 {directory}/.archive-url");
+    let script = Script::new("fetching etcd")
+        .timeout(within)
+        .include(PRIVILEGE)
+        .line(format!("only_roots {}", quote(directory.as_str())))
+        .line(if again { forget } else { String::new() })
+        .include(FETCH)
+        .line(format!("umask 022; fetch_etcd {}", arguments.join(" ")));
+    host.run_checked(&script).await.map(drop).map_err(BinaryError::Run)
+}
+
+/// The processor of a server.
+///
+/// # Errors
+/// If etcd is not built for it.
+pub(crate) fn arch(server: &str, seen: &Seen) -> Result<Arch, BinaryError> {
+    Arch::from_uname(&seen.machine).ok_or_else(|| BinaryError::Arch {
+        server: server.to_owned(),
+        machine: seen.machine.clone(),
+    })
+}
+
+#[cfg(test)]
+#[path = "binary/tests.rs"]
+mod tests;

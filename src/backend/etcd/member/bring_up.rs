@@ -1,0 +1,93 @@
+//! The context of one create or update of a member. Each step adds its methods in a file of its own.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::binary::Known;
+use super::errors::BringUpError;
+use super::model::MemberModel;
+use super::moved::Moved;
+use super::wanted::WantedError;
+use crate::config::model::keys::Keys;
+use crate::config::model::server::ServerModel;
+use crate::core::membership::member::Ids;
+use crate::core::reconcile::session::Session;
+use crate::core::topology::Topology;
+use crate::etcd::layout::Layout;
+use crate::etcd::version::Version;
+use crate::fleet::members::claim::Claim;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::servers::connections::Connections;
+
+/// What the state had of a member before this change.
+#[derive(Default)]
+pub(crate) struct Previous {
+    pub ids: Option<Ids>,
+    /// Its server, if that was reached at another address.
+    pub server: Option<ServerModel>,
+}
+
+/// The inputs for bringing a member up.
+pub(crate) struct BringUp<'a> {
+    pub connections: &'a Connections,
+    pub member: &'a MemberModel,
+    pub topology: &'a Topology,
+    pub layout: &'a Layout,
+    pub version: &'a Version,
+    pub keys: &'a Keys,
+    /// Whether to see that every directed pair is connected.
+    pub verify: bool,
+    /// Whether the state has it already.
+    pub existed: bool,
+    pub previous: Previous,
+    /// Whether the state remembers it as one of a quorum of this cluster.
+    pub had_quorum: bool,
+    /// Whether the last refresh saw that its data is another server's member's.
+    pub suspect: bool,
+    /// The checksum and origin of its program.
+    pub program: Known,
+    /// The addresses that have changed.
+    pub moved: Moved,
+    /// All of it must be done by then.
+    pub deadline: Instant,
+    /// The object that is to have it.
+    pub claim: &'a Claim,
+    /// The client for the members, once that is needed.
+    pub etcd_client: OnceLock<EtcdClient<'a>>,
+    /// Says that the member is about to start with the other founders.
+    pub founding: Notify,
+    /// A snapshot of an earlier cluster that the bucket had when this one was founded empty.
+    pub earlier_snapshot: OnceLock<String>,
+}
+
+impl BringUp<'_> {
+    pub(crate) fn session(&self) -> Arc<Session> {
+        self.connections.session(self.member.cluster.token())
+    }
+
+    pub(super) fn own_peer_url(&self) -> Result<String, BringUpError> {
+        let (name, _) = self.topology.find(&self.member.server)?;
+        Ok(self.topology.peer_url(name)?)
+    }
+
+    /// One certificate and one connection to each member for the whole run.
+    pub(crate) fn etcd_client(&self) -> Result<&EtcdClient<'_>, BringUpError> {
+        if let Some(etcd_client) = self.etcd_client.get() {
+            return Ok(etcd_client);
+        }
+        let authorities = self.member.cluster.certificate_authorities.as_ref();
+        let tls = authorities
+            .map(|all| self.keys.for_this_run(all))
+            .transpose()
+            .map_err(WantedError::from)?;
+        let etcd_client = EtcdClient::new(self.connections, &self.member.cluster, self.topology, tls);
+        Ok(self.etcd_client.get_or_init(|| etcd_client))
+    }
+
+    pub(super) fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}

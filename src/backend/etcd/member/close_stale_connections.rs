@@ -1,0 +1,48 @@
+//! Before a dead member is taken out, the others hang up on it.
+//!
+//! A member that applies the removal of another one closes its streams to that one, in the loop that sends its heartbeats too (etcd
+//! `rafthttp/peer.go`, `stop`). A full stream to a silent peer closes only when a write times out (`rafthttp`, `ConnWriteTimeout`). For those 5 s or
+//! more, the leader sends nothing, and the cluster stalls.
+
+use futures::future::join_all;
+
+use super::model::MemberModel;
+use crate::core::topology::Topology;
+use crate::etcd::layout::Layout;
+use crate::fleet::members::stale_connections;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::connections::Connections;
+
+/// Closes connections that are dead on the servers of all members that answer, if the one that is to be removed does not.
+pub(super) async fn close_stale_connections(
+    connections: &Connections,
+    member: &MemberModel,
+    topology: &Topology,
+    layout: &Layout,
+    survey: &Survey,
+) {
+    if survey.list.own.is_none_or(|own| survey.healthy.contains_key(&own)) {
+        return;
+    }
+    let answering = survey.list.answering();
+    let servers = member
+        .cluster
+        .servers
+        .iter()
+        .filter(|(name, _)| answering.contains(*name) && **name != member.server);
+    let (unit, ports) = (&layout.unit_name(), &topology.peer_ports());
+    let each = servers.map(|(name, server)| async move {
+        let dead = topology.dials(name, &member.server).ok();
+        let outcome = match connections.connect(server, QUESTION, false).await {
+            Ok(host) => { stale_connections::close_stale_connections(&host, unit, ports, dead, &[]).await }
+                .map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        // If this fails, the cluster at worst stalls for some seconds.
+        match outcome {
+            Ok(closed) => tracing::debug!(server = name, closed = closed.len(), "hung up"),
+            Err(error) => tracing::debug!(server = name, error, "could not hang up"),
+        }
+    });
+    join_all(each).await;
+}

@@ -1,0 +1,49 @@
+//! Whether a member's data is another server's member's, or another server's its: by the IDs that etcd answers with, and by the log of one that does not answer.
+
+use std::collections::BTreeMap;
+
+use super::bring_up::BringUp;
+use super::model::MemberModel;
+use super::observe::Seen;
+use crate::core::membership::damage::{Damage, copied};
+use crate::core::membership::identity::founding_member_id;
+use crate::core::membership::member::Service;
+use crate::core::topology::Topology;
+use crate::etcd::api::Status;
+use crate::fleet::members::survey::Survey;
+
+impl BringUp<'_> {
+    /// Of a member that answers. The others are asked only if the state has it by another ID.
+    pub(super) async fn answers_as_another(&self, status: &Status) -> Option<Damage> {
+        let known = self.member.member_id.as_deref().filter(|_| !self.suspect);
+        if known.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
+            return None;
+        }
+        let survey = self.member.survey(self.etcd_client().ok()?, self.topology).await?;
+        copied(&self.member.server, status.member_id, &survey.names)
+    }
+}
+
+/// Detects whether a member's data is a copy, or runs on another server too.
+pub(crate) fn of_data(
+    member: &MemberModel,
+    topology: &Topology,
+    seen: &Seen,
+    survey: Option<&Survey>,
+) -> Option<Damage> {
+    let server = member.server.as_str();
+    match survey {
+        Some(survey) => survey.damage((server, seen.service == Service::Running), seen.data_id),
+        // Without a quorum no list is sure. A founder has its ID from its peer URL and the cluster's token alone.
+        None => copied(server, seen.data_id?, &founders(topology, member.cluster.token())),
+    }
+}
+
+fn founders(topology: &Topology, token: &str) -> BTreeMap<u64, String> {
+    let servers = topology.servers().keys();
+    let ids = servers.filter_map(|name| {
+        let url = topology.peer_url(name).ok()?;
+        Some((founding_member_id(&url, token).0, name.to_string()))
+    });
+    ids.collect()
+}

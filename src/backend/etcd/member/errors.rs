@@ -1,0 +1,236 @@
+//! Why a member is not up, as a user reads it.
+
+use std::time::Duration;
+
+use super::binary::BinaryError;
+use super::observe::Setting;
+use super::wanted::WantedError;
+use crate::core::membership::member::MemberRefusal;
+use crate::core::reconcile::bring_up::{MOST_INSTALLS, Obstacle};
+use crate::core::topology::ViewError;
+use crate::etcd::layout::PathError;
+use crate::etcd::version::VersionRefusal;
+use crate::fleet::members::down::{Down, not_well};
+use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::members::turn::TurnError;
+use crate::fleet::servers::clock::{Code, FarOff};
+use crate::fleet::servers::connections::ConnectionError;
+use crate::host::RunError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BringUpError {
+    #[error(transparent)]
+    Connections(#[from] ConnectionError),
+    #[error(transparent)]
+    Run(#[from] RunError),
+    #[error(transparent)]
+    Binary(#[from] BinaryError),
+    /// It can't be said what is to be there.
+    #[error(transparent)]
+    Wanted(#[from] WantedError),
+    #[error(transparent)]
+    Path(#[from] PathError),
+    /// The server is not part of the cluster.
+    #[error(transparent)]
+    View(#[from] ViewError),
+    /// The member's user can't use a path.
+    #[error("server {server}: {closed}. Then apply again. The member there was not changed")]
+    Closed { server: String, closed: String },
+    /// The server does not keep the files, or reports them wrongly.
+    #[error(
+        "server {server}: the member was installed {MOST_INSTALLS} times, and the server still reports differences{}. Another program may change the \
+         files, or its sha256sum is faulty. Correct that, and apply again",
+        if .files.is_empty() { String::new() } else { format!(" in {}", .files.join(", ")) }
+    )]
+    StillDiffers { server: String, files: Vec<String> },
+    #[error("server {server}: {refusal}.{}", not_well(.down))]
+    Refused {
+        server: String,
+        refusal: MemberRefusal,
+        /// The members that take no part, where the refusal hangs on them.
+        down: Vec<Down>,
+    },
+    /// Its data is not its own.
+    #[error("server {server}: {advice}")]
+    Copied {
+        server: String,
+        /// The explanation, the repair, and whether that is safe now.
+        advice: String,
+    },
+    /// etcd does not accept its configuration.
+    #[error(
+        "server {server}: etcd {version} does not accept this configuration, and says:\n  {cause}\nIt was asked before anything was stopped or \
+         started. The member and its configuration are as before. Change the option in `config` that this names, and apply again"
+    )]
+    Configuration {
+        server: String,
+        version: String,
+        /// The cause that it reports.
+        cause: String,
+    },
+    /// The same was said of another member of the cluster a moment ago.
+    #[error("the member of {server} was not changed, for the same reason as that of {first}: see the error of {first}")]
+    AsAnother {
+        server: String,
+        /// The server of which it was said.
+        first: String,
+        /// The code of the refusal.
+        code: &'static str,
+    },
+    /// The service failed while it was waited for.
+    #[error("the member's service on server {server} failed. The last lines of its log:\n{log}")]
+    Failed {
+        server: String,
+        /// From the journal.
+        log: String,
+    },
+    #[error(
+        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last}\n\
+         The last lines of its log:\n{log}",
+        humantime::format_duration(Duration::from_secs(.waited.as_secs()))
+    )]
+    NoHealth {
+        server: String,
+        waited: Duration,
+        last: Box<EtcdClientError>,
+        /// From the journal.
+        log: String,
+    },
+    /// The member list can't be changed.
+    #[error("{what} did not succeed for the member of server {server}: {last}")]
+    Membership {
+        server: String,
+        /// The operation that was tried.
+        what: &'static str,
+        last: Box<EtcdClientError>,
+    },
+    /// The clock of its server is far off.
+    #[error("The member was not changed: {0}. Then apply again")]
+    Clock(FarOff),
+    /// It was not its turn.
+    #[error("the member of server {server} was not changed: {source}. Apply again, or raise timeouts")]
+    Turn { server: String, source: TurnError },
+    /// Another member did not come back from its restart.
+    #[error(
+        "the member of server {server} was not restarted. That of {failed} came first, and was not restarted, or is not healthy since. Members \
+         restart one at a time. See the error of {failed}, and apply again"
+    )]
+    Halted {
+        server: String,
+        /// The server of the member that failed.
+        failed: String,
+    },
+    /// The members disagree on their list.
+    #[error(
+        "the member of server {server} was not changed. The cluster has a quorum, and most of its members did not give the same member list in time. \
+         A member may be slow, or another run may change the list. If Terraform does not reach a server, mend that first. Then apply again. \
+         If a plan says that the cluster is split, follow its advice"
+    )]
+    InDoubt { server: String },
+    /// The snapshot that it is to start with is of a newer etcd.
+    #[error(
+        "the member of server {server} is to start with a snapshot of etcd 3.{needs}, which etcd {version} can't read. Set `version` to \
+         3.{needs}, or give `restore` another snapshot, and apply again. Nothing was changed on this server"
+    )]
+    OldForSnapshot {
+        server: String,
+        version: String,
+        /// The minor version that it takes.
+        needs: u64,
+    },
+    /// Its data does not fit the wanted version.
+    #[error("server {server}: {refusal}. The member still runs its version")]
+    Version {
+        server: String,
+        refusal: Box<VersionRefusal>,
+    },
+    /// It would join with a quota that stops the writes of the whole cluster. Both are in bytes.
+    #[error(
+        "server {server}: the cluster's database has {size} bytes, and this member's quota is {quota}. The whole cluster would refuse writes. The \
+         member was not added. Set `quota-backend-bytes` in its `config` as on the other members, and apply again"
+    )]
+    Quota { server: String, quota: u64, size: u64 },
+    /// It can't be adopted from the service that runs it.
+    #[error("the member can't be adopted from {service} on server {server}: {why}. Nothing was changed on this server")]
+    Adoption {
+        server: String,
+        service: String,
+        why: String,
+        /// The code of the first option that is in the way, if one is.
+        code: Option<&'static str>,
+    },
+    /// Others can't dial it by its name.
+    #[error(
+        "the member of server {server} was adopted, and its peer URL stays {url} for now: {why}. Correct that, and apply again"
+    )]
+    Rename { server: String, url: String, why: String },
+    /// Something on the server is in the way of snapshots by a timer.
+    #[error("server {server} can't take snapshots by itself: {why}. Nothing was changed on this server")]
+    Scheduled { server: String, at: Setting, why: String },
+    /// No certificate to talk to the members with.
+    #[error(transparent)]
+    EtcdClient(Box<EtcdClientError>),
+    /// Some directed pairs are not connected.
+    #[error("this member runs, but not all members reach each other:\n{}", .0.join("\n"))]
+    Pairs(Vec<String>),
+    /// Terraform asked to stop. `runs`: the member's process has been started.
+    #[error("stopped on request. The next apply continues from here")]
+    Stopped { runs: bool },
+}
+
+impl BringUpError {
+    /// The code of the refusal or obstacle behind this error.
+    pub(crate) fn code(&self) -> &'static str {
+        let obstacle = match self {
+            Self::Refused { refusal, .. } => return refusal.into(),
+            Self::AsAnother { code, .. } | Self::Adoption { code: Some(code), .. } => return code,
+            Self::Version { refusal, .. } => return refusal.as_ref().into(),
+            Self::Quota { .. } => return "quota-below-size",
+            Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
+            Self::Clock(_) => return Code::ServerClockFarOff.into(),
+            Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
+            Self::Halted { failed, .. } => Obstacle::Halted(failed.clone()),
+            Self::Turn {
+                source: TurnError::Late(late),
+                ..
+            } => Obstacle::Late(*late),
+            Self::Stopped { runs } => Obstacle::Stopped { runs: *runs },
+            Self::Connections(ConnectionError::Stopped) => Obstacle::Stopped { runs: false },
+            other => Obstacle::Step(other),
+        };
+        obstacle.code()
+    }
+
+    /// Whether its server was not reached, or no longer.
+    pub(crate) fn is_of_the_connection(&self) -> bool {
+        match self {
+            Self::Connections(error) => matches!(error, ConnectionError::Connect(_)),
+            Self::Run(error) => error.is_of_the_connection(),
+            _ => false,
+        }
+    }
+
+    /// Whether the member is as it was before, as far as it was there.
+    pub(crate) fn changed_nothing(&self) -> bool {
+        match self {
+            Self::Turn { .. }
+            | Self::Halted { .. }
+            | Self::AsAnother { .. }
+            | Self::Clock(_)
+            | Self::Version { .. }
+            | Self::Scheduled { .. }
+            | Self::Copied { .. }
+            | Self::Configuration { .. } => true,
+            Self::Refused { refusal, .. } => {
+                refusal.may_pass() && !matches!(refusal, MemberRefusal::NoCluster | MemberRefusal::ClusterLost)
+            }
+            _ => false,
+        }
+    }
+}
+
+impl From<EtcdClientError> for BringUpError {
+    fn from(error: EtcdClientError) -> Self {
+        Self::EtcdClient(Box::new(error))
+    }
+}

@@ -1,0 +1,483 @@
+//! A member's desired files, and the script that installs them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::binary::{self, BinaryError};
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::file::WantedFile;
+use super::observe::{self, Look, Seen};
+use super::service_files::{guard_file, service_files};
+use super::wanted::{self, Certificates, certificates, configurations};
+use super::{revoked, scheduled, textfile};
+use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
+use crate::core::membership::member::Start;
+use crate::core::topology::timing;
+use crate::etcd::command;
+use crate::etcd::config::{check, restarting};
+use crate::etcd::restoring::{self, Order, RESTORE_DATA, snapshot_folder};
+use crate::etcd::version::{Minor, Version};
+use crate::etcd::wal::HAS_LOG;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::scripts::{BINARIES, START, TCP_RETRIES};
+use crate::fleet::servers::each::root_file;
+use crate::host::hosts_file::watcher;
+use crate::host::{Fragment, Host, MOUNTS, Output, PRIVILEGE, RunError, Script, said};
+
+/// How much longer a process may take to start on one server than on another.
+const LEEWAY: Duration = Duration::from_millis(50);
+/// The longest that founders let the first one start before them.
+const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
+const OLD_ENTRIES: Fragment = Fragment::steps(include_str!("old_entries.sh"), &[PRIVILEGE]);
+const RESTORE: Fragment = Fragment::steps(include_str!("restore.sh"), &[PRIVILEGE, RESTORE_DATA, HAS_LOG]);
+
+/// The server's desired state, and its differences from the observed state.
+pub(super) struct Plan {
+    pub(super) files: Vec<WantedFile>,
+    pub(super) certificates: Certificates,
+    pub(super) configuration: String,
+    /// Snapshots by a timer.
+    scheduled: Option<scheduled::Wanted>,
+    textfile: Option<WantedFile>,
+    pub(super) installed: bool,
+    pub(super) restart_needed: bool,
+    /// Whether other authorities are trusted, or other certificates revoked: etcd reads that only when it starts.
+    trusts_others: bool,
+}
+
+impl Plan {
+    /// Whether certificates have ended that can be renewed by themselves.
+    pub(super) fn has_expired(&self) -> bool {
+        !self.certificates.restart_needed && !self.certificates.expired.is_empty()
+    }
+}
+
+impl BringUp<'_> {
+    pub(crate) async fn observe(&self, host: &Host) -> Result<Seen, RunError> {
+        let look = Look {
+            binary: &binary::path(self.member, self.version),
+            sum_can_wait: !self.program.has_sum(),
+            files: &wanted::compared_files(self.layout),
+            ports: true,
+            key: false,
+            obstacles: true,
+            data_id: self.suspect,
+        };
+        let mut seen = observe::observe(host, self.member, self.layout, look).await?;
+        if seen.replaced {
+            // In a box: it is in every step's future otherwise, and those get too large for a thread's stack.
+            seen.running = Box::pin(self.running_version()).await;
+        }
+        Ok(seen)
+    }
+
+    /// The version that the running member reports.
+    pub(super) async fn running_version(&self) -> Option<String> {
+        let (_, status) = self.etcd_client().ok()?.ask(&self.member.server, QUESTION).await.ok()?;
+        Some(status.version)
+    }
+
+    /// Compares the server's desired state with the observed one.
+    pub(super) fn plan(&self, seen: &Seen) -> Result<Plan, BringUpError> {
+        self.plan_for(seen, &[])
+    }
+
+    /// The same for a member that is dialled at these hosts too: its certificate for peers carries them.
+    pub(super) fn plan_for(&self, seen: &Seen, hosts: &[String]) -> Result<Plan, BringUpError> {
+        if let Some(closed) = &seen.closed {
+            return Err(BringUpError::Closed {
+                server: self.member.server.clone(),
+                closed: said::one_line(closed),
+            });
+        }
+        binary::is_roots(self.member, self.version, seen)?;
+        let texts = configurations(self.member, self.topology, self.layout, self.version)?;
+        let (member, topology, layout) = (self.member, self.topology, self.layout);
+        let certificates = certificates(member, topology, layout, self.version, self.keys, seen, hosts)?;
+        let executable = binary::executable(self.member, self.version, seen)?;
+        let mut files = vec![WantedFile {
+            path: self.layout.config_file().to_string(),
+            mode: 0o640,
+            contents: texts.standing.clone().into(),
+        }];
+        files.extend(service_files(
+            self.member,
+            self.topology,
+            self.layout,
+            self.version,
+            seen,
+        )?);
+        if seen.permit.is_some() && seen.restore.is_none() {
+            files.push(WantedFile {
+                path: self.layout.founding_file().to_string(),
+                mode: 0o640,
+                contents: texts.founding.into(),
+            });
+        }
+        files.extend(certificates.files.iter().cloned());
+        // Connections that were accepted before are closed by a restart alone.
+        let revoked = revoked::wanted(member, layout).map_err(wanted::WantedError::from)?;
+        let other_list = revoked.as_ref().is_some_and(|list| !list.is_there(seen));
+        files.extend(revoked);
+        let scheduled = scheduled::wanted(member, topology, layout, self.version, seen)?;
+        let textfile = textfile::wanted(member, layout, &certificates.leaves);
+        let right_binary = !self.program.is_to_be_brought(self.version, seen);
+        let retries = seen.tcp_retries2 == self.member.tcp_retries2;
+        let installed = right_binary
+            && seen.enabled
+            && !seen.lacks_command
+            && retries
+            && textfile::in_place(textfile.as_ref(), layout, seen)
+            && files.iter().all(|file| file.is_there(seen))
+            && scheduled::in_place(scheduled.as_ref(), layout, seen);
+        let other_version = seen
+            .running
+            .as_ref()
+            .is_some_and(|runs| *runs != self.version.to_string());
+        let runs_other =
+            other_version || seen.other_executable(executable.as_str()).is_some() || self.program.runs_other(seen);
+        let other_configuration = seen
+            .configuration
+            .as_deref()
+            .is_some_and(|before| restarting::is_needed(before, &texts.standing));
+        let unit = self.layout.unit_file().to_string();
+        let other_unit = files.iter().any(|file| file.path == unit && !file.is_there(seen));
+        let restart_needed = runs_other
+            || other_configuration
+            || other_unit
+            || other_list
+            || certificates.restart_needed
+            || seen.restart_pending;
+        let trusts_others = other_list || certificates.restart_needed;
+        Ok(Plan {
+            trusts_others,
+            files,
+            certificates,
+            configuration: texts.standing,
+            scheduled,
+            textfile,
+            installed,
+            restart_needed,
+        })
+    }
+
+    /// Whether the member's log holds entries that the wanted version of etcd can't read: 3.7 knows nothing of the
+    /// requests of etcd's second API that a member up to 3.5 wrote when it started (its `apply.Apply` panics:
+    /// "unmarshal should never fail").
+    pub(super) async fn has_old_entries(&self, host: &Host, seen: &Seen) -> Result<bool, BringUpError> {
+        if self.version.minor() < Minor::V3_7 {
+            return Ok(false);
+        }
+        let runs = match &seen.last {
+            Some(last) => Some(last.clone()),
+            None => Box::pin(self.running_version()).await,
+        };
+        // Where nothing says which version it is, the log does.
+        if runs.is_some_and(|runs| Version::parse(&runs).map(|runs| runs.minor()) != Ok(Minor::V3_6)) {
+            return Ok(false);
+        }
+        let script = Script::new("looking for old entries in the member's log")
+            .timeout(self.remaining())
+            .set("user", self.layout.user())
+            .set("data", self.layout.data_dir().as_str())
+            .include(OLD_ENTRIES);
+        Ok(host.run_checked(&script).await?.value("old-entries").is_some())
+    }
+
+    /// Restarts the member with a configuration that makes it write a raft snapshot at once. It never reads older log entries again.
+    pub(super) async fn restart_for_snapshot(&self, host: &Host, seen: &Seen) -> Result<Seen, BringUpError> {
+        let before = seen.configuration.as_deref().unwrap_or_default();
+        let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
+        let file = WantedFile {
+            path: self.layout.snapshot_file().to_string(),
+            mode: 0o640,
+            contents: lines
+                .chain(["snapshot-count: 1"])
+                .map(|line| format!("{line}\n"))
+                .collect::<String>()
+                .into(),
+        };
+        let pending = root_file(self.layout.restart_pending().to_string(), "");
+        let script = Script::new("having the member write a raft snapshot")
+            .timeout(self.remaining())
+            .set("unit", self.layout.unit_name())
+            .set("data", self.layout.data_dir().as_str())
+            .set("pending", self.layout.restart_pending().as_str())
+            .write_file(&pending);
+        let script = file.put(guard_file(self.layout).put(script, self.layout), self.layout);
+        host.run_checked(&script.line(include_str!("snapshot.sh"))).await?;
+        Box::pin(self.has_v2_traces(host, seen, true)).await?;
+        Ok(self.observe(host).await?)
+    }
+
+    /// Has the cluster's names kept in `/etc/hosts`, whatever else writes that file.
+    pub(super) fn keeping_names(&self, script: Script) -> Script {
+        watcher::start(script, self.topology, &self.member.server)
+    }
+
+    /// Brings new certificates into place in place of those that have ended: etcd reads them at each handshake.
+    pub(super) async fn renew(&self, host: &Host, plan: &Plan) -> Result<Seen, BringUpError> {
+        tracing::info!(
+            server = self.member.server,
+            "certificates have expired: new ones are brought before anything else"
+        );
+        let mut script = Script::new("renewing certificates that have expired");
+        for file in &plan.certificates.expired {
+            script = file.put(script, self.layout);
+        }
+        host.run_checked(&script).await?;
+        Ok(self.observe(host).await?)
+    }
+
+    /// Brings everything into place and starts etcd, in one script; returns what is there then.
+    pub(super) async fn install(
+        &self,
+        host: &Host,
+        plan: &Plan,
+        seen: &Seen,
+        start: Start,
+        survey: Option<&Survey>,
+    ) -> Result<Seen, BringUpError> {
+        let as_it_is = start == Start::AsItIs;
+        if !as_it_is {
+            let earlier = scheduled::try_bucket(host, self.member, plan.scheduled.as_ref(), self.layout, seen).await?;
+            if let Some(file) = earlier.filter(|_| start == Start::Found) {
+                self.earlier_snapshot.get_or_init(|| file);
+            }
+        }
+        let bring = !as_it_is && self.program.is_to_be_brought(self.version, seen);
+        if bring {
+            binary::provide(host, self.member, self.version, seen, &self.program, self.remaining()).await?;
+        }
+        // The unit names the executable, whose place may only be known now; and what is there now is what a process is compared with.
+        let seen = if seen.binary.is_none() || bring {
+            &self.observe(host).await?
+        } else {
+            seen
+        };
+        let unchanged = plan.installed || as_it_is;
+        let plan = if unchanged { None } else { Some(self.plan(seen)?) };
+        let mut script = Script::new("installing the member").timeout(self.remaining());
+        script = script
+            .set("data", self.layout.data_dir().as_str())
+            .set("user", self.layout.user())
+            .set("directory", self.layout.etc_dir().as_str())
+            .set("pki", self.layout.pki_dir().as_str())
+            .set("unit", self.layout.unit_name())
+            .include(MOUNTS)
+            .include(PREPARE)
+            .include(PREPARE_DATA);
+        // Cut off between the files and the start, the next run knows that it is still to come; and so it does where the server started it
+        // by itself meanwhile.
+        let starts = matches!(start, Start::Found | Start::Join | Start::Resume);
+        let marks = start == Start::Restart || (starts && plan.is_some());
+        // A new member whose options and authorities are all the provider's has nothing that etcd could refuse.
+        let is_new = matches!(start, Start::Found | Start::Join);
+        let tls = self.member.cluster.tls.as_ref();
+        let given = tls.is_some_and(|tls| {
+            tls.peer_ca_certificate.is_some() || tls.client_ca_certificate.is_some() || tls.revoked.is_some()
+        });
+        let asks = start != Start::No && (!is_new || given || self.member.config.is_some());
+        let pending = root_file(self.layout.restart_pending().to_string(), "");
+        if let Some(plan) = plan.as_ref().filter(|_| start != Start::No) {
+            if marks && plan.trusts_others {
+                script = script.write_file(&pending);
+            }
+            if asks {
+                script = self.asking_etcd(script, plan, seen)?;
+            }
+        }
+        if let Some(file) = self.claim.file(self.layout.etc_dir().as_str()) {
+            script = script.write_file(&file);
+        }
+        if !is_new {
+            script = script.include(BINARIES);
+            script = binary::owner::note(script, self.member, self.program.uploaded.as_ref());
+        }
+        if start == Start::Restart {
+            script = script.line("before=$(binaries_of \"$unit\")");
+        }
+        if marks {
+            script = script.write_file(&pending);
+        }
+        // Those that etcd was asked with are there.
+        let is_there = |file: &&WantedFile| asks && self.layout.is_of_trust(&file.path);
+        for file in plan.iter().flat_map(|plan| &plan.files).filter(|file| !is_there(file)) {
+            script = file.put(script, self.layout);
+        }
+        if self.member.tcp_retries2 != seen.tcp_retries2 {
+            script = script
+                .set("cluster", &self.member.cluster.name)
+                .include(TCP_RETRIES)
+                .line(match self.member.tcp_retries2 {
+                    Some(number) => format!("set_retries \"$cluster\" {number}"),
+                    None => "forget_retries \"$cluster\"".to_owned(),
+                });
+        }
+        if let Some(plan) = &plan
+            && !textfile::in_place(plan.textfile.as_ref(), self.layout, seen)
+        {
+            script = textfile::put(script, plan.textfile.as_ref(), self.layout);
+        }
+        if let Some(plan) = &plan
+            && !scheduled::in_place(plan.scheduled.as_ref(), self.layout, seen)
+        {
+            script = scheduled::put(script, plan.scheduled.as_ref(), self.layout);
+        }
+        if let (Start::Join, Some(survey)) = (start, survey) {
+            let joining = wanted::joining(self.member, self.topology, self.layout, self.version, survey)?;
+            script = joining.put(script, self.layout);
+            let token = self.member.cluster.token();
+            for path in [
+                format!("{}/token", self.layout.etc_dir()),
+                self.layout.joining_permit().to_string(),
+            ] {
+                script = script.write_file(&root_file(path, token));
+            }
+        }
+        let restores = match &seen.restore {
+            Some(order) if start == Start::Found => Some(order),
+            _ => None,
+        };
+        if let Some(order) = restores {
+            script = self.restoring(script, order, seen)?;
+        }
+        if seen.lacks_command && plan.is_some() {
+            script = script
+                .set("cluster", &self.member.cluster.name)
+                .include(command::SCRIPT)
+                .line("link_command \"$cluster\"");
+        }
+        script = script.line(include_str!("enable.sh"));
+        if start == Start::Found {
+            script = script.line(format!("sleep {:.2}", self.head_start().as_secs_f64()));
+        }
+        if start != Start::No {
+            script = script
+                .set("pending", self.layout.restart_pending().as_str())
+                .set("verb", if start == Start::Restart { "restart" } else { "start" })
+                .include(START);
+        }
+        // After the start, while etcd elects a leader.
+        script = self.keeping_names(script);
+        if start == Start::Restart {
+            script = script.line("remove_unused \"$before\"");
+        }
+        if restores.is_some() || start == Start::Join {
+            script = script
+                .set("folder", snapshot_folder(self.topology.cluster()))
+                .include(MOUNTS)
+                .line("delete_trees \"$folder\"; rmdir /var/lib/etcd-restore 2>/dev/null || true");
+        }
+        // The ports are the member's own now, and the binary is what it was.
+        let after = self.run_and_observe(host, script, seen).await?;
+        // The same process runs the same program.
+        let running_sum = seen.running_sum.clone().filter(|_| start == Start::No);
+        Ok(Seen { running_sum, ..after })
+    }
+
+    /// Runs a script that installs the member, and observes its files in the same round trip.
+    pub(super) async fn run_and_observe(&self, host: &Host, script: Script, seen: &Seen) -> Result<Seen, BringUpError> {
+        // The checksum of a new member's program is computed now, while etcd elects a leader.
+        let binary = match seen.binary_sum {
+            None => binary::path(self.member, self.version),
+            Some(_) => String::new(),
+        };
+        let look = Look {
+            binary: &binary,
+            files: &wanted::compared_files(self.layout),
+            ..Look::default()
+        };
+        let script = observe::append(script, self.member, self.layout, look);
+        let output = host.run_checked(&script).await?;
+        self.accepted(&output)?;
+        Ok(observe::seen(&output).after(seen))
+    }
+
+    /// Has etcd say whether it accepts the wanted configuration, before any file is another but those with certificates: it reads those, and the member
+    /// that runs takes them as they are. If it does not accept it, the script ends.
+    pub(super) fn asking_etcd(&self, mut script: Script, plan: &Plan, seen: &Seen) -> Result<Script, BringUpError> {
+        let trust = |file: &&WantedFile| self.layout.is_of_trust(&file.path);
+        for file in plan.files.iter().filter(trust) {
+            script = file.put(script, self.layout);
+        }
+        let file = WantedFile {
+            path: self.layout.asked_file().to_string(),
+            mode: 0o640,
+            contents: check::asked(&plan.configuration).into(),
+        };
+        let arch = binary::arch(&self.member.server, seen)?;
+        let script = script
+            .set("check", &file.path)
+            .set("program", binary::executable(self.member, self.version, seen)?.as_str())
+            .set("arch", arch.to_string())
+            .include(check::SCRIPT);
+        let script = file.put(script, self.layout);
+        Ok(script.line("if ! ask_etcd; then rm -f \"$check\"; exit 0; fi\nrm -f \"$check\""))
+    }
+
+    /// # Errors
+    /// If etcd could not be run, or did not accept the configuration.
+    pub(super) fn accepted(&self, output: &Output) -> Result<(), BringUpError> {
+        if let Some(why) = check::not_run(output) {
+            return Err(BringUpError::Binary(BinaryError::NotRun {
+                server: self.member.server.clone(),
+                user: self.layout.user().to_owned(),
+                path: binary::path(self.member, self.version),
+                why: said::one_line(&why),
+            }));
+        }
+        let refused = |cause: String| BringUpError::Configuration {
+            server: self.member.server.clone(),
+            version: self.version.to_string(),
+            cause: said::one_line(&cause),
+        };
+        check::refused(output).map_or(Ok(()), |cause| Err(refused(cause)))
+    }
+
+    /// Makes the member's data of the snapshot that lies on its server, unless an earlier run did.
+    fn restoring(&self, script: Script, order: &Order, seen: &Seen) -> Result<Script, BringUpError> {
+        if let Some(needs) = order.minor.filter(|needs| self.version.number().1 < *needs) {
+            return Err(BringUpError::OldForSnapshot {
+                server: self.member.server.clone(),
+                version: self.version.to_string(),
+                needs,
+            });
+        }
+        let executable = binary::executable(self.member, self.version, seen)?;
+        let folder = executable.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
+        let bump = order.bump_revision.map(|bump| bump.to_string());
+        Ok(script
+            .set("cluster", &self.member.cluster.name)
+            .set("tool", format!("{folder}/{}", restoring::tool(self.version)))
+            .set("snapshot", &order.snapshot)
+            .set("bump", bump.unwrap_or_default())
+            .set("name", &self.member.server)
+            .set("peer_url", self.own_peer_url()?)
+            .set("initial_cluster", self.topology.name_form())
+            .set("token", &order.token)
+            .include(RESTORE))
+    }
+
+    /// How long this founder lets the first one start before it. etcd asks every founder, one after the other, whether the cluster is there
+    /// already (`getClusterFromRemotePeers`): one that does not listen yet refuses at once, one that listens and does not serve yet costs a
+    /// second. The first one meets refusals only, and the others ask it first, as peer URLs are asked in their order.
+    fn head_start(&self) -> Duration {
+        let founders: BTreeSet<String> = self.member.remaining_founders().into_iter().collect();
+        if founders.first() == Some(&self.member.server) {
+            return Duration::ZERO;
+        }
+        let others = u32::try_from(founders.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let cluster = &self.member.cluster;
+        // A heartbeat is about a round trip.
+        let heartbeat = cluster.heartbeat_interval.unwrap_or(timing::DEFAULT.heartbeat_ms);
+        let measured = self.connections.session(cluster.token()).measured.round_trip();
+        let round_trip = measured.unwrap_or(Duration::from_millis(heartbeat.into()));
+        (round_trip.saturating_mul(others) + LEEWAY).min(LONGEST_HEAD_START)
+    }
+}
+
+#[cfg(test)]
+#[path = "install/tests.rs"]
+mod tests;

@@ -1,0 +1,173 @@
+//! The steps of leaving that only a member of etcd has. [`crate::fleet::members::leave`] has the others.
+
+use async_trait::async_trait;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::close_stale_connections::close_stale_connections;
+use super::model::MemberModel;
+use super::observe::{self, Look, Seen};
+use super::thing;
+use crate::config::kind::Kind;
+use crate::core::membership::leaving::Leaving;
+use crate::core::membership::member::{Data, Service};
+use crate::core::topology::Topology;
+use crate::etcd::layout::Layout;
+use crate::etcd::wal::HAS_LOG;
+use crate::fleet::members::etcd_client::{EtcdClient, Lent};
+use crate::fleet::members::leave::{Leaver, Occupant, Steps};
+use crate::fleet::members::leaving::{Departed, StepError};
+use crate::fleet::members::stale_connections;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::scripts::REMOVE_MEMBER;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::{root_file, stamp};
+use crate::fleet::servers::mounted;
+use crate::host::{Host, RunError, Script, missing_mount};
+
+pub(crate) struct Leave<'a> {
+    pub connections: &'a Connections,
+    pub member: &'a MemberModel,
+    /// Its cluster's topology, as its state has it.
+    pub topology: &'a Topology,
+    pub layout: &'a Layout,
+}
+
+#[async_trait]
+impl Steps for Leave<'_> {
+    fn leaver(&self) -> Leaver<'_> {
+        let (cluster, server) = (&self.member.cluster, &self.member.server);
+        Leaver {
+            kind: Kind::Etcd,
+            connections: self.connections,
+            cluster,
+            name: &cluster.name,
+            topology: self.topology,
+            server,
+            id: self.member.id(),
+            thing: thing(cluster.token(), server),
+            unit: self.layout.unit_name(),
+            has_etcd: true,
+        }
+    }
+
+    /// With a certificate of the member's own server, or else of any other.
+    async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>> {
+        let own = match host {
+            Some(host) => self.observe(host, true).await.ok().and_then(|seen| seen.lent),
+            None => None,
+        };
+        match self.client_with(own) {
+            Some(etcd_client) => Some(etcd_client),
+            None => self.borrowed().await,
+        }
+    }
+
+    async fn occupant(&self, host: &Host) -> Result<Occupant, RunError> {
+        let seen = self.observe(host, false).await?;
+        // One that is stopped has its vote still.
+        let has_data = seen.data == Data::Member || seen.unmounted.is_some();
+        let holds = seen.service == Service::Running || (has_data && !seen.resting);
+        Ok(Occupant {
+            needed: holds && !seen.left_running,
+            resting: seen.resting,
+        })
+    }
+
+    async fn check_removable(&self, host: &Host) -> Result<(), StepError> {
+        let script = self.removing().line("nothing_mounted_in \"$cluster\" \"$mode\" || :");
+        let script = script
+            .set("data", self.layout.data_dir().as_str())
+            .include(HAS_LOG)
+            .include(missing_mount::SCRIPT)
+            .line("has_log \"$data\" || tell_missing_mount \"$data/member\"");
+        let output = host.run_checked(&script).await?;
+        if let Some(point) = missing_mount::read(&output) {
+            return Err(StepError::Unmounted(point));
+        }
+        let mounted = mounted::read(&output);
+        let state = "Nothing was changed. The member is still in its cluster.";
+        mounted::refusal(&self.member.server, &mounted, state).map_or(Ok(()), |detail| Err(StepError::Mounted(detail)))
+    }
+
+    async fn disconnect_member(&self, survey: &Survey) {
+        close_stale_connections(self.connections, self.member, self.topology, self.layout, survey).await;
+    }
+
+    async fn close_stale_connections(&self, _: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>) {
+        stale_connections::end(self.connections, &self.member.cluster, self.topology, etcd_client).await;
+    }
+
+    async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
+        let script = self
+            .removing()
+            .line("if is_anothers \"$cluster\" \"$server\"; then exit 0; fi");
+        if !matches!(how, Leaving::Rest | Leaving::LeaveRunning) {
+            let mut script = script.line("remove_member \"$cluster\" \"$stamp\" \"$mode\"");
+            if *how == Leaving::Remove {
+                // A quorum agreed to that. The members that remain may be too few to tell that the cluster was founded.
+                let token = self.member.cluster.token();
+                script = script.write_file(&root_file(self.layout.founded().to_string(), token));
+            }
+            return Ok(Departed::of_removal(&host.run_checked(&script).await?));
+        }
+        let step = match how {
+            Leaving::LeaveRunning => "leave_running",
+            _ => "rest_member",
+        };
+        let script = script.line(format!("{step} \"$cluster\" \"$mode\""));
+        let output = host.run_checked(&script).await?;
+        let session = self.connections.session(self.member.cluster.token());
+        if output.value("runs").is_some() {
+            return Ok(Departed::Runs);
+        }
+        let leaving = session.departures.leaving();
+        if output.value("rests").is_none() || self.member.cluster.servers.keys().all(|name| leaving.contains(name)) {
+            return Ok(Departed::Gone);
+        }
+        Ok(Departed::Rests)
+    }
+}
+
+impl Leave<'_> {
+    async fn observe(&self, host: &Host, key: bool) -> Result<Seen, RunError> {
+        let look = Look { key, ..Look::default() };
+        observe::observe(host, self.member, self.layout, look).await
+    }
+
+    fn client_with(&self, lent: Option<Lent>) -> Option<EtcdClient<'_>> {
+        EtcdClient::borrow(self.connections, &self.member.cluster, self.topology, lent)
+    }
+
+    /// Another member's certificate to talk with, where this one's server has none or can't be reached.
+    async fn borrowed(&self) -> Option<EtcdClient<'_>> {
+        let others = self
+            .member
+            .cluster
+            .servers
+            .iter()
+            .filter(|(name, _)| **name != self.member.server);
+        let mut asked: FuturesUnordered<_> = others
+            .map(|(_, server)| async move {
+                let host = self.connections.connect(server, QUESTION * 3, false).await.ok()?;
+                self.observe(&host, true).await.ok()?.lent
+            })
+            .collect();
+        while let Some(found) = asked.next().await {
+            if let Some(etcd_client) = self.client_with(found) {
+                return Some(etcd_client);
+            }
+        }
+        None
+    }
+
+    /// With what a script needs that takes the member off its server.
+    fn removing(&self) -> Script {
+        let script = Script::new("taking the member off the server")
+            .set("cluster", &self.member.cluster.name)
+            .set("stamp", stamp())
+            .set("mode", self.member.on_destroy.as_deref().unwrap_or("keep_data"))
+            .set("server", &self.member.server)
+            .include(REMOVE_MEMBER);
+        super::binary::owner::note_before_leaving(script, self.member)
+    }
+}

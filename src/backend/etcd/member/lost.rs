@@ -1,0 +1,32 @@
+//! Whether a member that finds no cluster would wait in vain.
+
+use super::bring_up::BringUp;
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::wal::HAS_LOG;
+use crate::fleet::members::survey::QUESTION;
+use crate::fleet::servers::each::on_each;
+use crate::host::{Script, missing_mount};
+
+/// A server without a configuration may have a volume with data at the place that this member has for its own.
+const LOOK: &str = r#"locate_data "$cluster"
+if has_log "$data" || has_log "$own" || [ -n "$(missing_mount "$data/member")$(missing_mount "$own/member")" ]; then tell data yes; fi"#;
+
+impl BringUp<'_> {
+    /// Whether all servers of the cluster answer, and none has a member's data or lacks its disk.
+    pub(super) async fn is_all_data_gone(&self) -> bool {
+        let script = &Script::new("looking for the cluster's data")
+            .set("cluster", &self.member.cluster.name)
+            .set("own", self.layout.data_dir().as_str())
+            .include(HAS_LOG)
+            .include(CONFIG_VALUE)
+            .include(missing_mount::SCRIPT)
+            .line(LOOK);
+        let servers = &self.member.cluster.servers;
+        let seen = on_each(self.connections, servers, QUESTION, false, |_, host| async move {
+            host.run_checked(script).await
+        });
+        let seen = seen.await;
+        seen.values()
+            .all(|seen| seen.as_ref().is_ok_and(|output| output.value("data").is_none()))
+    }
+}

@@ -1,0 +1,180 @@
+//! The changes of the member list that bringing a member up may need, through whichever other member answers.
+//! [`crate::core::membership::member`] says which and when.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use crate::core::membership::member::PeerUrl;
+use crate::etcd::api::{Api, ApiError, Member};
+use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::members::list_changes::{Unlisted, until_listed};
+use crate::fleet::members::survey::Survey;
+use crate::fleet::scripts::PUT_DATA_ASIDE;
+use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::servers::each::{on_each, stamp};
+use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
+use crate::host::{Host, RunError, Script};
+
+const QUESTION: Duration = Duration::from_secs(5);
+
+impl BringUp<'_> {
+    /// Which peer URLs the member list has of this member.
+    pub(super) fn listed_url(&self, survey: &Survey) -> PeerUrl {
+        match (own_entry(survey), self.own_peer_url()) {
+            // A member keeps its previous peer URLs until its adoption is complete.
+            (Some(own), Ok(wanted)) if self.member.cluster.adopted_from.is_none() || self.moved.peer_url => {
+                PeerUrl::of(&own.peer_urls, &wanted)
+            }
+            _ => PeerUrl::Wanted,
+        }
+    }
+
+    /// Adds the wanted peer URL to what the member list has of it.
+    pub(super) async fn add_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+        let Some(own) = own_entry(survey) else { return Ok(()) };
+        let urls = [own.peer_urls.as_slice(), &[self.own_peer_url()?]].concat();
+        self.update_urls("adding its new peer URL", survey, own.id, &urls).await
+    }
+
+    /// Makes the wanted peer URL the only one.
+    pub(super) async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+        let Some(own) = own_entry(survey) else { return Ok(()) };
+        let urls = [self.own_peer_url()?];
+        self.update_urls("removing its previous peer URL", survey, own.id, &urls)
+            .await
+    }
+
+    pub(super) async fn update_urls(
+        &self,
+        what: &'static str,
+        survey: &Survey,
+        id: u64,
+        urls: &[String],
+    ) -> Result<(), BringUpError> {
+        let wanted: BTreeSet<&String> = urls.iter().collect();
+        let changed = |members: &[Member]| {
+            let own = members.iter().find(|one| one.id == id);
+            own.is_some_and(|one| one.peer_urls.iter().collect::<BTreeSet<_>>() == wanted)
+        };
+        let update = || survey.api.member_update(id, urls, QUESTION);
+        self.until_listed(what, &survey.voters, changed, update).await
+    }
+
+    /// Stops the member. systemd starts it again after a reboot.
+    pub(crate) async fn stop(&self, host: &Host) -> Result<(), RunError> {
+        tracing::info!(
+            server = self.member.server,
+            "stopping the member: the certificate authority that it trusts has ended"
+        );
+        let script = Script::new("stopping the member")
+            .set("unit", self.layout.unit_name())
+            .line("service_do stop \"$unit\"");
+        host.run_checked(&script).await.map(drop)
+    }
+
+    /// Keeps the data of a member that was taken out of the cluster aside.
+    pub(super) async fn set_aside(&self, host: &Host) -> Result<(), RunError> {
+        let script = Script::new("keeping the data of the removed member aside")
+            .set("unit", self.layout.unit_name())
+            .set("cluster", self.layout.cluster().as_str())
+            .set("data", self.layout.data_dir().as_str())
+            .set("user", self.layout.user())
+            .set("stamp", stamp())
+            .line("service_do stop \"$unit\" 2>/dev/null || true")
+            .include(PUT_DATA_ASIDE)
+            .line("put_data_aside \"$cluster\" \"$data\" \"$user\" \"$stamp\"");
+        host.run_checked(&script).await.map(drop)
+    }
+
+    /// Takes a member out of the member list: this one, which lost its data, or one that never voted.
+    pub(crate) async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        let what = match Some(id) == survey.list.own {
+            true => "taking its old member out of the cluster",
+            false => "removing a member that never voted",
+        };
+        tracing::debug!(id, what);
+        let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
+        let remove = || survey.api.member_remove(id, QUESTION);
+        self.until_listed(what, &survey.voters, gone, remove).await
+    }
+
+    /// Adds the member as a learner, and waits until the others can resolve its name.
+    pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
+        let urls = [self.own_peer_url()?];
+        self.until_listed(
+            "adding it to the cluster as a learner",
+            &survey.voters,
+            |members| members.iter().any(|one| one.peer_urls == urls),
+            || async { survey.api.member_add_learner(&urls, QUESTION).await.map(drop) },
+        )
+        .await?;
+        self.until_resolved()
+            .await
+            .map_err(|_| BringUpError::Stopped { runs: false })
+    }
+
+    /// Waits until the other members have read their hosts files again. If a server does not report its file's age, this waits the full time.
+    async fn until_resolved(&self) -> Result<(), ConnectionError> {
+        let mut others = self.member.cluster.servers.clone();
+        others.retain(|name, _| *name != self.member.server);
+        let ages = on_each(self.connections, &others, QUESTION, false, |_, host| async move {
+            let script = Script::new("looking how old the hosts file is").line(HOSTS_AGE);
+            match timeout(QUESTION, host.run_checked(&script)).await {
+                Ok(output) => Ok(hosts_age(&output?)),
+                Err(_) => Ok(Duration::ZERO),
+            }
+        });
+        let youngest = ages.await.into_values().map(Result::unwrap_or_default).min();
+        let wait = RESOLVER.saturating_sub(youngest.unwrap_or_default());
+        self.connections.pause(wait).await
+    }
+
+    /// Makes a voter of a learner, when it has caught up. Only the leader knows whether it has. A follower forwards the request without credentials,
+    /// which fails with access control (before 3.5.28 and 3.6.6).
+    pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        let what = match Some(id) == survey.list.own {
+            true => "promoting it to a voter",
+            false => "promoting a learner that an earlier apply left",
+        };
+        let leader = survey.leading.as_ref().unwrap_or(&survey.api);
+        self.until_listed(
+            what,
+            &survey.voters,
+            |members| members.iter().any(|one| one.id == id && !one.is_learner),
+            || leader.member_promote(id, QUESTION),
+        )
+        .await
+    }
+
+    pub(super) async fn until_listed<F: Future<Output = Result<(), ApiError>>>(
+        &self,
+        what: &'static str,
+        voters: &[Api],
+        done: impl Fn(&[Member]) -> bool,
+        ask: impl Fn() -> F,
+    ) -> Result<(), BringUpError> {
+        let outcome = until_listed(self.connections, self.deadline, voters, done, ask, || {
+            self.end_stale_connections()
+        })
+        .await;
+        outcome.map_err(|unlisted| match unlisted {
+            Unlisted::Stopped => BringUpError::Stopped { runs: false },
+            Unlisted::Late(last) => BringUpError::Membership {
+                server: self.member.server.clone(),
+                what,
+                last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
+                    member: self.member.server.clone(),
+                }))),
+            },
+        })
+    }
+}
+
+/// The member's own entry in the member list.
+pub(super) fn own_entry(survey: &Survey) -> Option<&Member> {
+    survey.members.iter().find(|one| Some(one.id) == survey.list.own)
+}

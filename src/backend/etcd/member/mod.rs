@@ -1,0 +1,56 @@
+//! Observes and changes a member of `etcd_member` on its server.
+
+mod adopt;
+pub(crate) mod binary;
+pub(crate) mod bring_up;
+mod close_stale_connections;
+pub(crate) mod copied;
+pub(crate) mod difference;
+pub(crate) mod drift;
+pub(crate) mod errors;
+mod file;
+mod install;
+pub(crate) mod leave;
+mod lost;
+mod membership_changes;
+pub(crate) mod model;
+pub(crate) mod moved;
+pub(crate) mod observe;
+pub(crate) mod outcome;
+pub(crate) mod own_data;
+mod perform;
+pub(crate) mod reboot;
+mod redial;
+pub(crate) mod restart;
+pub(crate) mod revoked;
+mod scheduled;
+mod service_files;
+mod textfile;
+pub(crate) mod verify;
+pub(crate) mod versions;
+mod waiting;
+pub(crate) mod wanted;
+
+use crate::core::topology::Topology;
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::layout::Layout;
+use crate::etcd::version::Version;
+use crate::host::{Fragment, MOUNTS, PRIVILEGE};
+use model::MemberModel;
+
+const PREPARE: Fragment = Fragment::steps(include_str!("prepare.sh"), &[PRIVILEGE]);
+const PREPARE_DATA: Fragment = Fragment::steps(include_str!("prepare_data.sh"), &[MOUNTS, PRIVILEGE]);
+const RESTART: Fragment = Fragment::steps(include_str!("restart.sh"), &[CONFIG_VALUE]);
+
+/// A member with what follows from it.
+pub(crate) struct Decoded {
+    pub member: MemberModel,
+    pub topology: Topology,
+    pub layout: Layout,
+    pub version: Version,
+}
+
+/// A member's key in this process, independent of the Terraform object that owns it.
+pub(crate) fn thing(token: &str, server: &str) -> String {
+    format!("member {token}/{server}")
+}

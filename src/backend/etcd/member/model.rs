@@ -1,0 +1,139 @@
+//! The values that follow from a member's configuration.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use crate::config::model::server::ServerModel;
+use crate::config::schema::durations::MEMBER_RENEWAL;
+pub(crate) use crate::config::schema::member::{BinaryModel, MemberModel};
+use crate::config::schema::member::{Listen, MetricsModel, ScheduledModel};
+use crate::core::topology::{Server, Topology};
+use crate::etcd::layout::Layout;
+use crate::etcd::scheduled;
+use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
+use crate::etcd::version::VersionRefusal;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::survey::{Survey, survey_as};
+
+/// The option of etcd that the attribute `metrics` sets.
+pub(crate) const METRICS_OPTION: &str = "listen-metrics-urls";
+
+/// The option of etcd that limits the size of its database.
+pub(crate) const QUOTA_OPTION: &str = "quota-backend-bytes";
+
+/// The quota in bytes that a value of [`QUOTA_OPTION`] means. etcd takes 2 GiB for none and for 0.
+pub(crate) fn quota_of(option: Option<&str>) -> u64 {
+    let bytes = option.and_then(|text| text.parse().ok());
+    bytes.filter(|bytes| *bytes != 0).unwrap_or(2 << 30)
+}
+
+impl MemberModel {
+    /// In bytes.
+    pub(crate) fn quota(&self) -> u64 {
+        let option = self.config.as_ref().and_then(|options| options.get(QUOTA_OPTION));
+        quota_of(option.map(String::as_str))
+    }
+
+    /// The refusal of 3.6 for data of etcd's second API, with commands for this member's server.
+    pub(crate) fn v2_refusal(&self, layout: &Layout) -> VersionRefusal {
+        let (pki, port) = (layout.pki_dir(), self.server().map_or(0, |server| server.client_port));
+        let (curl, scheme) = match self.cluster.tls_enabled() {
+            true => (
+                format!("curl --cacert {pki}/client-ca.crt --cert {pki}/operator.crt --key {pki}/operator.key"),
+                "https",
+            ),
+            false => ("curl".to_owned(), "http"),
+        };
+        let url = format!("{scheme}://localhost:{port}");
+        VersionRefusal::OldApi { curl, url }
+    }
+
+    /// Asks all members of its cluster. `None` if none of them answers as one that has a leader.
+    pub(crate) async fn survey(&self, etcd_client: &EtcdClient<'_>, topology: &Topology) -> Option<Survey> {
+        survey_as(etcd_client, &self.server, self.id(), topology).await
+    }
+
+    pub fn server(&self) -> Option<&ServerModel> {
+        self.cluster.servers.get(&self.server)
+    }
+
+    /// etcd's ID of it, where it is known and matters: where the member list may not have its name.
+    pub fn id(&self) -> Option<u64> {
+        self.cluster.adopted_from.as_ref()?;
+        u64::from_str_radix(self.member_id.as_deref()?, 16).ok()
+    }
+
+    pub fn data_dir(&self) -> String {
+        self.data_dir
+            .clone()
+            .unwrap_or_else(|| default_data_dir(&self.cluster.name))
+    }
+
+    /// How long before their end certificates are issued again.
+    pub fn renew_before(&self) -> time::Duration {
+        self.renew_before.as_deref().and_then(window).unwrap_or(RENEW_BEFORE)
+    }
+
+    pub fn is_founder(&self) -> bool {
+        self.founders().contains(&self.server)
+    }
+
+    pub fn founders(&self) -> BTreeSet<String> {
+        self.cluster.founders()
+    }
+
+    /// Whether the cluster's servers are those that found it.
+    pub fn has_its_founders(&self) -> bool {
+        self.cluster.servers.keys().eq(&self.founders())
+    }
+
+    /// The founders whose servers are the cluster's still.
+    pub fn remaining_founders(&self) -> BTreeSet<String> {
+        let mut founders = self.founders();
+        founders.retain(|founder| self.cluster.servers.contains_key(founder));
+        founders
+    }
+}
+
+impl MetricsModel {
+    pub fn address(self, server: &Server) -> SocketAddr {
+        match self.listen {
+            Listen::Loopback => (server.loopback(), self.port).into(),
+            Listen::Private => (server.private_address, self.port).into(),
+        }
+    }
+}
+
+impl ScheduledModel {
+    pub fn directory(&self, layout: &Layout) -> String {
+        let default = || scheduled::default_directory(layout.cluster());
+        self.directory.clone().unwrap_or_else(default)
+    }
+}
+
+/// How long before their end certificates are issued again, unless the configuration says otherwise.
+const RENEW_BEFORE: time::Duration = time::Duration::days(60);
+
+/// A duration such as `60d`.
+pub(crate) fn window(text: &str) -> Option<time::Duration> {
+    time::Duration::try_from(MEMBER_RENEWAL.parse(text).ok()?).ok()
+}
+
+/// Where a member's data is unless the configuration says otherwise.
+pub(crate) fn default_data_dir(cluster: &str) -> String {
+    format!("/var/lib/etcd/{cluster}")
+}
+
+/// The files of scheduled snapshots by path, wanted or not.
+pub(super) fn snapshot_paths(layout: &Layout) -> [String; 7] {
+    let cluster = layout.cluster();
+    [
+        scheduled::script_file(layout),
+        scheduled::service_file(cluster),
+        scheduled::timer_file(cluster),
+        secret_file(layout),
+        authority_file(layout),
+        copying::script_file(layout),
+        copying::service_file(cluster),
+    ]
+}

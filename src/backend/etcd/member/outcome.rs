@@ -1,0 +1,81 @@
+//! A member that is up: its IDs, and its claim in the cluster.
+
+use std::collections::BTreeMap;
+
+use time::OffsetDateTime;
+
+use super::bring_up::BringUp;
+use super::own_data::Accepted;
+use super::verify::Verified;
+use crate::core::membership::identity::{ClusterId, MemberId, founding_cluster_id, founding_member_id};
+use crate::etcd::api::Status;
+use crate::etcd::release::Arch;
+use crate::fleet::members::claim::InCluster;
+use crate::fleet::members::survey::QUESTION;
+
+pub(crate) struct Up {
+    /// Its ID, as far as it can be known.
+    pub member_id: Option<MemberId>,
+    /// The ID of its cluster, as far as it can be known.
+    pub cluster_id: Option<ClusterId>,
+    /// Whether it has answered as one of a quorum.
+    pub answered: bool,
+    /// That answer.
+    pub status: Option<Status>,
+    pub configuration: String,
+    /// The SHA-256 of its program.
+    pub binary_sum: Option<String>,
+    /// The processor of its server, if etcd is built for it.
+    pub arch: Option<Arch>,
+    /// Its certificates in PEM, by file.
+    pub certificates: BTreeMap<String, String>,
+    pub expiry: BTreeMap<&'static str, OffsetDateTime>,
+    pub verified: Verified,
+    /// Messages about the moved peers that it could not connect to again.
+    pub left: Vec<String>,
+    /// The data that it runs with, if this run accepted that by its IDs.
+    pub accepted: Option<Accepted>,
+}
+
+impl BringUp<'_> {
+    /// The IDs that the founding gives it and its cluster.
+    pub(super) fn founding_ids(&self) -> (Option<MemberId>, Option<ClusterId>) {
+        let founders = self.member.founders();
+        if founders.is_empty() {
+            // The provider can't compute the IDs of a cluster that was made by other means.
+            return (None, None);
+        }
+        let servers = self
+            .topology
+            .servers()
+            .keys()
+            .filter(|server| founders.iter().any(|name| name == server.as_str()));
+        let ids: BTreeMap<&str, MemberId> = servers
+            .filter_map(|server| {
+                let url = self.topology.peer_url(server).ok()?;
+                Some((server.as_str(), founding_member_id(&url, self.member.cluster.token())))
+            })
+            .collect();
+        let all: Vec<MemberId> = ids.values().copied().collect();
+        (
+            ids.get(self.member.server.as_str()).copied(),
+            Some(founding_cluster_id(&all)),
+        )
+    }
+
+    /// Has the cluster know to which object the member belongs, for a time when its server can't be asked.
+    pub(super) async fn tell_cluster(&self, status: Option<&Status>) {
+        let Ok(etcd_client) = self.etcd_client() else { return };
+        let id = match status {
+            Some(status) => Some(status.member_id),
+            None => self.well(etcd_client, false).await.ok().map(|now| now.member_id),
+        };
+        let in_cluster = InCluster {
+            cluster: &self.member.cluster.name,
+            server: &self.member.server,
+        };
+        if let (Some(id), Ok(api)) = (id, etcd_client.to(&self.member.server, QUESTION).await) {
+            in_cluster.tell(&api, id, self.claim.object()).await;
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Performs the steps that recognise a member's own data. [`crate::core::membership::member`] decides.
+
+use std::time::Duration;
+
+use super::binary;
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::observe::{self, Look, Seen};
+use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
+use crate::core::membership::member::{Data, Ids, Inquiry, Service};
+use crate::etcd::metrics::active_peers;
+use crate::etcd::restoring;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::each::root_file;
+use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};
+
+/// How long the member's previous machine may take to answer. It is usually gone.
+const PREVIOUS: Duration = Duration::from_secs(10);
+const REVISION: Fragment = Fragment::steps(include_str!("revision.sh"), &[PRIVILEGE]);
+
+/// Data that a server had without the cluster's token, and that was accepted by its IDs.
+#[derive(Clone, Copy)]
+pub(crate) struct Accepted {
+    pub ids: Ids,
+    /// Whether it came from another machine, and no quorum could tell whether it is stale.
+    pub unconfirmed: bool,
+    /// Read only for data that is unconfirmed, and only if etcd's tools are there.
+    pub revision: Option<i64>,
+}
+
+impl BringUp<'_> {
+    /// The IDs that its data should have. A member that is not in the state may be a founder.
+    pub(super) fn expected_ids(&self) -> Option<Ids> {
+        self.previous.ids.or_else(|| {
+            let (member, cluster) = self.founding_ids();
+            Some(Ids {
+                cluster: cluster?.0,
+                member: member?.0,
+            })
+        })
+    }
+
+    pub(super) async fn inquire(&self, seen: &Seen, survey: Option<&Survey>) -> Result<Inquiry, BringUpError> {
+        let id = seen.ids.map(|ids| ids.member);
+        let runs_elsewhere = self.runs_on_previous_machine(id).await;
+        let (Some(survey), Some(id)) = (survey, id) else {
+            return Ok(Inquiry {
+                cluster_id: None,
+                runs_elsewhere,
+            });
+        };
+        let others = survey.healthy.keys().filter_map(|id| survey.names.get(id).cloned());
+        let others: Vec<String> = others.collect();
+        let connected = active_peers(&self.etcd_client()?.metrics_of(&others, QUESTION).await);
+        Ok(Inquiry {
+            cluster_id: survey.healthy.values().next().map(|status| status.cluster_id),
+            runs_elsewhere: runs_elsewhere
+                || survey.leader == id
+                || connected.values().any(|peers| peers.contains(&id)),
+        })
+    }
+
+    /// Without a quorum at the new addresses, the whole cluster may still run at the old ones.
+    async fn runs_on_previous_machine(&self, id: Option<u64>) -> bool {
+        let Some(server) = &self.previous.server else {
+            return false;
+        };
+        let Ok(host) = self.connections.connect(server, PREVIOUS, false).await else {
+            return false;
+        };
+        let look = Look {
+            data_id: true,
+            ..Look::default()
+        };
+        let seen = observe::observe(&host, self.member, self.layout, look).await;
+        seen.is_ok_and(|seen| seen.service == Service::Running && seen.data_id == id)
+    }
+
+    /// Gives the data to the member's user, and then writes the token: a run that is cut off in between begins again.
+    pub(super) async fn write_token(
+        &self,
+        host: &Host,
+        seen: &Seen,
+        has_quorum: bool,
+    ) -> Result<Option<Accepted>, BringUpError> {
+        let (layout, token) = (self.layout, self.member.cluster.token());
+        let unconfirmed = seen.is_returned() && !has_quorum;
+        let mut script = Script::new("writing the cluster's token again")
+            .timeout(self.remaining())
+            .set("data", layout.data_dir().as_str())
+            .set("user", layout.user())
+            .set("directory", layout.etc_dir().as_str())
+            .set("pki", layout.pki_dir().as_str())
+            .set("unit", layout.unit_name())
+            .include(MOUNTS)
+            .include(PREPARE)
+            .include(PREPARE_DATA);
+        if unconfirmed {
+            let program = binary::executable(self.member, self.version, seen)?;
+            let folder = program.as_str().rsplit_once('/').map_or("", |(folder, _)| folder);
+            script = script
+                .set("tool", format!("{folder}/{}", restoring::tool(self.version)))
+                .include(REVISION);
+        }
+        if has_quorum {
+            script = script.write_file(&root_file(layout.founded().to_string(), token));
+        }
+        let script = script.write_file(&root_file(format!("{}/token", layout.etc_dir()), token));
+        let output = host.run_checked(&script).await?;
+        let ids = seen.ids.filter(|_| seen.data == Data::Member);
+        Ok(ids.map(|ids| Accepted {
+            ids,
+            unconfirmed,
+            revision: output.value("status").and_then(revision),
+        }))
+    }
+}
+
+/// The revision in what `snapshot status` prints as JSON.
+fn revision(status: &str) -> Option<i64> {
+    let status: serde_json::Value = serde_json::from_str(status).ok()?;
+    // An etcd without keys is at revision 1, and the tool says 0.
+    Some(status["revision"].as_i64()?.max(1))
+}

@@ -1,0 +1,495 @@
+//! Performs the steps of bringing a member up. [`crate::core::reconcile::bring_up`] says which and when.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::sync::OnceCell;
+
+use super::bring_up::BringUp;
+use super::close_stale_connections::close_stale_connections;
+use super::errors::BringUpError;
+use super::install::Plan;
+use super::observe::{self, Look, Seen};
+use super::outcome::Up;
+use super::own_data::Accepted;
+use super::verify::{Lacks, Missing, Verified};
+use super::{binary, copied};
+use crate::core::membership::damage::Damage;
+use crate::core::membership::identity::{ClusterId, MemberId};
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::member::{Answer, Desired, Inquiry, MemberRefusal, Observed, PeerUrl, Start, Versions};
+use crate::core::membership::member_list::MemberList;
+use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
+use crate::etcd::api::Status;
+use crate::etcd::lock::Lock;
+use crate::etcd::release::Arch;
+use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::fleet::members::leaving::try_to_hand_over;
+use crate::fleet::members::log;
+use crate::fleet::members::survey::{Survey, survey_as};
+use crate::fleet::members::turn::{TurnError, take_lock};
+use crate::host::Host;
+
+/// The server's observed state, compared with the desired state.
+pub(super) struct Sight {
+    seen: Seen,
+    plan: Plan,
+}
+
+struct Reached<'a, 'b> {
+    member: &'a BringUp<'b>,
+    host: &'a Host,
+    /// Warnings about moved peers that the member did not connect to.
+    left: Mutex<Vec<String>>,
+    accepted: Mutex<Option<Accepted>>,
+    clock_checked: OnceCell<()>,
+}
+
+impl BringUp<'_> {
+    /// Brings the member up.
+    ///
+    /// # Errors
+    /// [`BringUpError`]; whatever it is, the next try goes on from there.
+    pub(crate) async fn run(&self) -> Result<Up, BringUpError> {
+        let model = self.member.cluster.server(&self.member.server)?;
+        tracing::debug!(server = self.member.server, "bringing the member up");
+        let host = self.connections.connect(model, self.remaining(), false).await?;
+        self.borrow_certificate(&host).await?;
+        let backend = Reached {
+            member: self,
+            host: &host,
+            left: Mutex::default(),
+            accepted: Mutex::default(),
+            clock_checked: OnceCell::new(),
+        };
+        let desired = DesiredState {
+            server: self.member.server.clone(),
+            member: self.desired(),
+        };
+        let (session, limits) = (self.session(), self.connections.limits(self.deadline)?);
+        let outcome = {
+            // In a box: with all that is awaited in it, it is too large to lie in the caller's.
+            let mut run = Box::pin(bring_up::etcd::bring_up(&backend, &session, &desired, &limits));
+            tokio::select! {
+                outcome = &mut run => outcome,
+                () = self.connect_early() => run.await,
+            }
+        };
+        match outcome {
+            Ok(up) => {
+                let left = backend.left.into_inner().unwrap_or_else(PoisonError::into_inner);
+                let accepted = *backend.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+                Ok(self.up(up, left, accepted))
+            }
+            Err(obstacle) => Err(self.explain(obstacle).await),
+        }
+    }
+
+    fn desired(&self) -> Desired {
+        Desired {
+            token: self.member.cluster.token().to_owned(),
+            founders: self.member.remaining_founders().len(),
+            founder: self.member.is_founder(),
+            verify: self.verify,
+            minor: self.version.number().1,
+            may_downgrade: self.member.allow_downgrade == Some(true),
+            peers_moved: !self.moved.is_nothing(),
+            peer_url_differs: self.moved.peer_url,
+            ids: self.expected_ids(),
+        }
+    }
+
+    async fn explain(&self, obstacle: Obstacle<BringUpError>) -> BringUpError {
+        let server = self.member.server.clone();
+        match obstacle {
+            Obstacle::Refused(refusal, damage) => self.refusal(refusal, damage).await,
+            Obstacle::Halted(failed) => BringUpError::Halted { server, failed },
+            Obstacle::Late(late) => BringUpError::Turn {
+                server,
+                source: late.into(),
+            },
+            Obstacle::Stopped { runs } => BringUpError::Stopped { runs },
+            Obstacle::Step(error) => error,
+        }
+    }
+
+    /// The authority's key may be missing, as after an import or during a rotation. Then the member's own
+    /// certificate is used to connect to the others.
+    async fn borrow_certificate(&self, host: &Host) -> Result<(), BringUpError> {
+        let Some(authorities) = &self.member.cluster.certificate_authorities else {
+            return Ok(());
+        };
+        if self.keys.for_this_run(authorities).is_ok() {
+            return Ok(());
+        }
+        let look = Look {
+            key: true,
+            ..Look::default()
+        };
+        let seen = observe::observe(host, self.member, self.layout, look).await?;
+        let (connections, cluster) = (self.connections, &self.member.cluster);
+        if let Some(etcd_client) = EtcdClient::borrow(connections, cluster, self.topology, seen.lent) {
+            self.etcd_client.get_or_init(|| etcd_client);
+        }
+        Ok(())
+    }
+
+    fn compared(&self, seen: Seen) -> Result<Sight, BringUpError> {
+        let plan = self.plan(&seen)?;
+        Ok(Sight { seen, plan })
+    }
+
+    /// The values for the state. Before the member answers, its IDs are those that its founding gives it.
+    fn up(&self, up: bring_up::Up<Reached<'_, '_>>, left: Vec<String>, accepted: Option<Accepted>) -> Up {
+        let answered = up.status.is_some();
+        let (member_id, cluster_id) = match (&up.status, accepted) {
+            (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
+            (None, Some(Accepted { ids, .. })) => (Some(MemberId(ids.member)), Some(ClusterId(ids.cluster))),
+            (None, None) => self.founding_ids(),
+        };
+        let Sight { seen, plan } = up.seen;
+        Up {
+            member_id,
+            cluster_id,
+            answered,
+            status: up.status,
+            configuration: plan.configuration,
+            binary_sum: seen.binary_sum,
+            arch: Arch::from_uname(&seen.machine),
+            expiry: plan.certificates.expiry,
+            certificates: plan.certificates.leaves,
+            verified: up.verified.unwrap_or_default(),
+            left,
+            accepted,
+        }
+    }
+}
+
+#[async_trait]
+impl Admin for Reached<'_, '_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = BringUpError;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, BringUpError> {
+        let etcd_client = self.member.etcd_client()?;
+        let (own, id) = (own.unwrap_or_default(), self.member.member.id());
+        let survey = survey_as(etcd_client, own, id, self.member.topology).await;
+        match survey.is_none() && etcd_client.is_in_doubt() {
+            true => Err(BringUpError::InDoubt {
+                server: self.member.member.server.clone(),
+            }),
+            false => Ok(survey),
+        }
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.list.clone()
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
+        let refused = |source: TurnError| BringUpError::Turn {
+            server: self.member.member.server.clone(),
+            source,
+        };
+        take_lock(survey, limits.deadline).await.map_err(refused)
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        try_to_hand_over(self.member.etcd_client().ok(), survey).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for Reached<'_, '_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        self.member.remove(survey, id).await
+    }
+}
+
+#[async_trait]
+impl Fleet for Reached<'_, '_> {
+    async fn close_stale_connections(&self, _: Option<&Survey>) {
+        self.member.end_stale_connections().await;
+    }
+
+    async fn disconnect_member(&self, survey: &Survey) {
+        let BringUp {
+            connections,
+            member,
+            topology,
+            layout,
+            ..
+        } = self.member;
+        close_stale_connections(connections, member, topology, layout, survey).await;
+    }
+
+    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        self.member.others_stay_down(refusal, coming).await
+    }
+
+    async fn founders_started(&self) -> usize {
+        self.member.count_founders().await
+    }
+}
+
+#[async_trait]
+impl Backend for Reached<'_, '_> {
+    type Seen = Sight;
+    type Status = Status;
+    type NoAnswer = EtcdClientError;
+    type Verified = Verified;
+    type MissingPairs = Lacks;
+
+    async fn observe(&self) -> Result<Sight, BringUpError> {
+        let seen = self.member.observe(self.host).await?;
+        let check = || Box::pin(self.member.check_clock(self.host));
+        self.clock_checked.get_or_try_init(check).await?;
+        self.member.compared(seen)
+    }
+
+    fn observed(&self, Sight { seen, plan }: &Sight) -> Observed {
+        let token_damaged = seen.has_damaged(self.member.member.cluster.token());
+        Observed {
+            permit: seen.permit.clone(),
+            permit_fits: match &seen.permit_peers {
+                // The machine was set back to a time before the founding.
+                _ if self.member.had_quorum => false,
+                Some(peers) => *peers == self.member.topology.name_form(),
+                // An earlier version of the provider issued it.
+                None => self.member.member.has_its_founders(),
+            },
+            token: seen.token.clone().filter(|_| !token_damaged),
+            token_damaged,
+            ids: seen.ids,
+            unmounted: seen.unmounted.clone(),
+            bare: seen.is_nothing(),
+            data: seen.data,
+            restored: seen.restored.as_deref() == Some(self.member.member.cluster.token()),
+            service: seen.service,
+            installed: plan.installed,
+            restart_needed: plan.restart_needed,
+            expired: plan.has_expired(),
+            authority_ended: plan.certificates.authority_ended,
+            port_taken: seen.port_taken.clone(),
+            last_minor: seen.last_minor(),
+            adoption: self.member.adoption(seen),
+            elsewhere: seen.elsewhere.clone(),
+            other_peer_url: { seen.advertised() }
+                .is_some_and(|url| self.member.own_peer_url().is_ok_and(|wanted| wanted != url)),
+        }
+    }
+
+    fn owner(&self, sight: &Sight) -> Option<Incarnation> {
+        sight.seen.object.clone()
+    }
+
+    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, BringUpError> {
+        let folder = self.member.layout.etc_dir().as_str();
+        Ok(self.member.claim.take(self.host, folder, now).await?)
+    }
+
+    async fn record_owner_in_cluster(&self, status: Option<&Status>) {
+        self.member.tell_cluster(status).await;
+    }
+
+    async fn restore_owner(&self, before: Option<&Incarnation>) {
+        let folder = self.member.layout.etc_dir().as_str();
+        self.member.claim.give_back(self.host, folder, before).await;
+    }
+
+    fn still_differs_error(&self, sight: &Sight) -> BringUpError {
+        let differing = sight.plan.files.iter().filter(|file| !file.is_there(&sight.seen));
+        BringUpError::StillDiffers {
+            server: self.member.member.server.clone(),
+            files: differing.map(|file| file.path.clone()).collect(),
+        }
+    }
+
+    fn left_running(&self, error: &BringUpError) -> bool {
+        matches!(error, BringUpError::Stopped { runs: true })
+    }
+
+    fn peer_url(&self, survey: &Survey) -> PeerUrl {
+        self.member.listed_url(survey)
+    }
+
+    fn data_id(&self, sight: &Sight) -> Option<u64> {
+        sight.seen.data_id
+    }
+
+    fn copied(&self, sight: &Sight, survey: Option<&Survey>) -> Option<Damage> {
+        copied::of_data(self.member.member, self.member.topology, &sight.seen, survey)
+    }
+
+    async fn install(&self, sight: &Sight, start: Start, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
+        let (host, Sight { seen, plan }) = (self.host, sight);
+        if start == Start::Found {
+            self.member.founding.notify_one();
+        }
+        let seen = match start {
+            Start::Snapshot => self.member.restart_for_snapshot(host, seen).await?,
+            _ => self.member.install(host, plan, seen, start, survey).await?,
+        };
+        self.member.compared(seen)
+    }
+
+    async fn set_aside(&self) -> Result<(), BringUpError> {
+        *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        Ok(self.member.set_aside(self.host).await?)
+    }
+
+    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        self.member.promote(survey, id).await
+    }
+
+    async fn ask(&self, caught_up: bool) -> Result<Result<Status, EtcdClientError>, BringUpError> {
+        Ok(self.member.well(self.member.etcd_client()?, caught_up).await)
+    }
+
+    fn answer(&self, status: &Status) -> Answer {
+        match status.is_learner {
+            true => Answer::Learner,
+            false => Answer::Voter,
+        }
+    }
+
+    async fn answers_as_another(&self, status: &Status) -> Option<Damage> {
+        self.member.answers_as_another(status).await
+    }
+
+    async fn runs(&self) -> Result<bool, BringUpError> {
+        self.member.runs(self.host).await
+    }
+
+    async fn was_set_back(&self) -> bool {
+        log::read(self.host, &self.member.layout.unit_name()).await.damage == Some(Damage::SetBack)
+    }
+
+    async fn exited_error(&self) -> BringUpError {
+        BringUpError::Failed {
+            server: self.member.member.server.clone(),
+            log: self.member.log(self.host).await,
+        }
+    }
+
+    async fn no_answer_error(&self, waited: Duration, last: EtcdClientError) -> BringUpError {
+        self.member.no_health(self.host, waited, last).await
+    }
+
+    async fn pairs(
+        &self,
+        scope: Option<&BTreeSet<String>>,
+        last: Option<Lacks>,
+    ) -> Result<Pairs<Verified, Lacks>, BringUpError> {
+        self.member.pairs(self.host, scope, last).await
+    }
+
+    async fn not_connected_error(&self, waited: Duration, last: Lacks) -> BringUpError {
+        match last.what {
+            Missing::Pairs(lines) => BringUpError::Pairs(lines),
+            Missing::Answer(last) => self.member.no_health(self.host, waited, last).await,
+        }
+    }
+}
+
+#[async_trait]
+impl bring_up::etcd::Backend for Reached<'_, '_> {
+    async fn bring_program(&self, sight: &Sight) -> Result<Option<Sight>, BringUpError> {
+        let BringUp {
+            member,
+            version,
+            program,
+            ..
+        } = self.member;
+        if !program.is_to_be_brought(version, &sight.seen) {
+            return Ok(None);
+        }
+        let within = self.member.remaining();
+        binary::provide(self.host, member, version, &sight.seen, program, within).await?;
+        self.observe().await.map(Some)
+    }
+
+    async fn has_old_entries(&self, sight: &Sight) -> Result<bool, BringUpError> {
+        let has_traces = Box::pin(self.member.has_v2_traces(self.host, &sight.seen, false)).await?;
+        Ok(has_traces || self.member.has_old_entries(self.host, &sight.seen).await?)
+    }
+
+    async fn present_minor(&self, sight: &Sight) -> Option<u64> {
+        Some(self.member.present_version(&sight.seen).await?.number().1)
+    }
+
+    async fn versions(&self, from: Option<u64>) -> Result<Versions, BringUpError> {
+        Ok(self
+            .member
+            .examined(self.host)
+            .versions(self.member.topology, from)
+            .await?)
+    }
+
+    async fn set_downgrade(&self, begins: bool) -> Result<(), BringUpError> {
+        self.member.set_downgrade(begins).await
+    }
+
+    async fn inquire(&self, sight: &Sight, survey: Option<&Survey>) -> Result<Inquiry, BringUpError> {
+        self.member.inquire(&sight.seen, survey).await
+    }
+
+    async fn write_token(&self, sight: &Sight, has_quorum: bool) -> Result<(), BringUpError> {
+        let accepted = self.member.write_token(self.host, &sight.seen, has_quorum).await?;
+        *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = accepted;
+        Ok(())
+    }
+
+    async fn renew(&self, sight: &Sight) -> Result<Sight, BringUpError> {
+        self.member.compared(self.member.renew(self.host, &sight.plan).await?)
+    }
+
+    async fn stop(&self) -> Result<(), BringUpError> {
+        Ok(self.member.stop(self.host).await?)
+    }
+
+    async fn redial(&self) -> Result<(), BringUpError> {
+        let left = self.member.redial(self.host).await?;
+        *self.left.lock().unwrap_or_else(PoisonError::into_inner) = left;
+        Ok(())
+    }
+
+    async fn adopt(&self, sight: &Sight, survey: Option<&Survey>) -> Result<Sight, BringUpError> {
+        let seen = self.member.adopt(self.host, survey, &sight.seen).await?;
+        self.member.compared(seen)
+    }
+
+    async fn rename(&self, survey: &Survey) -> Result<bool, BringUpError> {
+        self.member.rename(survey).await
+    }
+
+    async fn undo_rename(&self, survey: &Survey) {
+        self.member.undo_rename(survey).await;
+    }
+
+    async fn end_adoption(&self) -> Result<(), BringUpError> {
+        self.member.end_adoption(self.host).await
+    }
+
+    async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
+        let (quota, size) = (self.member.member.quota(), survey.largest_database().unwrap_or(0));
+        if quota <= size {
+            let server = self.member.member.server.clone();
+            return Err(BringUpError::Quota { server, quota, size });
+        }
+        self.member.add_learner(survey).await
+    }
+
+    async fn add_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+        self.member.add_url(survey).await
+    }
+
+    async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
+        self.member.settle_url(survey).await
+    }
+}

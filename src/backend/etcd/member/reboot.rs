@@ -1,0 +1,32 @@
+//! Reboots a member's machine, and looks at what that would disturb.
+
+use std::collections::BTreeSet;
+
+use crate::backend::etcd::member::RESTART;
+use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::reboot::Machine;
+use crate::host::{Host, RunError, Script, said};
+
+fn script(title: &str, cluster: &ClusterModel) -> Script {
+    Script::new(title)
+        .set("cluster", &cluster.name)
+        .set("token", cluster.token())
+        .include(RESTART)
+}
+
+pub(crate) async fn look(host: &Host, cluster: &ClusterModel) -> Result<Machine, RunError> {
+    let script = script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
+    let output = host.run_checked(&script).await?;
+    let shares: BTreeSet<String> = output.values("shares").take(20).map(said::one_line).collect();
+    Ok(Machine {
+        boot: said::name(output.value("boot").unwrap_or_default()),
+        shares,
+        starts_at_boot: output.value("not-enabled").is_none(),
+        has_data_in_memory: output.value("in-memory").is_some(),
+    })
+}
+
+pub(crate) async fn reboot(host: &Host, cluster: &ClusterModel) -> Result<(), RunError> {
+    let script = script("rebooting the machine", cluster).line("reboot_soon");
+    host.run_checked(&script).await.map(drop)
+}

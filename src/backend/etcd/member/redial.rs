@@ -1,0 +1,92 @@
+//! When addresses have moved: the member dials its peers at the new ones, without a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::moved::dialled;
+use crate::core::topology::Endpoint;
+use crate::host::hosts_file::{HOSTS_AGE, LOOK_UP, RESOLVER, hosts_age};
+use crate::host::{Fragment, Host, Script};
+
+/// How long the new connections may take, in tenths of a second: etcd tries again each 100 ms, and a connection with TLS takes a few
+/// round trips.
+const PATIENCE: u32 = 100;
+const REDIAL: Fragment = Fragment::steps(include_str!("redial.sh"), &[LOOK_UP]);
+
+impl BringUp<'_> {
+    /// Closes connections to addresses that are no longer those of peers, and sees that the peers that moved are dialled where they are now. Returns
+    /// a message for each part that failed.
+    ///
+    /// # Errors
+    /// If the script can't run, or Terraform asks to stop.
+    pub(super) async fn redial(&self, host: &Host) -> Result<Vec<String>, BringUpError> {
+        let look = Script::new("looking how old the hosts file is").line(HOSTS_AGE);
+        let age = hosts_age(&host.run_checked(&look).await?);
+        // Until etcd reads the new file, it would connect to the old address again.
+        let wait = RESOLVER.saturating_sub(age);
+        if self.connections.pause(wait).await.is_err() {
+            return Err(BringUpError::Stopped { runs: true });
+        }
+        let peers = dialled(&self.member.server, self.topology);
+        let own = self.member.server();
+        let list = |all: &mut dyn Iterator<Item = String>| all.collect::<Vec<_>>().join(" ");
+        let previous = &self.moved.previous_ports;
+        let at_previous = |name: &String, place: &Endpoint| {
+            let (address, port) = (place.address.clone(), *previous.get(name)?);
+            Some(Endpoint { address, port })
+        };
+        let both = |all: &BTreeMap<String, Endpoint>| {
+            let previously = all.iter().filter_map(|(name, address)| at_previous(name, address));
+            let all: Vec<String> = all
+                .values()
+                .cloned()
+                .chain(previously)
+                .map(|one| one.to_string())
+                .collect();
+            all.join(" ")
+        };
+        let ports: BTreeSet<u16> = self
+            .topology
+            .peer_ports()
+            .into_iter()
+            .chain(previous.values().copied())
+            .collect();
+        // Where those listen whose port changes too is not known here.
+        let awaited = self
+            .moved
+            .peers
+            .iter()
+            .filter(|(name, _)| !previous.contains_key(*name));
+        let script = Script::new("dialling the peers that moved")
+            .set("unit", self.layout.unit_name())
+            .set("ports", list(&mut ports.iter().map(ToString::to_string)))
+            .set("addresses", both(&peers))
+            .set("moved", both(&self.moved.peers))
+            .set("awaited", list(&mut awaited.map(|(_, address)| address.to_string())))
+            .set("all", if self.moved.itself { "yes" } else { "no" })
+            .set("port", own.map_or(String::new(), |server| server.peer_port.to_string()))
+            .set("patience", PATIENCE.to_string())
+            .include(REDIAL);
+        let output = host.run_checked(&script).await?;
+        let mut left: Vec<String> = output
+            .values("stale")
+            .map(|far| {
+                format!(
+                    "it is still connected to {far}, an address that no server of the cluster has any more. The connection could not be closed from \
+                     outside: that needs `ss` of iproute2, and a kernel with INET_DIAG_DESTROY. The member connects again when it breaks"
+                )
+            })
+            .collect();
+        let missing: Vec<&str> = output.values("missing").collect();
+        for (name, address) in &self.moved.peers {
+            if missing.contains(&address.to_string().as_str()) {
+                left.push(format!(
+                    "it has not reached {name} at {address}. Allow TCP from {} to that address, and check that its member runs",
+                    self.member.server
+                ));
+            }
+        }
+        Ok(left)
+    }
+}

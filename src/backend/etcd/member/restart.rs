@@ -1,0 +1,18 @@
+//! Restarts a member with the files that it has.
+
+use std::time::Duration;
+
+use crate::backend::etcd::member::RESTART;
+use crate::config::model::cluster::ClusterModel;
+use crate::fleet::scripts::START;
+use crate::host::{Host, RunError, Script};
+
+pub(crate) async fn restart(host: &Host, cluster: &ClusterModel, within: Duration) -> Result<(), RunError> {
+    let script = Script::new("restarting the member")
+        .timeout(within)
+        .set("cluster", &cluster.name)
+        .set("token", cluster.token())
+        .include(RESTART)
+        .include(START);
+    host.run_checked(&script).await.map(drop)
+}

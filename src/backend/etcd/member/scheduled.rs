@@ -1,0 +1,237 @@
+//! Installs the timer and the scripts for the attribute `snapshots`.
+
+mod bucket;
+
+use super::binary;
+use super::difference::{Drift, Kind};
+use super::errors::BringUpError;
+use super::file::WantedFile;
+use super::model::{MemberModel, snapshot_paths};
+use super::observe::{Seen, Setting};
+use crate::config::schema::member::KEEP;
+use crate::core::topology::Topology;
+use crate::etcd::layout::Layout;
+use crate::etcd::scheduled::bucket::{self as copying, authority_file, secret_file};
+use crate::etcd::scheduled::{self, Scheduled};
+use crate::etcd::version::Version;
+use crate::fleet::scripts::SCHEDULED_SNAPSHOTS;
+use crate::host::{Host, PRIVILEGE, Script};
+
+/// The key of a timer that does nothing, in `drift`.
+const TIMER: &str = "snapshot timer";
+
+/// The desired files and directory on the server.
+pub(super) struct Wanted {
+    files: Vec<WantedFile>,
+    /// A file whose contents only the configuration has, which a refresh does not see.
+    unread: Option<String>,
+    directory: String,
+}
+
+/// The desired files, if the member has scheduled snapshots.
+///
+/// # Errors
+/// If something on the server is in the way.
+pub(super) fn wanted(
+    member: &MemberModel,
+    topology: &Topology,
+    layout: &Layout,
+    version: &Version,
+    seen: &Seen,
+) -> Result<Option<Wanted>, BringUpError> {
+    let Some(model) = &member.snapshots else {
+        return Ok(None);
+    };
+    if let Some((at, why)) = &seen.scheduled.wrong {
+        return Err(BringUpError::Scheduled {
+            server: member.server.clone(),
+            at: *at,
+            why: why.clone(),
+        });
+    }
+    let (_, server) = topology.find(&member.server)?;
+    let loopback = match server.loopback() {
+        std::net::IpAddr::V4(address) => address.to_string(),
+        std::net::IpAddr::V6(address) => format!("[{address}]"),
+    };
+    let what = Scheduled {
+        schedule: model.schedule.clone(),
+        keep: model.keep.unwrap_or(KEEP),
+        directory: scheduled::directory(layout, &model.directory(layout))?,
+        binary: binary::executable(member, version, seen)?,
+        version: version.clone(),
+        endpoint: format!("{}://{loopback}:{}", topology.scheme(), server.client_port),
+        tls: member.cluster.tls_enabled(),
+        bucket: model.s3.as_ref().map(|s3| s3.of_server(&member.server)),
+        metrics: member.metrics.is_some(),
+    };
+    let cluster = layout.cluster();
+    let [script, service, timer, .., copy_script, copy_service] = snapshot_paths(layout);
+    let file = |path, mode, contents: String| WantedFile {
+        path,
+        mode,
+        contents: contents.into(),
+    };
+    // The key is there before the script that needs it.
+    let s3 = model.s3.as_ref();
+    let secret = s3.and_then(|s3| {
+        Some(file(
+            secret_file(layout),
+            0o600,
+            s3.secret_key.as_ref()?.expose().into(),
+        ))
+    });
+    let authority = s3.and_then(|s3| {
+        Some(file(
+            authority_file(layout),
+            0o600,
+            crate::input::tidy(s3.ca_certificate.as_ref()?),
+        ))
+    });
+    let mut files: Vec<WantedFile> = secret.into_iter().chain(authority).collect();
+    if let Some(bucket) = &what.bucket {
+        files.push(file(copy_script, 0o700, bucket.script(layout, &what)));
+        files.push(file(copy_service, 0o644, copying::service(layout, &what)));
+    }
+    files.extend([
+        file(script, 0o755, scheduled::script(layout, &what)),
+        file(service, 0o644, scheduled::service(layout, &what)),
+        file(timer, 0o644, scheduled::timer(cluster, &what.schedule)),
+    ]);
+    Ok(Some(Wanted {
+        files,
+        unread: s3
+            .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
+            .map(|_| secret_file(layout)),
+        directory: what.directory.to_string(),
+    }))
+}
+
+/// The files that an earlier configuration may have left.
+fn left_over(wanted: Option<&Wanted>, layout: &Layout) -> Vec<String> {
+    let is_wanted = |path: &String| {
+        wanted.is_some_and(|wanted| {
+            wanted.unread.as_ref() == Some(path) || wanted.files.iter().any(|file| file.path == *path)
+        })
+    };
+    let mut paths = snapshot_paths(layout).to_vec();
+    paths.retain(|path| !is_wanted(path));
+    paths
+}
+
+/// Has the server write to the bucket, if its settings for that are to change. An outage of the store must not block other repairs.
+/// Returns a snapshot there that is older than a cluster which was founded empty.
+///
+/// # Errors
+/// If it can't.
+pub(super) async fn try_bucket(
+    host: &Host,
+    member: &MemberModel,
+    wanted: Option<&Wanted>,
+    layout: &Layout,
+    seen: &Seen,
+) -> Result<Option<String>, BringUpError> {
+    let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
+    let settings = [
+        copying::script_file(layout),
+        secret_file(layout),
+        authority_file(layout),
+    ];
+    let mut files = wanted.iter().flat_map(|wanted| &wanted.files);
+    let changes = files.any(|file| settings.contains(&file.path) && !file.is_there(seen));
+    let Some(s3) = s3.filter(|_| changes) else {
+        return Ok(None);
+    };
+    let output = s3.try_out(host, &member.cluster, &member.server).await?;
+    match output.value("s3").map(str::to_owned) {
+        Some(why) => Err(BringUpError::Scheduled {
+            server: member.server.clone(),
+            at: Setting::Bucket,
+            why,
+        }),
+        None => Ok(output
+            .value("earlier")
+            .map(|key| format!("s3://{}/{}", s3.bucket, crate::host::said::one_line(key)))),
+    }
+}
+
+/// Whether it is all there as it is wanted, or nothing where nothing is.
+pub(super) fn in_place(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen) -> bool {
+    differences(wanted, layout, seen).is_empty()
+}
+
+/// How the server differs from what is wanted, by file or part.
+pub(super) fn differences(wanted: Option<&Wanted>, layout: &Layout, seen: &Seen) -> Drift {
+    let mut found = Drift::default();
+    for path in left_over(wanted, layout) {
+        if seen.files.contains_key(&path) {
+            found.note(&path, Kind::NotWanted);
+        }
+    }
+    let Some(wanted) = wanted else { return found };
+    for file in &wanted.files {
+        if let Some(kind) = file.difference(seen) {
+            found.note(&file.path, kind);
+        }
+    }
+    if let Some(path) = &wanted.unread
+        && !seen.files.contains_key(path)
+    {
+        found.note(path, Kind::Missing);
+    }
+    if !seen.scheduled.directory {
+        found.note(&wanted.directory, Kind::Missing);
+    }
+    match (seen.scheduled.active, seen.scheduled.enabled) {
+        (true, true) => {}
+        (false, _) => found.note(TIMER, Kind::Stopped),
+        (true, false) => found.note(TIMER, Kind::NotEnabled),
+    }
+    found
+}
+
+/// Brings it into place, or takes it away.
+pub(super) fn put(script: Script, wanted: Option<&Wanted>, layout: &Layout) -> Script {
+    let cluster = layout.cluster();
+    let script = script
+        .set("snapshots_of", cluster.as_str())
+        .include(SCHEDULED_SNAPSHOTS);
+    let Some(wanted) = wanted else {
+        return script.line("remove_snapshots \"$snapshots_of\" keep_data");
+    };
+    let files = wanted.files.iter();
+    let script = files
+        .fold(script, |script, file| file.put(script, layout))
+        .line("stop_copying \"$snapshots_of\"");
+    let left = left_over(Some(wanted), layout).into_iter();
+    let script = left
+        .fold(script, |script, path| {
+            script.set("left", path).line("remove_files \"$left\"")
+        })
+        .set("snapshot_directory", &wanted.directory)
+        .set("timer", scheduled::timer_name(cluster))
+        .include(PRIVILEGE)
+        .line("only_roots \"$snapshot_directory\"")
+        .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
+        .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
+        .line("sync_names \"$snapshot_directory\"")
+        .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
+        // Enabling makes systemd reload its units. A timer uses a new schedule at once only if it is restarted.
+        .line("service_enable \"$timer\" 2>/dev/null")
+        .line("services_reload")
+        .line("service_do restart \"$timer\"");
+    match wanted
+        .files
+        .iter()
+        .any(|file| file.path == copying::service_file(cluster))
+    {
+        // A snapshot may still lack its copy.
+        true => script
+            .set("copier", copying::service_name(cluster))
+            .line("service_begin start \"$copier\""),
+        false => script,
+    }
+}
+
+#[cfg(test)]
+mod tests;

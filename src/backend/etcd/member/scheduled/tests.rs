@@ -1,0 +1,183 @@
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::Command;
+
+use crate::core::topology::ClusterName;
+use crate::etcd::layout::{Layout, ServerPath};
+use crate::etcd::scheduled::Scheduled;
+use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, secret_file};
+use crate::etcd::version::Version;
+use crate::host::{ANSWERS, shells};
+
+/// A network drive may be mounted at the same place on all servers.
+#[test]
+fn a_folder_belongs_to_one_server() {
+    let folder = tempfile::tempdir().unwrap();
+    let shared = folder.path().join("shared");
+    let snapshot = shared.join("main-20260131T235959Z-r1.db");
+    fs::create_dir(&shared).unwrap();
+    let on = |server: &str, call: &str| {
+        let etc = folder.path().join(server);
+        fs::create_dir_all(etc.join("main")).unwrap();
+        let functions = include_str!("../../../../fleet/scripts/scheduled_snapshots.sh")
+            .replace("/etc/etcd", &etc.display().to_string());
+        let text = format!(
+            "set -eu; service_do() {{ :; }}; timer_forget() {{ :; }}\n{}\n{}{}{functions}{call}",
+            [crate::host::DISK, include_str!("../../../../host/files.sh")].concat(),
+            include_str!("../../../../host/init/units.sh"),
+            crate::etcd::snapshot::name::SCRIPT
+        );
+        let output = Command::new("sh").args(["-c", &text, "sh"]).arg(&shared).output();
+        output.unwrap()
+    };
+    let claims = |server: &str| on(server, "claim_folder main \"$1\"");
+    for _ in 0..2 {
+        assert!(claims("a1").status.success());
+    }
+    let refused = claims("b1");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("another server has its snapshots in"));
+    fs::write(&snapshot, "").unwrap();
+    for (server, remains) in [("b1", true), ("a1", false)] {
+        let taker = format!("directory={}\n", shared.display());
+        fs::write(folder.path().join(server).join("main/scheduled-snapshot"), taker).unwrap();
+        assert!(on(server, "remove_snapshots main delete_data").status.success());
+        assert_eq!(snapshot.exists(), remains, "{server} leaves");
+    }
+    assert!(claims("b1").status.success(), "it is free");
+}
+
+/// Each secret begins with this word.
+const SECRET: &str = "hunter2";
+
+/// Records the arguments of any program, and runs it. It also plays the store and the metadata service of EC2.
+const RECORDER: &str = r#"#!/bin/sh
+program=${0##*/}
+printf '%s\n' "$program $*" >>arguments
+PATH=/usr/bin:/bin
+case $program in
+  age) exec cat ;;
+  curl) ;;
+  *) exec "$program" "$@" ;;
+esac
+asked="$* $(cat)"
+printf '%s\n' "$asked" >>requests
+case $asked in
+  *latest/api/token*) echo hunter2-session ;;
+  *security-credentials/role*) echo '{"AccessKeyId": "id", "SecretAccessKey": "hunter2-profile", "Token": "hunter2-token"}' ;;
+  *security-credentials/*) echo role ;;
+  *)
+    file=$(printf '%s\n' "$asked" | sed -n 's/^upload-file = "\(.*\)"$/\1/p')
+    key=$(printf '%s\n' "$asked" | sed -n 's|^url = ".*/backups/\(.*\)"$|\1|p')
+    if [ -n "$file" ]; then echo "<Key>$key</Key><Size>$(stat -c %s "$file")</Size>" >>objects; fi
+    while [ "$1" != --output ]; do shift; done
+    cat objects >"$2"
+    printf 200
+    ;;
+esac
+"#;
+
+/// A snapshot on the server, and an older one in the bucket.
+const BEFORE: &str = "rm -rf snapshots; mkdir snapshots; : >arguments; : >requests
+    printf hunter2-own >secret
+    echo data >snapshots/main-20260102T000000Z-r2.db
+    echo main-20260102T000000Z-r2.db >snapshots/.main.newest
+    echo '<Key>a1/main-20260101T000000Z-r1.db</Key>' >objects
+    PATH=$PWD/tools
+";
+
+/// Makes the folder `tools`, in which each program of the system is the recorder.
+fn record_programs(root: &Path) {
+    let (recorder, tools) = (root.join("recorder"), root.join("tools"));
+    fs::write(&recorder, RECORDER).unwrap();
+    fs::set_permissions(&recorder, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::create_dir(&tools).unwrap();
+    let programs = fs::read_dir("/usr/bin").unwrap().chain(fs::read_dir("/bin").unwrap());
+    let mut names: std::collections::BTreeSet<_> = programs.map(|entry| entry.unwrap().file_name()).collect();
+    names.extend(["age", "curl"].map(std::ffi::OsString::from));
+    for name in names {
+        symlink(&recorder, tools.join(name)).unwrap();
+    }
+}
+
+/// The scripts that try the bucket and copy to it, each with a word of its last request. Without a key they use the instance profile.
+fn bucket_scripts(access_key: Option<&str>) -> [(String, &'static str); 2] {
+    let layout = Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap();
+    let bucket = Bucket {
+        endpoint: "https://s3.example.com".into(),
+        region: "eu".into(),
+        name: "backups".into(),
+        folder: "a1".into(),
+        access_key: access_key.map(str::to_owned),
+        recipients: vec!["age1".into()],
+        max_age: None,
+        keep: Some(1),
+        own_authority: false,
+    };
+    let what = Scheduled {
+        schedule: "hourly".into(),
+        keep: 1,
+        directory: ServerPath::parse("/snapshots").unwrap(),
+        binary: ServerPath::parse("/tools/etcd").unwrap(),
+        version: Version::parse("3.6.16").unwrap(),
+        endpoint: "https://127.0.0.1:2379".into(),
+        tls: true,
+        bucket: None,
+        metrics: false,
+    };
+    let settings = bucket
+        .settings()
+        .map(|(name, value)| format!("{name}={value}\n"))
+        .concat();
+    let given = "set -eu; s3_secret_key=${s3_own_key:+hunter2-own} authority= cluster=main server=a1\n";
+    let trial = [
+        settings.as_str(),
+        given,
+        ANSWERS,
+        FUNCTIONS,
+        include_str!("try_bucket.sh"),
+    ]
+    .concat();
+    let copy = bucket
+        .script(&layout, &what)
+        .replace(&secret_file(&layout), "secret")
+        .replace("directory=/", "directory=")
+        .replace("/var/lib/etcd-metrics/", "")
+        .replace("$(service_state ", "$(: ")
+        // The test's folder is below one that all users can write to, and its disk may be nearly full.
+        .replace("loose=$(", "loose=$(: ")
+        .replace("\nreserve=", "\nreserve=0 #");
+    [(trial, "list-type"), (copy, "DELETE")]
+}
+
+/// Each user of a server can read the arguments of all processes.
+#[test]
+fn no_secret_of_the_bucket_is_in_the_arguments_of_a_process() {
+    let folder = tempfile::tempdir().unwrap();
+    record_programs(folder.path());
+    let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
+    for access_key in [Some("id"), None] {
+        for (script, last) in bucket_scripts(access_key) {
+            for shell in shells() {
+                let mut command = Command::new(shell[0]);
+                command.args(&shell[1..]).arg("-c").arg(format!("{BEFORE}{script}"));
+                let output = command.current_dir(folder.path()).output().unwrap();
+                assert!(
+                    output.status.success() && output.stderr.is_empty(),
+                    "{shell:?}: {output:?}"
+                );
+                let requests = read("requests");
+                assert!(requests.contains(last), "{shell:?}: {output:?}\n{requests}");
+                let has_token = requests.contains("x-amz-security-token: hunter2-token");
+                assert_eq!(has_token, access_key.is_none(), "{shell:?}: {requests}");
+                // The signature takes the secret as hexadecimal digits, and as octal ones under the two masks of HMAC.
+                let forms = [SECRET, "68756e74657232", r"\136\103\130\102", r"\064\051\062\050"];
+                let arguments = read("arguments");
+                assert!(arguments.contains("curl --disable"), "{shell:?}: {arguments}");
+                for line in arguments.lines() {
+                    assert!(!forms.iter().any(|form| line.contains(form)), "{shell:?}: {line}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Whether a member came up: how many founders run, whether it answers, and whether every directed pair is connected.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::observe::{self, Look};
+use crate::ambient::clock;
+use crate::config::kind::Kind;
+use crate::core::membership::damage::{Damage, Remedy};
+use crate::core::membership::health::{Fsyncs, Remark, remarks};
+use crate::core::membership::member::Service;
+use crate::core::membership::pairs;
+use crate::core::reconcile::bring_up::Pairs;
+use crate::core::topology::timing;
+use crate::etcd::api::{ApiError, Status};
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::metrics::active_peers;
+use crate::etcd::wal::HAS_LOG;
+use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::fleet::members::log;
+use crate::fleet::scripts::AWAIT_START;
+use crate::fleet::servers::each::{on_each, root_file};
+use crate::fleet::servers::round_trips;
+use crate::host::{ClockOffset, Fragment, Host, Output, PRIVILEGE, Script};
+
+/// How long one look at the member's health may take: it does not answer before it has a quorum.
+const HEALTH: Duration = Duration::from_secs(5);
+/// How long a server may take to say whether its founder has started: ten seconds of it to wait for that. One that is cut off says nothing.
+const STARTS: Duration = Duration::from_secs(15);
+const STARTED: Fragment = Fragment::steps(include_str!("started.sh"), &[CONFIG_VALUE, HAS_LOG, AWAIT_START]);
+
+#[derive(Default)]
+pub(crate) struct Verified {
+    /// Listed members whose connections were not verified, as they did not answer before either.
+    pub outside: Vec<String>,
+    /// Warnings about the member, although it is up.
+    pub remarks: Vec<Remark>,
+}
+
+/// The directed pairs that a check could not confirm.
+pub(super) struct Lacks {
+    /// The servers whose members the next look asks.
+    asked: Vec<String>,
+    pub(super) what: Missing,
+}
+
+/// Why a look at the directed pairs was not the last one.
+pub(crate) enum Missing {
+    /// Descriptions of the pairs that are not connected.
+    Pairs(Vec<String>),
+    /// The member list.
+    Answer(EtcdClientError),
+}
+
+impl BringUp<'_> {
+    /// Connects to the founders during the seconds that they take to start. The verification then waits only for their answers.
+    pub(super) async fn connect_early(&self) {
+        self.founding.notified().await;
+        let Ok(etcd_client) = self.etcd_client() else { return };
+        let own = etcd_client.connect_early(&self.member.server, true);
+        let founders = self.member.remaining_founders();
+        let all = founders.iter().map(|name| etcd_client.connect_early(name, false));
+        tokio::join!(own, join_all(all));
+    }
+
+    /// How many founding members run, as far as their servers can be reached.
+    pub(super) async fn count_founders(&self) -> usize {
+        let founders = self.member.remaining_founders();
+        let mut others = self.member.cluster.servers.clone();
+        others.retain(|name, _| founders.contains(name) && *name != self.member.server);
+        let started = on_each(self.connections, &others, HEALTH, false, |_, host| async move {
+            let script = Script::new("seeing whether the founder has started")
+                .set("cluster", &self.member.cluster.name)
+                .set("unit", self.layout.unit_name())
+                .include(STARTED);
+            match timeout(STARTS, host.run_checked(&script)).await {
+                Ok(output) => Ok(output?.value("started").is_some()),
+                Err(_) => Ok(false),
+            }
+        })
+        .await;
+        1 + started.values().flatten().filter(|started| **started).count()
+    }
+
+    /// The member's status, if it answers and knows a leader.
+    async fn answer(&self, etcd_client: &EtcdClient<'_>) -> Result<Status, EtcdClientError> {
+        let api = etcd_client.to(&self.member.server, HEALTH).await?;
+        match api.status(HEALTH).await? {
+            status if status.has_leader() => Ok(status),
+            _ => Err(EtcdClientError::Api(ApiError::NoLeader {
+                member: self.member.server.clone(),
+            })),
+        }
+    }
+
+    /// The same. With `caught_up`, a voter has to have applied all that the cluster has committed, too.
+    pub(super) async fn well(&self, etcd_client: &EtcdClient<'_>, caught_up: bool) -> Result<Status, EtcdClientError> {
+        let status = self.answer(etcd_client).await?;
+        if caught_up && !status.is_learner {
+            // A linearizable read waits until the member has applied what the leader has committed.
+            let api = etcd_client.to(&self.member.server, HEALTH).await?;
+            api.confirm_quorum(HEALTH).await?;
+        }
+        Ok(status)
+    }
+
+    /// Whether the member's process still runs. Nothing is changed here, so a connection that was lost is only made again.
+    pub(super) async fn runs(&self, host: &Host) -> Result<bool, BringUpError> {
+        match observe::observe(host, self.member, self.layout, Look::default()).await {
+            Ok(seen) => Ok(seen.service == Service::Running),
+            Err(error) if error.is_of_the_connection() => {
+                tracing::debug!(%error, "looking again");
+                Ok(true)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) async fn no_health(&self, host: &Host, waited: Duration, last: EtcdClientError) -> BringUpError {
+        let log = self.log(host).await;
+        BringUpError::NoHealth {
+            server: self.member.server.clone(),
+            waited,
+            last: Box::new(last),
+            log,
+        }
+    }
+
+    /// Looks whether every member reaches every other one, as far as they are in `scope`, this one included.
+    pub(super) async fn pairs(
+        &self,
+        host: &Host,
+        scope: Option<&BTreeSet<String>>,
+        last: Option<Lacks>,
+    ) -> Result<Pairs<Verified, Lacks>, BringUpError> {
+        let etcd_client = self.etcd_client()?;
+        let in_scope = |name: &String| *name == self.member.server || scope.is_none_or(|scope| scope.contains(name));
+        let first = last.is_none();
+        let asked = last.map_or_else(
+            || {
+                let all = self.topology.servers().keys().map(ToString::to_string);
+                all.filter(in_scope).collect()
+            },
+            |last| last.asked,
+        );
+        let missing = |asked, what| Ok(Pairs::Missing(Lacks { asked, what }));
+        let api = match etcd_client.to(&self.member.server, HEALTH).await {
+            Ok(api) => api,
+            Err(last) if first => return Err(self.no_health(host, Duration::ZERO, last).await),
+            Err(last) => return missing(asked, Missing::Answer(last)),
+        };
+        let mark = async {
+            if first && !self.existed {
+                self.mark(&asked).await;
+            }
+        };
+        let (listed, metrics, looked, ()) = tokio::join!(
+            api.members(HEALTH),
+            etcd_client.metrics_of(&asked, HEALTH),
+            self.look_around(host),
+            mark
+        );
+        let members = match listed {
+            Ok(members) => members,
+            // It has answered before: a machine that is busy has not gone.
+            Err(last) => return missing(asked, Missing::Answer(last.into())),
+        };
+        let names = etcd_client.names_of(&members);
+        let (asked, outside): (Vec<String>, Vec<String>) = names
+            .values()
+            .cloned()
+            .partition(|name| in_scope(name) && !self.unreached(name));
+        let reached = pairs::by_name(&active_peers(&metrics), &names);
+        let lacking = pairs::missing(&asked, &reached);
+        if lacking.is_empty() {
+            let own = metrics.get(&self.member.server);
+            let fsyncs = own.and_then(|own| own.fsyncs(None)).map(Fsyncs::from);
+            return Ok(Pairs::Connected(Verified {
+                outside,
+                remarks: self.remarks(looked.as_ref(), fsyncs),
+            }));
+        }
+        let mut lines: Vec<String> = lacking
+            .iter()
+            .map(|(from, to)| self.describe_pair(from, to, reached.contains_key(from)))
+            .collect();
+        // A server that was not asked is named once, and not for each of the others.
+        lines.dedup();
+        missing(asked, Missing::Pairs(lines))
+    }
+
+    /// Leaves the mark that the cluster was founded, once its new member has answered as one of a quorum. The mark outlives the data. Each server
+    /// of the cluster has it: any of them may be the last one that stays.
+    async fn mark(&self, servers: &[String]) {
+        let token = self.member.cluster.token();
+        let script = Script::new("noting that the cluster is founded")
+            .set("etc", self.layout.etc_dir().as_str())
+            .set("token", token)
+            .line("if [ \"$(cat \"$etc/token\" 2>/dev/null)\" != \"$token\" ]; then exit 0; fi")
+            .include(PRIVILEGE)
+            .write_file(&root_file(self.layout.founded().to_string(), token))
+            .line("tell marked yes");
+        let mut asked = self.member.cluster.servers.clone();
+        let session = self.connections.session(token);
+        asked.retain(|name, _| servers.contains(name) && session.once.claim_mark(name));
+        let marked = on_each(self.connections, &asked, HEALTH, false, |_, host| {
+            let script = &script;
+            async move { host.run_checked(script).await }
+        });
+        // It is missed only if few of the founders are left.
+        match timeout(HEALTH, marked).await {
+            Ok(marked) => {
+                for (server, marked) in &marked {
+                    if let Err(error) = marked {
+                        tracing::debug!(server, %error, "the mark was not left");
+                    }
+                    // One that is still to join has no token yet.
+                    if !marked.as_ref().is_ok_and(|output| output.value("marked").is_some()) {
+                        session.once.release_mark(server);
+                    }
+                }
+            }
+            Err(_) => {
+                tracing::debug!("some marks were not left");
+                asked.keys().for_each(|server| session.once.release_mark(server));
+            }
+        }
+    }
+
+    /// How the clock and the lines of the server are. A member that has just been founded was looked at by the preflight.
+    async fn look_around(&self, host: &Host) -> Option<(Output, SystemTime)> {
+        if !self.existed {
+            return None;
+        }
+        let ports: Vec<String> = self.topology.peer_ports().iter().map(u16::to_string).collect();
+        let script = Script::new("looking at the server's clock and lines").line("tell date_first \"$(date +%s.%N)\"");
+        let script = round_trips::append(script)
+            .set("ports", ports.join(" "))
+            .line("report_round_trips \"$ports\"\ntell date_last \"$(date +%s.%N)\"");
+        let output = timeout(HEALTH, host.run_checked(&script)).await.ok()?.ok()?;
+        Some((output, clock::system_time()))
+    }
+
+    fn remarks(&self, looked: Option<&(Output, SystemTime)>, fsyncs: Option<Fsyncs>) -> Vec<Remark> {
+        let clock = looked.and_then(|(output, received)| ClockOffset::of(output, *received));
+        // On a new connection, one lost packet would multiply the mean.
+        let measured = looked.map(|(output, _)| round_trips::least(output)).unwrap_or_default();
+        let peers = self.topology.servers().keys().filter_map(|peer| {
+            let dialled = self.topology.dials(&self.member.server, peer.as_str()).ok()?;
+            Some((peer.to_string(), *measured.get(&dialled.to_string())?))
+        });
+        let election = self
+            .member
+            .cluster
+            .election_timeout
+            .unwrap_or(timing::DEFAULT.election_ms);
+        remarks(
+            fsyncs,
+            clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
+            &peers.collect(),
+            election,
+        )
+    }
+
+    fn unreached(&self, name: &str) -> bool {
+        let server = self.member.cluster.servers.get(name);
+        server.is_some_and(|server| self.connections.is_unreached(server))
+    }
+
+    pub(super) fn describe_pair(&self, from: &str, to: &str, asked: bool) -> String {
+        if !asked {
+            return format!("  {from} does not answer, so it is not known whom it reaches");
+        }
+        match self.topology.dials(from, to) {
+            Ok(to_address) => format!(
+                "  {from} does not reach {to}, which it dials at {} port {}: let TCP from {from} through to it",
+                to_address.address, to_address.port
+            ),
+            Err(error) => format!("  {from} does not reach {to}: {error}"),
+        }
+    }
+
+    /// The member's log, and what can be done if its data is damaged.
+    pub(crate) async fn log(&self, host: &Host) -> String {
+        let found = log::read(host, &self.layout.unit_name()).await;
+        let Some(damage) = found.damage else {
+            return found.lines;
+        };
+        format!("{}{}", found.lines, self.advice(&damage).await)
+    }
+
+    /// How to repair damaged data, and whether that is safe now.
+    pub(super) async fn advice(&self, damage: &Damage) -> String {
+        let (others, well) = self.who_is_down().await.without(&self.member.server);
+        let server = &self.member.server;
+        let remedy = match self.existed {
+            true => Remedy::Replace {
+                block: Kind::Etcd.block(),
+                server,
+            },
+            false => Remedy::MoveAway {
+                server,
+                unit: &self.layout.unit_name(),
+                folder: self.layout.data_dir().as_str(),
+            },
+        };
+        damage.advice(&remedy, others, well)
+    }
+}

@@ -1,0 +1,183 @@
+//! What decides whether a member can change its minor version: the members' answers, and traces in its data. A plan and an apply ask the same.
+
+use std::time::Duration;
+
+use etcd_client::DowngradeOptions;
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::observe::Seen;
+use crate::core::membership::member::{Says, Versions};
+use crate::core::topology::Topology;
+use crate::etcd::api::Status;
+use crate::etcd::layout::Layout;
+use crate::etcd::program;
+use crate::etcd::version::{Minor, Version};
+use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::fleet::members::survey::QUESTION;
+use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
+
+/// How long a script may read a member's data.
+const READING: Duration = Duration::from_secs(600);
+const NEWER_DATA: Fragment = Fragment::steps(include_str!("newer_data.sh"), &[PRIVILEGE]);
+const OLD_API: Fragment = Fragment::steps(include_str!("old_api.sh"), &[PRIVILEGE]);
+
+/// One member on its server.
+pub(crate) struct Examined<'a> {
+    pub etcd_client: Option<&'a EtcdClient<'a>>,
+    pub host: &'a Host,
+    pub server: &'a str,
+    pub layout: &'a Layout,
+}
+
+/// What clients of etcd's second API have left. etcd 3.6 ends at any of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OldApi {
+    Unused,
+    /// Requests in the log, or deleted keys in the last raft snapshot. Another raft snapshot leaves both behind, and shows what is left.
+    Traces,
+    Keys,
+}
+
+fn says(own: bool, status: &Status) -> Option<Says> {
+    Some(Says {
+        own,
+        runs: Version::parse(&status.version).ok()?.number().1,
+        storage: status.storage_minor,
+        downgrade: status.downgrade_minor,
+    })
+}
+
+impl Examined<'_> {
+    fn script(&self, title: &'static str) -> Script {
+        Script::new(title)
+            .timeout(READING)
+            .set("user", self.layout.user())
+            .set("data", self.layout.data_dir().as_str())
+            .include(PRIVILEGE)
+    }
+
+    /// Asks all members. `from`: the minor version that this one has, if it is to go back from that.
+    pub(crate) async fn versions(&self, topology: &Topology, from: Option<u64>) -> Result<Versions, RunError> {
+        let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
+        let answers = match self.etcd_client {
+            Some(etcd_client) => etcd_client.ask_all(&servers, QUESTION).await,
+            None => Vec::new(),
+        };
+        let answers: Vec<Says> = { answers.iter() }
+            .filter_map(|(name, _, status)| says(name == self.server, status))
+            .collect();
+        let data_is_newer = match from.filter(|_| !answers.iter().any(|says| says.own)) {
+            Some(from) => {
+                let script = self.script("looking for the version of the member's data");
+                let script = script.set("version", format!("3.{from}")).include(NEWER_DATA);
+                self.host.run_checked(&script).await?.value("newer-data").is_some()
+            }
+            None => false,
+        };
+        Ok(Versions {
+            silent: servers.len().saturating_sub(answers.len()),
+            answers,
+            data_is_newer,
+        })
+    }
+
+    /// `etcdutl check v2store` reads only the last raft snapshot. So the log is searched too, and a member that serves that API is asked.
+    /// `has_snapshot`: the member has just written a raft snapshot, which alone counts then.
+    pub(crate) async fn old_api(&self, has_snapshot: bool) -> Result<OldApi, RunError> {
+        let script = self.script("looking for data of etcd's second API");
+        let script = script.set("unit", self.layout.unit_name()).include(program::SCRIPT);
+        let output = self.host.run_checked(&script.include(OLD_API)).await?;
+        let [requests, keys] = ["v2-requests", "v2-keys"].map(|name| output.value(name).is_some());
+        Ok(match (requests && !has_snapshot, keys) {
+            (false, false) => OldApi::Unused,
+            (false, true) => OldApi::Keys,
+            (true, _) if self.serves_keys().await => OldApi::Keys,
+            (true, _) => OldApi::Traces,
+        })
+    }
+
+    async fn serves_keys(&self) -> bool {
+        let Some(etcd_client) = self.etcd_client else {
+            return false;
+        };
+        let Ok(api) = etcd_client.to(self.server, QUESTION).await else {
+            return false;
+        };
+        let listing = api.page("/v2/keys/", QUESTION).await.unwrap_or_default();
+        serde_json::from_str::<serde_json::Value>(&listing).is_ok_and(|listing| listing["node"]["nodes"].is_array())
+    }
+}
+
+impl BringUp<'_> {
+    pub(super) fn examined<'e>(&'e self, host: &'e Host) -> Examined<'e> {
+        Examined {
+            etcd_client: self.etcd_client().ok(),
+            host,
+            server: &self.member.server,
+            layout: self.layout,
+        }
+    }
+
+    /// The version that the member runs, or ran last.
+    pub(super) async fn present_version(&self, seen: &Seen) -> Option<Version> {
+        let text = match &seen.last {
+            Some(last) => last.clone(),
+            None => Box::pin(self.running_version()).await?,
+        };
+        Version::parse(&text).ok()
+    }
+
+    /// Whether a member that goes from 3.5 to 3.6 has to write a raft snapshot first.
+    ///
+    /// # Errors
+    /// If it has keys of the second API.
+    pub(super) async fn has_v2_traces(
+        &self,
+        host: &Host,
+        seen: &Seen,
+        has_snapshot: bool,
+    ) -> Result<bool, BringUpError> {
+        let present = self.present_version(seen).await.map(|version| version.minor());
+        if self.version.minor() != Minor::V3_6 || !(has_snapshot || present == Some(Minor::V3_5)) {
+            return Ok(false);
+        }
+        match Box::pin(self.examined(host).old_api(has_snapshot)).await? {
+            OldApi::Keys => Err(BringUpError::Version {
+                server: self.member.server.clone(),
+                refusal: Box::new(self.member.v2_refusal(self.layout)),
+            }),
+            found => Ok(found == OldApi::Traces),
+        }
+    }
+
+    /// Has the cluster begin its downgrade to this member's version, or cancel one. Only members of 3.6 and later can do that.
+    pub(super) async fn set_downgrade(&self, begins: bool) -> Result<(), BringUpError> {
+        let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
+        let answers = self.etcd_client()?.ask_all(&servers, QUESTION).await;
+        let Some((_, api, _)) = answers.iter().find(|(.., status)| status.storage_minor.is_some()) else {
+            return Ok(());
+        };
+        let target = format!("3.{}", self.version.number().1);
+        let requests = match begins {
+            true => vec![
+                DowngradeOptions::Validate(target.clone()),
+                DowngradeOptions::Enable(target),
+            ],
+            false => vec![DowngradeOptions::Cancel],
+        };
+        for request in requests {
+            let refused = |error| BringUpError::Membership {
+                server: self.member.server.clone(),
+                what: if begins {
+                    "beginning the cluster's downgrade"
+                } else {
+                    "cancelling the cluster's downgrade"
+                },
+                last: Box::new(EtcdClientError::from(error)),
+            };
+            api.downgrade(request, QUESTION * 3).await.map_err(refused)?;
+        }
+        Ok(())
+    }
+}

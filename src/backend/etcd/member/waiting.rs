@@ -1,0 +1,77 @@
+//! The messages about a member that waits or is refused.
+
+use std::collections::BTreeSet;
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use crate::core::membership::damage::Damage;
+use crate::core::membership::member::MemberRefusal;
+use crate::fleet::members::down::{Standing, lines, who_is_down};
+use crate::fleet::members::stale_connections;
+use crate::fleet::members::survey::QUESTION;
+use crate::fleet::servers::clock::FarOff;
+use crate::host::Host;
+
+impl BringUp<'_> {
+    pub(super) async fn who_is_down(&self) -> Standing {
+        let unit = self.layout.unit_name();
+        who_is_down(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
+    }
+
+    /// Refuses a server whose clock would have the run wait in vain. A member that answers accepts this run's certificate.
+    pub(super) async fn check_clock(&self, host: &Host) -> Result<(), BringUpError> {
+        let server = &self.member.server;
+        if self.member.cluster.tls_enabled()
+            && let Some(far_off) = FarOff::on(host, server).await
+            && self.etcd_client()?.ask(server, QUESTION).await.is_err()
+        {
+            return Err(BringUpError::Clock(far_off));
+        }
+        Ok(())
+    }
+
+    /// Names those that are down. Of several members of one cluster the first one does.
+    pub(crate) async fn refusal(&self, refusal: MemberRefusal, damage: Option<Damage>) -> BringUpError {
+        let server = self.member.server.clone();
+        if let Some(damage) = damage {
+            let advice = self.advice(&damage).await;
+            return BringUpError::Copied { server, advice };
+        }
+        if !refusal.may_pass() {
+            let down = Vec::new();
+            return BringUpError::Refused { server, refusal, down };
+        }
+        let lost = refusal == MemberRefusal::NoCluster && self.is_all_data_gone().await;
+        let refusal = if lost { MemberRefusal::ClusterLost } else { refusal };
+        if let Some(first) = self.session().once.note_refusal(&server) {
+            let code: &'static str = refusal.into();
+            return BringUpError::AsAnother { server, first, code };
+        }
+        let down = match lost {
+            true => Vec::new(),
+            false => self.who_is_down().await.down,
+        };
+        BringUpError::Refused { server, refusal, down }
+    }
+
+    /// Says for which members this one waits. Returns whether all of those stay down.
+    pub(super) async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        if *refusal == MemberRefusal::NoCluster && self.is_all_data_gone().await {
+            return true;
+        }
+        let down = self.who_is_down().await.down;
+        tracing::info!(server = self.member.server, %refusal, down = lines(&down), "waiting for other members");
+        !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+    }
+
+    /// Stale connections could keep the members unhealthy for minutes.
+    pub(super) async fn end_stale_connections(&self) {
+        stale_connections::end(
+            self.connections,
+            &self.member.cluster,
+            self.topology,
+            self.etcd_client().ok(),
+        )
+        .await;
+    }
+}

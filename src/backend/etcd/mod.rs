@@ -1,0 +1,5 @@
+//! etcd as a service of its own.
+
+pub(crate) mod cluster;
+pub(crate) mod member;
+pub(crate) mod status;

@@ -1,0 +1,398 @@
+//! A look at one server and its member. A late answer is left out, and the reason is recorded.
+
+pub(crate) mod snapshots;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
+
+use self::snapshots::ScheduledLook;
+use crate::ambient::clock;
+use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::damage::copied;
+use crate::core::membership::health::Fsyncs;
+use crate::core::membership::sockets::{Socket, is_big_endian};
+use crate::core::topology::{Dialled, ServerName, Topology};
+use crate::etcd::api::{Alarm, Member, Status};
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::layout::unit_name;
+use crate::etcd::metrics::Metrics;
+use crate::etcd::scheduled;
+use crate::fleet::members::agreement::{Answer, agreed, has_voice};
+use crate::fleet::members::certificates;
+use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError, Lent, names_of};
+use crate::fleet::scripts::LEND;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::dialling::{self, Target};
+use crate::fleet::servers::{ports, round_trips};
+use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_file};
+
+/// How far back rejected connections are counted.
+const REJECTED_WITHIN: Duration = Duration::from_secs(600);
+/// How long dialling a peer may take, in seconds.
+const DIALLING: u64 = 3;
+/// How long a question that needs a quorum may take.
+const QUESTION: Duration = Duration::from_secs(5);
+const LOOK: Fragment = Fragment::steps(
+    include_str!("status/look.sh"),
+    &[CONFIG_VALUE, certificates::SCRIPT, LEND, ports::SCRIPT],
+);
+
+/// The observed state of one member and its server.
+#[derive(Debug, Default)]
+pub(crate) struct Look {
+    /// Why the server was not reached, or its script failed.
+    pub unreached: Option<String>,
+    /// The results of the script on the server.
+    pub server: ServerLook,
+    /// Why etcd could not be asked.
+    pub status_error: Option<String>,
+    /// The member's answer to a status request.
+    pub status: Option<Status>,
+    /// The alarms of the whole cluster, by member ID.
+    pub alarms: BTreeSet<(u64, Alarm)>,
+    /// Why a linearizable read failed; `None` if it passed or was not tried.
+    pub no_quorum: Option<String>,
+    /// Whether a quorum confirmed a read.
+    pub confirmed: bool,
+    /// The member list as it has it.
+    pub members: Option<Vec<Member>>,
+    pub metrics: Option<Metrics>,
+    /// Its synchronous writes of the log: while it was looked at, or if those were too few, since it started.
+    pub fsyncs: Option<Fsyncs>,
+    /// The results of connecting from the server to each peer just now.
+    pub dialled: BTreeMap<String, Dialled>,
+}
+
+impl Look {
+    /// Whether a quorum confirms its reads under another leader, and its list lacks this one, as after `--force-new-cluster`.
+    /// A list alone proves nothing: it may be older or newer than the status.
+    pub(crate) fn has_quorum_without(&self, leader: u64) -> bool {
+        let follows_another = self.status.as_ref().is_some_and(|status| status.leader != leader);
+        let members = self.members.as_ref().filter(|_| self.confirmed && follows_another);
+        members.is_some_and(|members| members.iter().all(|member| member.id != leader))
+    }
+}
+
+/// The look at a voter with whom most voters agree, by the rule of the survey.
+pub(crate) fn agreement<'a>(topology: &Topology, looks: &'a BTreeMap<ServerName, Look>) -> Option<&'a Look> {
+    let voters: Vec<(&ServerName, &Look)> = { looks.iter() }
+        .filter(|(_, look)| look.status.as_ref().is_some_and(has_voice))
+        .collect();
+    let answers = voters.iter().enumerate().filter_map(|(at, (name, look))| {
+        let status = look.status.as_ref().filter(|_| look.confirmed)?;
+        let (leader, members) = (status.leader, look.members.clone()?);
+        let copy = copied(name.as_str(), status.member_id, &names_of(topology, &members)).is_some();
+        Some((at, Answer { leader, members, copy }))
+    });
+    let answers: BTreeMap<usize, Answer> = answers.collect();
+    agreed(&answers, voters.len()).map(|at| voters[at].1)
+}
+
+/// Facts about a member that come from its server, not from etcd's API.
+#[derive(Debug, Default)]
+pub(crate) struct ServerLook {
+    /// The state of its service, as systemd names it.
+    pub service: String,
+    /// Certificates in PEM by file name.
+    pub certificates: BTreeMap<String, String>,
+    lent: Option<Lent>,
+    /// Its clock against ours.
+    pub clock: Option<ClockOffset>,
+    /// The addresses of the servers in its hosts file.
+    pub addresses: BTreeMap<String, String>,
+    /// The DNS names of the addresses that may change.
+    pub names: BTreeMap<String, String>,
+    /// Established connections to ports for peers.
+    pub outgoing: Vec<Socket>,
+    /// Established connections to its own port for peers.
+    pub incoming: Vec<Socket>,
+    /// The addresses and ports of peers whose streams carry what they say.
+    pub heard: BTreeSet<String>,
+    /// The kernel's round trips by address and port of the peer, in milliseconds.
+    pub round_trips: BTreeMap<String, f64>,
+    /// The least of them within the last minutes.
+    pub least_round_trips: BTreeMap<String, f64>,
+    /// How many packets it sent on all connections that come from an address, and how many of them were lost.
+    pub packets: BTreeMap<IpAddr, (u64, u64)>,
+    /// The election timeout in its configuration, in milliseconds.
+    pub election_timeout_ms: Option<u32>,
+    /// Ports of its member that another process has, and which, while the member does not run.
+    pub ports_taken: Vec<(u16, String)>,
+    /// Connections that etcd rejected at its port for peers: how many, from which address, and why.
+    pub rejected: Vec<Rejected>,
+    /// Snapshots that it takes by itself.
+    pub snapshots: Option<ScheduledLook>,
+}
+
+impl ServerLook {
+    /// Whether the member's service is active.
+    pub(crate) fn is_active(&self) -> bool {
+        ServiceState::named(Some(self.service.as_str())).is_active()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rejected {
+    pub count: u64,
+    pub address: String,
+    pub error: String,
+}
+
+/// Looks at one server, for no longer than `within`.
+pub(crate) async fn look(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    topology: &Topology,
+    name: &ServerName,
+    within: Duration,
+) -> Look {
+    let deadline = Instant::now() + within;
+    let mut look = Look::default();
+    let late = || format!("no answer within {}", humantime::format_duration(within));
+    match tokio::time::timeout_at(deadline, at_server(connections, cluster, topology, name, within)).await {
+        Ok(Ok(server)) => look.server = server,
+        Ok(Err(why)) => look.unreached = Some(why),
+        Err(_) => look.unreached = Some(late()),
+    }
+    if look.unreached.is_some() || !look.server.is_active() {
+        return look;
+    }
+    let Some(etcd_client) = EtcdClient::borrow(connections, cluster, topology, look.server.lent.take()) else {
+        look.status_error = Some("its certificate for clients is not on the server, so it can't be asked".to_owned());
+        return look;
+    };
+    let dialling = dial_peers(connections, cluster, topology, name, look.server.addresses.clone());
+    let asking = ask(&etcd_client, name.as_str(), deadline, &mut look);
+    let (dialled, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialling), asking);
+    look.dialled = dialled.unwrap_or_default();
+    if let Some(before) = &look.metrics {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let now = etcd_client.metrics(name.as_str(), left).await.ok();
+        let meanwhile = now.and_then(|now| now.fsyncs(Some(before))).map(Fsyncs::from);
+        let all = || before.fsyncs(None).map(Fsyncs::from);
+        look.fsyncs = meanwhile.filter(Fsyncs::tell).or_else(all);
+    }
+    look
+}
+
+/// Dials every peer from the server, as its etcd does: a stale stream counts as active for minutes.
+async fn dial_peers(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    topology: &Topology,
+    from: &ServerName,
+    addresses: BTreeMap<String, String>,
+) -> BTreeMap<String, Dialled> {
+    let peers = topology.servers().iter().filter(|(name, _)| *name != from);
+    let targets = peers.filter_map(|(name, peer)| {
+        Some(Target {
+            name: name.to_string(),
+            address: addresses.get(name.as_str())?.parse().ok()?,
+            port: peer.peer_port,
+        })
+    });
+    let targets: Vec<Target> = targets.collect();
+    let script = dialling::append(Script::new("dialling the peers"), &targets, DIALLING, 1);
+    let Some(model) = cluster.servers.get(from.as_str()) else {
+        return BTreeMap::new();
+    };
+    let Ok(host) = connections.connect(model, Duration::from_secs(DIALLING), false).await else {
+        return BTreeMap::new();
+    };
+    match host.run_checked(&script).await {
+        Ok(output) => {
+            let mut dialled = dialling::outcomes(&output, DIALLING);
+            dialled.retain(|_, outcome| *outcome != Dialled::NoProgram);
+            dialled
+        }
+        Err(_) => BTreeMap::new(),
+    }
+}
+
+/// All questions at once: one that etcd does not answer takes nothing from the others.
+async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: &mut Look) {
+    let left = || deadline.saturating_duration_since(Instant::now());
+    let api = async {
+        let (api, status) = etcd_client.ask_until(name, deadline).await?;
+        // Without a quorum the last two are never answered.
+        let within = left().min(QUESTION);
+        let asked = tokio::join!(api.members(within), api.alarms(within), api.confirm_quorum(within));
+        Ok::<_, EtcdClientError>((status, asked))
+    };
+    let (answered, metrics) = tokio::join!(api, etcd_client.metrics(name, left()));
+    look.metrics = metrics.ok();
+    match answered {
+        Ok((status, (members, alarms, confirmed))) => {
+            look.members = members.ok();
+            look.alarms = alarms.unwrap_or_default();
+            look.confirmed = confirmed.is_ok();
+            // A learner answers no such read.
+            look.no_quorum = confirmed
+                .err()
+                .filter(|_| !status.is_learner)
+                .map(|error| error.to_string());
+            look.status = Some(status);
+        }
+        Err(error) => look.status_error = Some(error.to_string()),
+    }
+}
+
+async fn at_server(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    topology: &Topology,
+    name: &ServerName,
+    within: Duration,
+) -> Result<ServerLook, String> {
+    let model = cluster
+        .servers
+        .get(name.as_str())
+        .ok_or_else(|| format!("there is no server {name}"))?;
+    let host = connections
+        .connect(model, within, false)
+        .await
+        .map_err(|error| error.to_string())?;
+    let own = topology.servers().get(name);
+    let own_ports = own.map(|own| format!("{} {}", own.peer_port, own.client_port));
+    let script = script(topology).set("own_ports", own_ports.unwrap_or_default());
+    let output = host
+        .run_checked(&script.include(LOOK).timeout(within))
+        .await
+        .map_err(|error| error.to_string())?;
+    let own_port = own.map_or(0, |own| own.peer_port);
+    Ok(read(&output, topology, own_port, clock::system_time()))
+}
+
+/// The part of the script that is the same for all servers.
+fn script(topology: &Topology) -> Script {
+    let cluster = topology.cluster();
+    let ports = topology.peer_ports();
+    let hex: Vec<String> = ports.iter().map(|port| format!("{port:04X}")).collect();
+    let decimal: Vec<String> = ports.iter().map(ToString::to_string).collect();
+    let script = Script::new("looking at the member")
+        .set("cluster", cluster.as_str())
+        .set("unit", unit_name(cluster))
+        .set("hex_ports", hex.join(" "))
+        .set("ports", decimal.join(" "))
+        .set("timer", scheduled::timer_name(cluster))
+        .set("taker", scheduled::service_name(cluster))
+        .set("copier", scheduled::bucket::service_name(cluster))
+        .set("seconds", REJECTED_WITHIN.as_secs().to_string())
+        .include(CONFIG_VALUE)
+        .include(certificates::SCRIPT)
+        .include(LEND)
+        .include(ports::SCRIPT);
+    round_trips::append(hosts_file::with_marks(script, cluster).line(hosts_file::TELL))
+}
+
+pub(crate) fn read(output: &Output, topology: &Topology, own_port: u16, received: SystemTime) -> ServerLook {
+    let big_endian = output.value("machine").is_some_and(is_big_endian);
+    let sockets = |key| {
+        output
+            .values(key)
+            .filter_map(|text| Socket::parse(text, big_endian))
+            .collect::<Vec<_>>()
+    };
+    let names = topology.servers_by_stable_name();
+    let lines = hosts_file::Line::all(output).filter_map(|line| Some((names.get(line.member)?.to_string(), line)));
+    let lines: BTreeMap<String, hosts_file::Line<'_>> = lines.collect();
+    let addresses = lines
+        .iter()
+        .map(|(server, line)| (server.clone(), line.address.to_owned()));
+    let changing = lines
+        .iter()
+        .filter_map(|(server, line)| Some((server.clone(), line.name?.to_owned())));
+    let packets = output.values("packets").filter_map(|line| {
+        let (peer, counts) = line.split_once(' ')?;
+        let (sent, lost) = counts.split_once(' ')?;
+        Some((peer.parse().ok()?, (sent.parse().ok()?, lost.parse().ok()?)))
+    });
+    let rejected = output.values("rejected").filter_map(|line| {
+        let mut words = line.splitn(3, ' ');
+        Some(Rejected {
+            count: words.next()?.parse().ok()?,
+            address: words.next()?.trim_matches(['[', ']']).to_owned(),
+            error: words.next()?.replace("\\\"", "\""),
+        })
+    });
+    ServerLook {
+        service: ServiceState::of(output).name().unwrap_or_default().to_owned(),
+        certificates: certificates::read(output),
+        lent: Lent::of(output),
+        clock: ClockOffset::of(output, received),
+        addresses: addresses.collect(),
+        names: changing.collect(),
+        outgoing: sockets("out"),
+        incoming: sockets("in")
+            .into_iter()
+            .filter(|socket| socket.local.port() == own_port)
+            .collect(),
+        heard: output.values("heard").map(str::to_owned).collect(),
+        round_trips: round_trips::read(output),
+        least_round_trips: round_trips::least(output),
+        packets: packets.collect(),
+        election_timeout_ms: output.value("election-timeout").and_then(|ms| ms.parse().ok()),
+        ports_taken: ports::read(output),
+        rejected: rejected.collect(),
+        snapshots: ScheduledLook::of(output, topology.cluster()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server};
+
+    fn topology() -> Topology {
+        let server = |name: &str, network: &str, public: &str| Server {
+            name: ServerName::parse(name).unwrap(),
+            network: NetworkName::parse(network).unwrap(),
+            private_address: "10.0.0.11".parse().unwrap(),
+            public_address: Some(public.parse().unwrap()),
+            egress_addresses: Vec::new(),
+            outbound_only: false,
+            ssh_link: false,
+            peer_port: 2380,
+            client_port: 2379,
+        };
+        let cluster = ClusterName::parse("main").unwrap();
+        let domain = Domain::of_cluster(&cluster);
+        let servers = vec![server("a1", "a", "203.0.113.11"), server("b1", "b", "203.0.113.21")];
+        Topology::new(cluster, domain, Scheme::Https, servers).unwrap()
+    }
+
+    #[test]
+    fn a_servers_answers_are_read() {
+        let stdout = "date_first=1700000000.000000000\nunit.ActiveState=active\nmachine=x86_64\n\
+            hosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=203.0.113.21 b1.main.etcd.internal\n\
+            out[]=0B00000A:D431 157100CB:094C\nin[]=0B00000A:094C 157100CB:A000\n\
+            heard[]=203.0.113.21:2380\nrtt[]=203.0.113.21:2380 25.5/0.7 25.1\npackets[]=203.0.113.21 1200 31\nelection-timeout=1000\nport[]=2380 nc (process 7)\n\
+            rejected[]=14 203.0.113.29 tls: \\\"203.0.113.29\\\" does not match\ndate_last=1700000000.100000000\n";
+        let mut output = Output::of_answers(stdout);
+        output.elapsed = Duration::from_millis(120);
+        let look = read(&output, &topology(), 2380, SystemTime::now());
+        assert_eq!(look.addresses["b1"], "203.0.113.21");
+        assert_eq!(
+            look.outgoing[0].remote,
+            "203.0.113.21:2380".parse().unwrap_or(look.outgoing[0].local)
+        );
+        assert_eq!((look.outgoing.len(), look.incoming.len()), (1, 1));
+        assert!((look.round_trips["203.0.113.21:2380"] - 25.5).abs() < f64::EPSILON);
+        assert!((look.least_round_trips["203.0.113.21:2380"] - 25.1).abs() < f64::EPSILON);
+        assert!(look.heard.contains("203.0.113.21:2380"));
+        assert_eq!(look.packets[&"203.0.113.21".parse::<IpAddr>().unwrap()], (1200, 31));
+        assert_eq!(look.election_timeout_ms, Some(1000));
+        assert_eq!(look.ports_taken, [(2380, "nc (process 7)".to_owned())]);
+        let rejected = Rejected {
+            count: 14,
+            address: "203.0.113.29".to_owned(),
+            error: "tls: \"203.0.113.29\" does not match".to_owned(),
+        };
+        assert_eq!(look.rejected, [rejected]);
+        assert!(look.clock.is_some());
+        assert_eq!(look.snapshots, None);
+    }
+}

@@ -1,0 +1,112 @@
+//! Snapshots that a server takes of its member by itself, as the status shows them.
+
+use crate::core::topology::ClusterName;
+use crate::etcd::snapshot::name::Name;
+use crate::host::{Output, ServiceState};
+
+/// The observed state of a server's scheduled snapshots.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ScheduledLook {
+    pub directory: String,
+    pub count: usize,
+    pub newest: Option<Newest>,
+    /// When the newest one in the bucket was taken.
+    pub copied: Option<String>,
+    /// Why the last run took none, or there will be none.
+    pub error: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Newest {
+    pub path: String,
+    pub size: i64,
+    pub taken_at: String,
+    pub revision: i64,
+}
+
+impl ScheduledLook {
+    /// Reads the output of `look.sh`; `None` if the server takes no snapshots.
+    pub(crate) fn of(output: &Output, cluster: &ClusterName) -> Option<Self> {
+        let directory = output.value("snapshots.directory")?.to_owned();
+        let file = |line: &str| {
+            let (size, path) = line.split_once(' ')?;
+            let name = path.strip_prefix(&directory)?.strip_prefix('/')?;
+            let name = Name::parse(cluster.as_str(), name)?;
+            Some(Newest {
+                path: path.to_owned(),
+                size: size.parse().ok()?,
+                taken_at: name.time(),
+                revision: name.revision,
+            })
+        };
+        let (mut count, mut newest) = (0, None::<Newest>);
+        for file in output.values("snapshot").filter_map(file) {
+            count += 1;
+            if newest.as_ref().is_none_or(|newest| newest.path < file.path) {
+                newest = Some(file);
+            }
+        }
+        let failed = output.value("snapshots.failed").map(|why| match why {
+            "" => "its last run failed, and its log says why".to_owned(),
+            why => format!("its last run took none: {why}"),
+        });
+        let copier = output.value("snapshots.copier").filter(|result| *result != "success");
+        let uncopied = output
+            .value("snapshots.uncopied")
+            .or(copier.map(|_| "the log of etcd-snapshot-copy says why"));
+        let undeleted = output
+            .value("snapshots.undeleted")
+            .map(|why| format!("its old snapshots stay in the bucket: {why}"));
+        let uncopied = uncopied.map(|why| format!("its last snapshot is not in the bucket: {why}"));
+        let copied = output.value("snapshots.copied");
+        let copied = copied.and_then(|name| Name::parse(cluster.as_str(), name));
+        let timer = ServiceState::of_timer(output);
+        let idle = (!timer.is_active()).then(|| "its timer does not run".to_owned());
+        Some(Self {
+            directory,
+            count,
+            newest,
+            copied: copied.map(|name| name.time()),
+            error: idle.or(failed).or(uncopied).or(undeleted),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn look(stdout: &str) -> Option<ScheduledLook> {
+        ScheduledLook::of(&Output::of_answers(stdout), &ClusterName::parse("main").unwrap())
+    }
+
+    #[test]
+    fn the_newest_is_found_among_others() {
+        let stdout = "snapshots.directory=/snapshots\nsnapshot[]=100 /snapshots/main-20260102T030405Z-r9.db\n\
+            snapshot[]=90 /snapshots/main-20260101T030405Z-r80.db\nsnapshot[]=1 /snapshots/main-20270101T030405Z-rx.db\n\
+            timer.ActiveState=active\nsnapshots.failed=the member is a learner\n";
+        let seen = look(stdout).unwrap();
+        let newest = seen.newest.unwrap();
+        assert_eq!((seen.count, newest.revision, newest.size), (2, 9, 100));
+        assert_eq!(newest.taken_at, "2026-01-02T03:04:05Z");
+        assert_eq!(seen.error.unwrap(), "its last run took none: the member is a learner");
+    }
+
+    #[test]
+    fn one_that_is_not_in_the_bucket_is_said() {
+        let stdout = "snapshots.directory=/snapshots\ntimer.ActiveState=active\nsnapshots.copied=main-20260102T030405Z-r9.db\n\
+            snapshots.uncopied=the store answers 403 AccessDenied\n";
+        let seen = look(stdout).unwrap();
+        assert_eq!(seen.copied.unwrap(), "2026-01-02T03:04:05Z");
+        let said = "its last snapshot is not in the bucket: the store answers 403 AccessDenied";
+        assert_eq!(seen.error.unwrap(), said);
+    }
+
+    #[test]
+    fn a_timer_that_does_not_run_is_said() {
+        let seen = look("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
+        assert_eq!((seen.count, seen.newest), (0, None));
+        assert_eq!(seen.error.unwrap(), "its timer does not run");
+        assert_eq!(look(""), None);
+    }
+}

@@ -1,0 +1,161 @@
+//! A k3s cluster as its state has it: asked whether it was founded, and taken off its servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::{Decoded, READ};
+use crate::backend::k3s::observe::{self, Observation};
+use crate::backend::k3s::{REMOVE, etcd_client};
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::k3s::K3sClusterModel;
+use crate::core::membership::k3s::{Data, known};
+use crate::core::membership::whereabouts::{Machine, Server};
+use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::core::topology::{ClusterName, translation};
+use crate::etcd::wal::HAS_LOG;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::survey::{Survey, survey_as};
+use crate::fleet::scripts::TOKEN;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::{Each, on_each, stamp, with_causes};
+use crate::fleet::servers::{cleared, whereabouts};
+use crate::host::{Fragment, MOUNTS, Script, ServiceState, missing_mount};
+
+const CLEAR: Fragment = Fragment::steps(
+    include_str!("clear.sh"),
+    &[missing_mount::SCRIPT, MOUNTS, HAS_LOG, TOKEN, REMOVE],
+);
+
+/// A cluster as its state has it.
+pub(crate) struct Before {
+    pub decoded: Decoded,
+    pub founded: bool,
+}
+
+impl Before {
+    /// The name of the server that a machine's member is of. Servers that were made by an earlier version have its address alone.
+    fn name_of(&self, machine: &Machine) -> Option<String> {
+        let said = machine.member.as_ref()?;
+        let Some(address) = said.strip_prefix('@') else {
+            return Some(said.clone());
+        };
+        let mut members = self.decoded.translation.iter().flat_map(|all| all.members());
+        let found = members.find(|(_, own)| own.to_string() == address);
+        found.map(|(name, _)| name.to_string())
+    }
+
+    pub(crate) async fn survey(&self, connections: &Connections, etcd: &ClusterModel) -> Option<Survey> {
+        let Decoded {
+            cluster,
+            topology,
+            translation,
+            ..
+        } = &self.decoded;
+        let tls = etcd_client::borrowed(connections, cluster, "").await?;
+        let etcd_client = EtcdClient::new(connections, etcd, topology, Some(tls)).by_address(translation.as_ref()?);
+        survey_as(&etcd_client, "", None, topology).await
+    }
+}
+
+/// The servers of a map with the machines that answered.
+pub(crate) fn places(
+    decoded: &Decoded,
+    before: Option<&Before>,
+    observed: &Each<Observation>,
+) -> BTreeMap<String, Server> {
+    let moved = |name: &str| before.is_none_or(|before| !before.decoded.cluster.servers.contains_key(name));
+    whereabouts::servers(&decoded.topology, moved, |name| {
+        let seen = observed.get(name)?.as_ref().ok()?;
+        let mut machine = seen.machine.clone();
+        let holds = seen.holding.runs || seen.holding.data == Data::Etcd;
+        let ours = seen.holding.id.as_deref() == Some(decoded.cluster.id());
+        machine.member = before
+            .filter(|_| holds && ours)
+            .and_then(|before| before.name_of(&machine));
+        Some(machine)
+    })
+}
+
+/// Asks the servers, unless this run knows that they have founded the cluster: another run may have. `None` if they don't say.
+pub(crate) async fn ask_founded(connections: &Connections, cluster: &K3sClusterModel) -> Option<bool> {
+    let session = connections.session(cluster.id());
+    if session.seen.is_founded() == Some(true) {
+        return Some(true);
+    }
+    let observed = on_each(connections, &cluster.servers, READ, false, |_, host| async move {
+        observe::observe(&host, cluster).await
+    });
+    known(&observe::seen(&observed.await)).inspect(|founded| session.seen.note_founded(*founded))
+}
+
+/// A service that needs the translation, and the servers that run it.
+pub(crate) struct InUse {
+    pub service: String,
+    pub running: Vec<String>,
+}
+
+/// The servers on which another program than k3s uses the translation. All servers are asked first: one that is cleared would lose its peers.
+pub(crate) async fn in_use(connections: &Connections, cluster: &K3sClusterModel, within: Duration) -> Option<InUse> {
+    let service = cluster.service();
+    if service == "k3s.service" || cluster.datastore.is_some() {
+        return None;
+    }
+    let script = &Script::new("looking for the service on the translation")
+        .set("unit", service)
+        .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\")\"");
+    let asked = on_each(connections, &cluster.servers, within, false, |_, host| async move {
+        host.run_checked(script).await
+    })
+    .await;
+    let running = asked
+        .into_iter()
+        .filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| !ServiceState::of(seen).is_stopped()));
+    let running: Vec<String> = running.map(|(name, _)| name).collect();
+    (!running.is_empty()).then(|| InUse {
+        service: service.to_owned(),
+        running,
+    })
+}
+
+/// A cluster as its state has it.
+pub(crate) struct Clearing<'a> {
+    pub connections: &'a Connections,
+    /// Whether it was founded, if the state settles that.
+    pub founded: Option<bool>,
+    pub cluster: &'a K3sClusterModel,
+    pub within: Duration,
+}
+
+#[async_trait]
+impl Clear for Clearing<'_> {
+    async fn founded(&self) -> Option<bool> {
+        match self.founded {
+            None => ask_founded(self.connections, self.cluster).await,
+            known => known,
+        }
+    }
+
+    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+        let table = ClusterName::parse(&self.cluster.name).map(|name| translation::table_name(&name));
+        let data = match members {
+            Members::Refuse => "refuse",
+            Members::RefuseRunning => "aside",
+            Members::Take => "take",
+        };
+        let script = &Script::new("taking the cluster off the server")
+            .set("cluster", &self.cluster.name)
+            .set("id", self.cluster.id())
+            .set("table", table.unwrap_or_default())
+            .set("stamp", stamp())
+            .set("data", data)
+            .include(CLEAR);
+        let mut servers = self.cluster.servers.clone();
+        servers.retain(|name, _| names.contains(name));
+        let done = on_each(self.connections, &servers, self.within, false, |_, host| async move {
+            Ok(cleared::read(&host.run_checked(script).await?))
+        });
+        with_causes(done.await)
+    }
+}

@@ -1,0 +1,245 @@
+//! Performs the steps that make or change a k3s cluster. [`crate::core::reconcile::establish`] says which and when.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::OnceLock;
+
+use async_trait::async_trait;
+
+use super::Decoded;
+use super::answering::answered_by_others;
+use super::clearing::{Before, Clearing, InUse, in_use, places};
+use super::prepare::prepare;
+use crate::backend::k3s::observe::{self, Observation};
+use crate::config::model::k3s::{DATA, K3sClusterModel};
+use crate::core::membership::founding::Holding;
+use crate::core::membership::k3s::Data;
+use crate::core::membership::member_list::MemberList;
+use crate::core::membership::preflight::Findings;
+use crate::core::membership::whereabouts::{Misplaced, Server};
+use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
+use crate::core::reconcile::establish::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::Admin;
+use crate::etcd::lock::Lock;
+use crate::fleet::links::Down;
+use crate::fleet::members::survey::Survey;
+use crate::fleet::members::turn::take_lock;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::{Each, on_each, with_causes};
+
+pub(crate) struct Establishing<'a> {
+    pub previous: Clearing<'a>,
+    pub before: Option<&'a Before>,
+    pub decoded: &'a Decoded,
+    /// The servers at a new place. `None` if the cluster is new.
+    pub moved: Option<BTreeSet<String>>,
+    pub refused: OnceLock<FailedCheck>,
+}
+
+/// The reason why the last checks refuse a change.
+pub(crate) enum FailedCheck {
+    InUse(InUse),
+    LinksDown(Vec<Down>),
+}
+
+pub(crate) struct Look {
+    staying: Each<Observation>,
+    leaving: Each<Observation>,
+}
+
+impl Establishing<'_> {
+    pub(crate) fn change(&self, stranded: bool) -> Change {
+        Change {
+            kind: match self.decoded.translation {
+                Some(_) => Kind::K3s { stranded },
+                None => Kind::K3sWithoutEtcd,
+            },
+            token: self.decoded.cluster.id().to_owned(),
+            servers: self.places(&Each::new()),
+            before: self.before.map(|before| establish::Before {
+                servers: before.decoded.cluster.servers.keys().cloned().collect(),
+                founders: BTreeSet::new(),
+                stranded,
+                recovers: false,
+            }),
+            // k3s has no preflight of the network and the disks.
+            fresh: BTreeSet::new(),
+            moved: BTreeSet::new(),
+        }
+    }
+
+    fn connections(&self) -> &Connections {
+        self.previous.connections
+    }
+
+    fn places(&self, observed: &Each<Observation>) -> BTreeMap<String, Server> {
+        places(self.decoded, self.before, observed)
+    }
+
+    /// The previous cluster, with only the servers that leave.
+    fn leaving(&self) -> K3sClusterModel {
+        let mut leaving = self.previous.cluster.clone();
+        leaving
+            .servers
+            .retain(|name, _| !self.decoded.cluster.servers.contains_key(name));
+        leaving
+    }
+
+    /// Ends the links of the servers that have left. `remaining` are those that have not.
+    pub(crate) async fn end_links(&self, remaining: &BTreeSet<String>) {
+        if let Some(before) = self.before {
+            self.decoded
+                .end_links(self.connections(), &before.decoded, self.previous.within, remaining)
+                .await;
+        }
+    }
+
+    async fn observe_all(&self, of: &K3sClusterModel) -> Each<Observation> {
+        on_each(
+            self.connections(),
+            &of.servers,
+            self.previous.within,
+            false,
+            |_, host| async move { observe::observe(&host, &self.decoded.cluster).await },
+        )
+        .await
+    }
+}
+
+#[async_trait]
+impl Clear for Establishing<'_> {
+    async fn founded(&self) -> Option<bool> {
+        self.previous.founded().await
+    }
+
+    async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+        self.previous.clear(servers, members).await
+    }
+}
+
+#[async_trait]
+impl Admin for Establishing<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+        let Some(before) = self.before else { return Ok(None) };
+        Ok(before.survey(self.connections(), &before.decoded.etcd).await)
+    }
+
+    /// k3s lists its members by address, so a name in a peer URL identifies no server.
+    fn list(&self, survey: &Survey) -> MemberList {
+        let mut list = survey.list.clone();
+        { list.entries.iter_mut() }
+            .filter(|one| !one.known)
+            .for_each(|one| one.server = None);
+        list
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, String> {
+        let lock = take_lock(survey, limits.deadline).await;
+        lock.map_err(|error| error.to_string())
+    }
+}
+
+#[async_trait]
+impl Backend for Establishing<'_> {
+    type Look = Look;
+    type Snapshot = Infallible;
+
+    async fn read_snapshot(&self) -> Result<Option<Infallible>, String> {
+        Ok(None)
+    }
+
+    async fn observe(&self, _: &BTreeSet<String>) -> Look {
+        let leaving = self.leaving();
+        let (mut staying, leaving) = tokio::join!(self.observe_all(&self.decoded.cluster), self.observe_all(&leaving));
+        self.recognise(&mut staying).await;
+        Look { staying, leaving }
+    }
+
+    fn fleet(&self, look: &Look) -> ObservedFleet {
+        let places = self.places(&look.staying);
+        let observed = |name: &String, seen: &Observation| Observed {
+            holding: Holding {
+                data: matches!(seen.holding.data, Data::Etcd | Data::Removed).then(|| DATA.to_owned()),
+                ..Holding::default()
+            },
+            runs: seen.holding.runs,
+            machine: places
+                .get(name)
+                .and_then(|place| place.machine.as_ref())
+                .unwrap_or(&seen.machine)
+                .clone(),
+            aside: seen.aside.clone(),
+        };
+        let each = |all: &Each<Observation>| {
+            let all = all.iter().map(|(name, seen)| match seen {
+                Ok(seen) => (name.clone(), Ok(observed(name, seen))),
+                Err(error) => (name.clone(), Err(error.to_string())),
+            });
+            all.collect()
+        };
+        ObservedFleet {
+            staying: each(&look.staying),
+            leaving: each(&look.leaving),
+            k3s: observe::seen(&look.staying),
+        }
+    }
+
+    async fn answered_by_others(&self, look: &Look, _: &establish::Each) -> BTreeMap<String, Vec<Misplaced>> {
+        let Some(moved) = &self.moved else {
+            return BTreeMap::new();
+        };
+        let places = self.places(&look.staying);
+        answered_by_others(self.connections(), self.decoded, moved, &places, &look.staying).await
+    }
+
+    async fn preflight(&self, _: &Look, _: &BTreeSet<String>) -> Findings {
+        Findings::default()
+    }
+
+    async fn last_checks(&self) -> bool {
+        let (previous, within) = (self.before.map(|before| &before.decoded), self.previous.within);
+        let failed = match in_use(self.connections(), &self.leaving(), within).await {
+            Some(service) => FailedCheck::InUse(service),
+            None => match self.decoded.link(self.connections(), previous, within).await {
+                down if down.is_empty() => return true,
+                down => FailedCheck::LinksDown(down),
+            },
+        };
+        self.refused.get_or_init(|| failed);
+        false
+    }
+
+    async fn end_preflight(&self, _: &Look) {}
+
+    async fn bring(&self, snapshot: &Infallible) -> BTreeMap<String, String> {
+        match *snapshot {}
+    }
+
+    async fn write(
+        &self,
+        _: Option<&Look>,
+        permit: Option<Permit<'_, Infallible>>,
+    ) -> BTreeMap<String, Result<(), Failure>> {
+        let written = on_each(
+            self.connections(),
+            &self.decoded.cluster.servers,
+            self.previous.within,
+            false,
+            |name, host| async move {
+                prepare(
+                    &host,
+                    self.decoded,
+                    name,
+                    permit.is_some_and(|permit| permit.founders.contains(name)),
+                )
+                .await
+            },
+        );
+        with_causes(written.await)
+    }
+}

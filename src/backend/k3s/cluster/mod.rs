@@ -1,0 +1,27 @@
+//! Observes and changes the servers of an `etcd_k3s_cluster`.
+
+mod answering;
+pub(crate) mod clearing;
+pub(crate) mod establishing;
+mod links;
+mod own_data;
+mod prepare;
+
+use std::time::Duration;
+
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::k3s::K3sClusterModel;
+use crate::core::topology::{Topology, Translation};
+
+/// How long a server may take to be reached for an observation.
+pub(crate) const READ: Duration = Duration::from_secs(20);
+
+/// The desired cluster, with no unknown values.
+pub(crate) struct Decoded {
+    pub cluster: K3sClusterModel,
+    /// The same cluster for the code that etcd's clusters use.
+    pub etcd: ClusterModel,
+    pub topology: Topology,
+    /// None where k3s has no etcd of its own.
+    pub translation: Option<Translation>,
+}

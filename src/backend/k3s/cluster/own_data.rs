@@ -1,0 +1,34 @@
+//! Takes servers for the cluster's own that have its data and lack its ID.
+
+use super::establishing::Establishing;
+use crate::backend::k3s::observe::{self, Observation};
+use crate::core::membership::k3s::own_data::recognised;
+use crate::fleet::servers::each::{Each, on_each};
+
+impl Establishing<'_> {
+    /// Notes the ID that these servers are about to get. One whose previous machine still runs k3s gets none: two processes would be one member.
+    pub(super) async fn recognise(&self, staying: &mut Each<Observation>) {
+        let (Some(before), cluster) = (self.before, &self.decoded.cluster) else {
+            return;
+        };
+        let reached = staying.iter().filter_map(|(name, seen)| {
+            let seen = seen.as_ref().ok()?;
+            Some((name.as_str(), (&seen.holding, seen.peer_authority.as_deref())))
+        });
+        let own = recognised(cluster.id(), staying.len(), &reached.collect());
+        // A server that is new in the map had no member.
+        let mut previous = before.decoded.cluster.servers.clone();
+        previous.retain(|name, _| own.contains(name.as_str()));
+        let (connections, within) = (self.previous.connections, self.previous.within);
+        let observed = on_each(connections, &previous, within, false, |_, host| async move {
+            observe::observe(&host, cluster).await
+        });
+        for (name, there) in observed.await {
+            if let Some(Ok(here)) = staying.get_mut(&name)
+                && !there.is_ok_and(|there| there.holding.runs && there.machine.system != here.machine.system)
+            {
+                here.holding.id = Some(cluster.id().to_owned());
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Writes a k3s cluster's files on a server, before k3s is installed.
+
+use super::Decoded;
+use crate::backend::k3s::{directory, unit};
+use crate::core::topology::{ClusterName, ServerName};
+use crate::fleet::servers::each::root_file;
+use crate::host::{Host, PRIVILEGE, RunError, Script};
+
+/// Writes a server's translation and puts it into place; with the permit, where it is to found.
+pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, permit: bool) -> Result<(), RunError> {
+    let cluster = &decoded.cluster;
+    let etc = directory(&cluster.name);
+    let mut script = Script::new("putting addresses into place")
+        .set("etc", &etc)
+        .include(PRIVILEGE)
+        .line("umask 022; mkdir -p \"$etc\"; only_roots \"$etc\"")
+        .write_file(&root_file(format!("{etc}/id"), cluster.id()))
+        // Records which of the cluster's servers this machine is.
+        .write_file(&root_file(format!("{etc}/server"), server));
+    if let (Some(all), Ok(name), Ok(of)) = (
+        &decoded.translation,
+        ServerName::parse(server),
+        ClusterName::parse(&cluster.name),
+    ) {
+        script = script.line("former=$(cat \"$etc/address\" 2>/dev/null || true)");
+        for file in unit::translation(&of, &name, all, cluster.service()) {
+            script = script.write_file(&file);
+        }
+        script = script
+            .set("unit", unit::name(&cluster.name))
+            .line("if [ $changed = 1 ]; then services_reload; fi")
+            .line("service_enable \"$unit.service\" \"$unit-check.timer\"")
+            .line("service_do start \"$unit.service\"\nsh \"$etc/translation\" check\nservice_do start \"$unit-check.timer\"")
+            // The rules that are in force may be the previous ones.
+            .line("if [ $changed = 1 ]; then service_do reload \"$unit.service\"; fi")
+            // The machine may have had another name, with another address: packets for the next owner of that one must not end here.
+            .line(
+                "PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; own=$(cat \"$etc/address\")\n\
+                 if [ -n \"$former\" ] && [ \"$former\" != \"$own\" ]; then ip address del \"$former/32\" dev lo 2>/dev/null || true; fi",
+            );
+    }
+    if permit {
+        script = script
+            .line("remove_files \"$etc/founded\"")
+            .write_file(&root_file(format!("{etc}/founding-permit"), cluster.id()));
+    }
+    host.run_checked(&script).await.map(drop)
+}

@@ -1,0 +1,25 @@
+//! k3s with the etcd inside it: its cluster, its servers, and the ways to observe them.
+
+pub(crate) mod cluster;
+pub mod etcd_client;
+pub mod observe;
+pub mod peers;
+pub(crate) mod server;
+pub mod unit;
+
+use crate::etcd::program;
+use crate::host::{Fragment, MOUNTS};
+
+const INSTALLED: Fragment = Fragment::functions(include_str!("installed.sh"), &[]);
+const REMOVE: Fragment = Fragment::functions(include_str!("remove.sh"), &[MOUNTS, INSTALLED]);
+const PROGRAM: Fragment = Fragment::functions(include_str!("program.sh"), &[program::SCRIPT]);
+
+/// The folder for a cluster's files on its servers.
+pub fn directory(cluster: &str) -> String {
+    format!("/etc/etcd-k3s/{cluster}")
+}
+
+/// The shell functions `datastore_authority` and `trusts_former FOLDER`.
+pub const TRUST: Fragment = Fragment::functions(include_str!("trust.sh"), &[]);
+/// The shell functions `tell_options`, `tell_join_token`, `was_removed` and `as_planned [FILE]`.
+pub const PROBES: Fragment = Fragment::functions(include_str!("probes.sh"), &[]);

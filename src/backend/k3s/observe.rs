@@ -1,0 +1,125 @@
+//! Observes a server of a k3s cluster with one script.
+
+use std::collections::BTreeMap;
+
+use super::PROBES;
+use crate::config::model::k3s::K3sClusterModel;
+use crate::core::membership::k3s::{Data, Holding, Seen};
+use crate::core::membership::whereabouts::Machine;
+use crate::core::topology::{ClusterName, translation};
+use crate::etcd::wal::HAS_LOG;
+use crate::fleet::members::leaving::was_left_running;
+use crate::fleet::scripts::TOKEN;
+use crate::fleet::servers::each::Each;
+use crate::fleet::servers::whereabouts;
+use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount, said};
+
+const OBSERVE: Fragment = Fragment::steps(
+    include_str!("observe.sh"),
+    &[missing_mount::SCRIPT, HAS_LOG, TOKEN, PROBES],
+);
+
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// For the decisions.
+    pub holding: Holding,
+    /// Its rules, if it has any and they are in force.
+    pub rules: Option<String>,
+    /// Data of a previous k3s, which was set aside.
+    pub aside: Vec<String>,
+    /// Its options, as this provider wrote them.
+    pub options: Option<String>,
+    /// The authority of the certificates that its etcd shows to peers.
+    pub peer_authority: Option<String>,
+    /// Whether it was stopped when no other member of its cluster was left, with its data in place.
+    pub resting: bool,
+    /// Whether its delete left it running, since its cluster may stay.
+    pub left_running: bool,
+    /// The services of its links that are stopped.
+    pub stopped: Vec<String>,
+    /// Whether its keys for links are to be replaced.
+    pub keys_due: bool,
+    pub machine: Machine,
+}
+
+pub fn script(cluster: &K3sClusterModel) -> Script {
+    let table = ClusterName::parse(&cluster.name).map(|name| translation::table_name(&name));
+    Script::new("observing the server")
+        .set("cluster", &cluster.name)
+        .set("table", table.unwrap_or_default())
+        .include(OBSERVE)
+        .line(whereabouts::SCRIPT)
+}
+
+/// Observes one server. Changes nothing.
+///
+/// # Errors
+/// If the script can't run.
+pub async fn observe(host: &Host, cluster: &K3sClusterModel) -> Result<Observation, RunError> {
+    Ok(observation(&host.run_checked(&script(cluster)).await?, cluster))
+}
+
+/// Parses the output of the observing script.
+pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
+    let data = match (cluster.datastore.is_some(), output.value("data")) {
+        (_, None) | (true, _) => Data::Empty,
+        (false, Some("etcd")) => Data::Etcd,
+        (false, Some("removed")) => Data::Removed,
+        (false, Some(other)) => Data::Other(other.to_owned()),
+    };
+    let rules = output.text("rules").filter(|_| output.value("in-force").is_some());
+    // The update that writes the rules writes the ID too.
+    let rules = rules.filter(|_| output.value("id").is_some());
+    Observation {
+        holding: Holding {
+            id: output.value("id").map(str::to_owned),
+            name: said::name(output.value("name").unwrap_or_default()),
+            permit: output.value("permit").is_some(),
+            founded: output.value("founded").is_some_and(|id| id == cluster.id())
+                || output.value("founded-damaged").is_some(),
+            unmounted: missing_mount::read(output).filter(|_| cluster.datastore.is_none()),
+            data,
+            runs: !ServiceState::of(output).is_stopped(),
+            foreign: output.value("foreign").map(str::to_owned),
+            lacks: output
+                .values("lacks")
+                .next()
+                .filter(|what| cluster.datastore.is_none() || *what == "systemd")
+                .map(lacking),
+        },
+        rules: rules.map(str::to_owned),
+        aside: output.values("aside").map(str::to_owned).collect(),
+        options: output.text("options").map(str::to_owned),
+        peer_authority: output.text("peer-authority").map(str::to_owned),
+        resting: output.value("resting").is_some(),
+        left_running: output.value("object").is_some_and(was_left_running),
+        stopped: output.values("stopped").map(said::name).collect(),
+        keys_due: output.value("link-keys-due").is_some(),
+        machine: whereabouts::machine(output, |name| Some(said::name(name))),
+    }
+}
+
+fn lacking(what: &str) -> String {
+    match what.split_once(' ') {
+        Some(("kernel", why)) => format!(
+            "has a kernel that does not take rules for translating addresses (nft said: {why}). To span networks, k3s' own etcd needs them. Load \
+             the modules nf_tables and nft_nat, or use another kernel"
+        ),
+        None if what == "systemd" => "does not run systemd. The provider runs k3s only with systemd".to_owned(),
+        _ => format!(
+            "has no program {what}, which translating addresses needs. Install it (packages nftables and iproute2)"
+        ),
+    }
+}
+
+/// The servers in the form that the decisions take.
+pub fn seen(observations: &Each<Observation>) -> BTreeMap<String, Seen> {
+    let seen = observations.iter().map(|(name, outcome)| {
+        let seen = match outcome {
+            Ok(observation) => Seen::Reached(observation.holding.clone()),
+            Err(error) => Seen::Unreached(error.to_string()),
+        };
+        (name.clone(), seen)
+    });
+    seen.collect()
+}

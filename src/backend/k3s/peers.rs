@@ -1,0 +1,62 @@
+//! The versions and tokens of all servers of a k3s cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::backend::k3s::PROGRAM;
+use crate::config::model::k3s::K3sClusterModel;
+use crate::core::membership::k3s::tokens::{Fingerprint, Peer};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::on_each;
+use crate::host::{Fragment, Output, PRIVILEGE, Script, said};
+
+const QUESTION: Duration = Duration::from_secs(15);
+const PEERS: Fragment = Fragment::steps(include_str!("peers.sh"), &[PROGRAM]);
+const DELETE: Fragment = Fragment::steps(include_str!("delete.sh"), &[PRIVILEGE]);
+
+/// Asks all servers. Those that are not reached are left out.
+pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTreeMap<String, Peer> {
+    let script = &Script::new("comparing k3s' version and token")
+        .set("cluster", &cluster.name)
+        .set("id", cluster.id())
+        .include(PEERS);
+    let asked = on_each(connections, &cluster.servers, QUESTION, false, |_, host| async move {
+        host.run_checked(script).await
+    });
+    let peer = |output: Output| Peer {
+        version: output.value("version").map(said::one_line),
+        given: output.text("given").map(Fingerprint::of),
+        previous: output.text("former").map(Fingerprint::of),
+        stored: output.text("stored").map(Fingerprint::of),
+        stored_later: output.value("stored-later").is_some(),
+    };
+    asked
+        .await
+        .into_iter()
+        .filter_map(|(name, output)| Some((name, peer(output.ok()?))))
+        .collect()
+}
+
+/// Runs `kubectl delete` on the first of these servers on which it succeeds. The object belongs to `node`. If that is an agent, the object stays.
+pub async fn delete_object(
+    connections: &Connections,
+    cluster: &K3sClusterModel,
+    on: &[&String],
+    node: &str,
+    object: &str,
+) {
+    let script = Script::new("deleting an object of Kubernetes")
+        .set("cluster", &cluster.name)
+        .set("node", node)
+        .set("object", object)
+        .timeout(QUESTION * 2)
+        .include(DELETE);
+    for name in on {
+        if let Some(server) = cluster.servers.get(*name)
+            && let Ok(host) = connections.connect(server, QUESTION / 3, false).await
+            && host.run_checked(&script).await.is_ok()
+        {
+            return;
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! A k3s server that is to run, and the reasons why it does not.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::errors::BringUpError;
+use super::install::{self, Installed, Program};
+use super::model::K3sServerModel;
+use crate::backend::k3s::etcd_client;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::k3s::API_PORT;
+use crate::core::membership::k3s::{K3sRefusal, NotNow};
+use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::quorum;
+use crate::core::reconcile::bring_up::Obstacle;
+use crate::core::reconcile::session::Session;
+use crate::core::topology::{Topology, Translation};
+use crate::fleet::members::claim::Claim;
+use crate::fleet::members::down::{Down, who_is_down};
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::clock::FarOff;
+use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::host::{Host, Secret, by_hand};
+
+pub(crate) struct BringUp<'a> {
+    pub connections: &'a Connections,
+    pub server: &'a K3sServerModel,
+    pub topology: &'a Topology,
+    /// None where k3s has no etcd of its own.
+    pub translation: Option<&'a Translation>,
+    /// The same cluster, as the etcd client sees it.
+    pub etcd: &'a ClusterModel,
+    pub configuration: &'a str,
+    pub token: Option<&'a Secret>,
+    pub deadline: Instant,
+    /// The object that is to have it.
+    pub claim: &'a Claim,
+    /// The version that it has run, as its state has it.
+    pub previous: Option<&'a str>,
+    /// Its program and the SHA-256 that this is to have: the configuration's, or what the last apply left.
+    pub left: Option<(&'a str, &'a str)>,
+}
+
+/// One that runs.
+pub(crate) struct Up {
+    pub installed: Installed,
+    pub program: Program,
+}
+
+impl BringUp<'_> {
+    pub(crate) fn session(&self) -> Arc<Session> {
+        self.connections.session(self.server.cluster.id())
+    }
+
+    /// The URL of the server to join through, in its own network if possible. The token says which authority to trust.
+    pub(super) async fn way_in(&self, survey: &Survey) -> Result<(String, Secret), BringUpError> {
+        let own = self.topology.find(&self.server.server).ok();
+        let near = |name: &String| {
+            let other = self.topology.find(name).ok();
+            other
+                .zip(own)
+                .map(|((_, other), (_, own))| (other.outbound_only, other.network != own.network))
+        };
+        let mut ways: Vec<String> = { survey.list.answering().into_iter() }
+            .filter(|name| *name != self.server.server)
+            .collect();
+        ways.sort_by_key(near);
+        for name in ways {
+            let Some(address) =
+                { self.topology.dials(&self.server.server, &name).ok() }.and_then(|place| place.socket())
+            else {
+                continue;
+            };
+            let host = self.host(&name).await?;
+            if let Some(token) = install::look(&host, self.server, "").await?.join_token {
+                // The translation leads a member's address to the near end of its link.
+                let linked = self.translation.filter(|_| address.ip().is_loopback());
+                let member = linked.and_then(|all| all.members().get(self.topology.find(&name).ok()?.0));
+                let url = std::net::SocketAddr::new(member.map_or(address.ip(), |member| (*member).into()), API_PORT);
+                return Ok((format!("https://{url}"), token));
+            }
+        }
+        Err(self.not_now(
+            "no server that it could join through has a token in /var/lib/rancher/k3s/server/token".to_owned(),
+        ))
+    }
+
+    pub(crate) async fn host(&self, name: &str) -> Result<Host, BringUpError> {
+        let Some(server) = self.server.cluster.servers.get(name) else {
+            return Err(BringUpError::Refused {
+                server: name.to_owned(),
+                refusal: K3sRefusal::Unreached("it is not in `servers` of the cluster".to_owned()),
+            });
+        };
+        Ok(self
+            .connections
+            .connect(server, self.remaining().min(QUESTION * 6), false)
+            .await?)
+    }
+
+    /// Its own server, where steps may take all the time that is left.
+    pub(super) async fn own_host(&self) -> Result<Host, BringUpError> {
+        match self.host(&self.server.server).await {
+            Err(BringUpError::Connections(error)) => Err(BringUpError::Unreached(error)),
+            reached => Ok(reached?.until(self.deadline)),
+        }
+    }
+
+    /// Refuses a server whose clock would have the run wait in vain. k3s issues its own certificates, and older ones may be valid there.
+    pub(super) async fn check_clock(&self, host: &Host, seen: &Installed) -> Result<(), BringUpError> {
+        let name = &self.server.server;
+        let Some(far_off) = FarOff::on(host, name).await else {
+            return Ok(());
+        };
+        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, name).await;
+        let works = match self.etcd_client(tls.as_ref()) {
+            Some(etcd_client) => etcd_client.ask(name, QUESTION).await.is_ok(),
+            None => !self.server.has_etcd() && seen.runs(),
+        };
+        if works {
+            Ok(())
+        } else {
+            Err(BringUpError::Clock(far_off))
+        }
+    }
+
+    pub(super) fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    pub(super) fn not_now(&self, why: String) -> BringUpError {
+        BringUpError::NotNow {
+            server: self.server.server.clone(),
+            why,
+            down: Vec::new(),
+            code: None,
+        }
+    }
+
+    /// The other members that take no part in the cluster.
+    pub(super) async fn others_down(&self) -> Vec<Down> {
+        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await;
+        let etcd_client = self.etcd_client(tls.as_ref());
+        let mut down = who_is_down(etcd_client.as_ref(), self.connections, self.etcd, "k3s.service")
+            .await
+            .down;
+        down.retain(|one| one.server != self.server.server);
+        down
+    }
+
+    pub(crate) async fn explain(&self, obstacle: Obstacle<BringUpError>) -> BringUpError {
+        let server = self.server.server.clone();
+        let code = obstacle.code();
+        let not_now = |why: String, down: Vec<Down>| BringUpError::NotNow {
+            server: self.server.server.clone(),
+            why,
+            down,
+            code: Some(code),
+        };
+        match obstacle {
+            Obstacle::Step(error) => error,
+            Obstacle::Stopped { .. } => ConnectionError::Stopped.into(),
+            Obstacle::Late(late) => BringUpError::Turn {
+                server,
+                source: late.into(),
+            },
+            Obstacle::Halted(failed) => {
+                let why = format!("{failed} did not come back from its own restart, so no other server is restarted");
+                not_now(why, Vec::new())
+            }
+            Obstacle::Refused(_, Some(damage)) => {
+                let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &server).await;
+                self.not_itself(tls.as_ref(), &damage).await
+            }
+            Obstacle::Refused(MemberRefusal::K3s(NotNow::InTheWay(server, refusal)), _) => {
+                BringUpError::Refused { server, refusal }
+            }
+            Obstacle::Refused(MemberRefusal::K3s(NotNow::Differs(other, differences)), _) => BringUpError::Differs {
+                server,
+                other,
+                differences,
+                code,
+            },
+            // Of several servers that waited for the same members, the first one names them.
+            Obstacle::Refused(refusal, _) if refusal.may_pass() => match self.session().once.note_refusal(&server) {
+                Some(first) => not_now(format!("the error about server {first} says why"), Vec::new()),
+                None => {
+                    let down = self.others_down().await;
+                    not_now(reason(&refusal, &down), down)
+                }
+            },
+            Obstacle::Refused(refusal, _) => not_now(refusal.to_string(), Vec::new()),
+        }
+    }
+}
+
+/// The text of a refusal. Some advice for `etcd_member` does not hold for k3s.
+fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
+    let names: Vec<&str> = down.iter().map(|one| one.server.as_str()).collect();
+    let names = if names.is_empty() {
+        "the others".to_owned()
+    } else {
+        names.join(", ")
+    };
+    match *refusal {
+        MemberRefusal::NoQuorum => format!(
+            "no server of the cluster answers as one whose etcd has a leader. Bring back {names} first. If only this change can bring the cluster \
+             back, run `{}` on this server. Then apply again",
+            by_hand::stop("k3s")
+        ),
+        MemberRefusal::NoCluster => format!(
+            "no server of the cluster answers as one whose etcd has a leader, so there is nothing to join. Bring back {names} first"
+        ),
+        MemberRefusal::Quorum { others, healthy } => format!(
+            "its old member has no data any more, and can't be removed. {} of the {others} other voters have to agree, and {healthy} are healthy. \
+             Bring back {names} first",
+            quorum(others)
+        ),
+        MemberRefusal::NoRoom { voters, healthy } => format!(
+            "only {healthy} of {voters} voters are healthy, so none can be added. Bring back {names} first, or remove dead servers from the \
+             configuration"
+        ),
+        MemberRefusal::Restart { voters, healthy } => format!(
+            "of {voters} voting members {} have to stay healthy while it is restarted, and of the others only {healthy} are. Bring back {names} first",
+            quorum(voters)
+        ),
+        _ => refusal.to_string(),
+    }
+}

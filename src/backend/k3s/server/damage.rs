@@ -1,0 +1,56 @@
+//! The advice for a k3s server whose data is damaged or copied.
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use crate::backend::k3s::etcd_client;
+use crate::config::kind::Kind;
+use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::damage::Damage;
+use crate::etcd::api::TlsMaterial;
+use crate::fleet::members::complaints::ClusterComplaints;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::log;
+use crate::fleet::servers::connections::Connections;
+use crate::host::Host;
+
+impl BringUp<'_> {
+    /// Says what is wrong with the server's data, and what to do.
+    pub(super) async fn not_itself(&self, tls: Option<&TlsMaterial>, damage: &Damage) -> BringUpError {
+        let advice = self.advice(tls, damage).await;
+        BringUpError::Copied {
+            server: self.server.server.clone(),
+            advice,
+        }
+    }
+
+    /// The way out, if damaged data has ended k3s.
+    pub(super) async fn way_out(&self, host: &Host) -> Option<String> {
+        let damage = log::read(host, "k3s.service").await.damage?;
+        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await;
+        Some(self.advice(tls.as_ref(), &damage).await)
+    }
+
+    async fn advice(&self, tls: Option<&TlsMaterial>, damage: &Damage) -> String {
+        let Some(etcd_client) = self.etcd_client(tls) else {
+            return damage.to_string();
+        };
+        let names = (self.etcd, self.server.cluster.name.as_str());
+        let of_cluster = of_cluster(self.connections, names, &etcd_client);
+        of_cluster.replacing(&self.server.server, damage).await
+    }
+}
+
+pub(crate) fn of_cluster<'a>(
+    connections: &'a Connections,
+    (cluster, name): (&'a ClusterModel, &'a str),
+    etcd_client: &'a EtcdClient<'a>,
+) -> ClusterComplaints<'a> {
+    ClusterComplaints {
+        connections,
+        cluster,
+        name,
+        etcd_client,
+        unit: "k3s.service".to_owned(),
+        kind: Kind::K3s,
+    }
+}

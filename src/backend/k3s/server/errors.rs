@@ -1,0 +1,167 @@
+//! Why a k3s server is not up, as a user reads it.
+
+use crate::core::membership::k3s::K3sRefusal;
+use crate::core::membership::k3s::needs::Need;
+use crate::core::membership::k3s::shared::Difference;
+use crate::core::membership::k3s::tokens::Mismatch;
+use crate::core::membership::k3s::versions::Misstep;
+use crate::core::membership::member::MemberRefusal;
+use crate::core::reconcile::bring_up::Obstacle;
+use crate::fleet::members::down::{Down, not_well};
+use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::members::turn::TurnError;
+use crate::fleet::servers::clock::{Code, FarOff};
+use crate::fleet::servers::connections::ConnectionError;
+use crate::host::RunError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BringUpError {
+    #[error(transparent)]
+    Connections(#[from] ConnectionError),
+    /// Its own server was not reached, so nothing was changed.
+    #[error(transparent)]
+    Unreached(ConnectionError),
+    #[error(transparent)]
+    Run(#[from] RunError),
+    /// The program is not there.
+    #[error("k3s is not on server {server}: {why}")]
+    Binary { server: String, why: String },
+    /// This version can't follow the one that was there.
+    #[error("server {server} has run k3s {from}, and the program is k3s {to}. {misstep}")]
+    Version {
+        server: String,
+        /// The version that it has run.
+        from: String,
+        /// The version of the program.
+        to: String,
+        misstep: Misstep,
+    },
+    /// Another server runs a version that is too far away.
+    #[error(
+        "k3s {to} can't run beside server {other}, which runs {runs}: {misstep}. k3s was not started or restarted."
+    )]
+    Skew {
+        to: String,
+        other: String,
+        runs: String,
+        misstep: Misstep,
+    },
+    #[error("server {server} {need}.")]
+    Lacks { server: String, need: Need },
+    /// The token is not the cluster's.
+    #[error("{0}.")]
+    Token(#[from] Mismatch),
+    #[error("server {server} {refusal}.")]
+    Refused {
+        /// The server that is in the way.
+        server: String,
+        refusal: K3sRefusal,
+    },
+    /// Its data is another server's, or another server has its data.
+    #[error("server {server}: {advice}")]
+    Copied {
+        server: String,
+        /// The explanation, the repair, and whether that is safe now.
+        advice: String,
+    },
+    #[error("server {server} was not changed: {why}.{}", not_well(.down))]
+    NotNow {
+        server: String,
+        why: String,
+        /// The members that it waits for.
+        down: Vec<Down>,
+        /// The code of the obstacle, unless a step failed.
+        code: Option<&'static str>,
+    },
+    /// k3s would not have it join.
+    #[error(
+        "server {server} did not join. There {}, as on server {other}. k3s refuses a server with other options than the cluster has. If the others \
+         are to get the same options, apply again. They were not restarted in time", said(.differences)
+    )]
+    Differs {
+        server: String,
+        /// One that is in.
+        other: String,
+        differences: Vec<Difference>,
+        /// The code of the refusal.
+        code: &'static str,
+    },
+    /// The clock of its server is far off.
+    #[error("k3s was not changed: {0}. Then apply again")]
+    Clock(FarOff),
+    /// It was not its turn.
+    #[error("server {server} was not changed: {source}. Apply again, or raise timeouts")]
+    Turn { server: String, source: TurnError },
+    /// The service failed, or did not become ready.
+    #[error("k3s on server {server} {what}. The last lines of its log:\n{log}")]
+    NotReady {
+        server: String,
+        /// How it failed, as the end of a sentence.
+        what: String,
+        /// From the journal.
+        log: String,
+    },
+    /// The cluster's etcd did not do what was asked.
+    #[error("{what} did not succeed for server {server}: {last}")]
+    Membership {
+        server: String,
+        /// The operation that was tried.
+        what: &'static str,
+        last: Box<EtcdClientError>,
+    },
+    /// Some directed pairs are not connected.
+    #[error("k3s runs, and not all etcd members were seen to reach each other:\n{}", .0.join("\n"))]
+    Pairs(Vec<String>),
+}
+
+fn said(differences: &[Difference]) -> String {
+    let all: Vec<String> = differences.iter().map(ToString::to_string).collect();
+    all.join(", ")
+}
+
+impl BringUpError {
+    /// Whether its own server was not reached, and nothing was changed.
+    pub(crate) fn is_unreached(&self) -> bool {
+        matches!(self, Self::Unreached(ConnectionError::Connect(_)))
+    }
+
+    /// The code of the refusal or obstacle behind this error.
+    pub(crate) fn code(&self) -> &'static str {
+        let obstacle = match self {
+            Self::Refused { refusal, .. } => return refusal.into(),
+            Self::Version { misstep, .. } | Self::Skew { misstep, .. } => return misstep.into(),
+            Self::Lacks { need, .. } => return need.into(),
+            Self::Token(mismatch) => return mismatch.into(),
+            Self::NotNow { code: Some(code), .. } | Self::Differs { code, .. } => return code,
+            Self::Clock(_) => return Code::ServerClockFarOff.into(),
+            Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
+            Self::Turn {
+                source: TurnError::Late(late),
+                ..
+            } => Obstacle::Late(*late),
+            Self::Connections(ConnectionError::Stopped) | Self::Unreached(ConnectionError::Stopped) => {
+                Obstacle::Stopped { runs: false }
+            }
+            other => Obstacle::Step(other),
+        };
+        obstacle.code()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_version_or_token_has_its_own_code() {
+        let version = BringUpError::Version {
+            server: "a1".to_owned(),
+            from: "v1.33.8".to_owned(),
+            to: "v1.32.9".to_owned(),
+            misstep: Misstep::Back,
+        };
+        assert_eq!(version.code(), "k3s-version-downgrade");
+        let token = BringUpError::Token(Mismatch::NotRotated);
+        assert_eq!(token.code(), "k3s-token-not-rotated");
+    }
+}

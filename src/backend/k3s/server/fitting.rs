@@ -1,0 +1,103 @@
+//! A server's version, token and node password have to fit the other servers.
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::install::{self, Installed};
+use super::model::{TOKEN, shared};
+use crate::backend::k3s::peers::{delete_object, peers};
+use crate::core::membership::k3s::needs::{Need, needs};
+use crate::core::membership::k3s::tokens;
+use crate::core::membership::k3s::versions::{Misstep, misfit};
+use crate::fleet::servers::each::root_file;
+use crate::host::{Host, Script, Secret};
+
+impl BringUp<'_> {
+    /// Refuses a server that lacks what its options need.
+    pub(super) async fn check_needs(&self, host: &Host, seen: &Installed) -> Result<(), BringUpError> {
+        let before = seen.configuration.as_deref();
+        // With an external datastore, the token file is the sign that k3s has run.
+        let has_data = seen.has_data || (!self.server.has_etcd() && seen.join_token.is_some());
+        let is_as_wanted = seen.service().is_active() && before == Some(self.configuration);
+        let (wanted, before) = (shared(self.configuration), before.map(shared));
+        for need in needs(
+            &wanted,
+            before.as_ref(),
+            has_data,
+            self.server.has_agent(),
+            is_as_wanted,
+        ) {
+            let trial = match need {
+                Need::EncryptionKey => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
+                Need::WireGuard => "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try",
+            };
+            let script = Script::new("trying what k3s needs")
+                .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin")
+                .line(format!("if {trial}; then tell has yes; fi"));
+            if host.run_checked(&script).await?.value("has").is_none() {
+                let server = self.server.server.clone();
+                return Err(BringUpError::Lacks { server, need });
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the server a token that was rotated. It gets that before its turn: from now on, any restart needs it.
+    pub(super) async fn fit_token(&self, host: &Host) -> Result<(), BringUpError> {
+        let (cluster, token) = (&self.server.cluster, self.token.map(Secret::expose));
+        if let (true, Some(token)) = (
+            tokens::is_new(token, &self.server.server, &peers(self.connections, cluster).await)?,
+            token,
+        ) {
+            host.run_checked(
+                &install::to_be_restarted(&cluster.name)
+                    .set("given", TOKEN)
+                    .line("write_text \"$etc/former-token\" \"$(cat \"$given\")\"")
+                    .write_file(&root_file(TOKEN.to_owned(), token)),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a version that is too far from the others. Has the cluster forget the node password of a previous machine with this name.
+    pub(super) async fn fit_in(&self, seen: &Installed, version: &str) -> Result<(), BringUpError> {
+        let is_new_node = self.server.has_agent() && !seen.runs() && !seen.node_password;
+        let is_new_version = self.previous != Some(version);
+        if !is_new_node && !is_new_version {
+            return Ok(());
+        }
+        let cluster = &self.server.cluster;
+        let mut running = peers(self.connections, cluster).await;
+        running.retain(|name, peer| *name != self.server.server && peer.version.is_some());
+        let versions: Vec<(&str, &str)> = running
+            .iter()
+            .filter_map(|(name, peer)| Some((name.as_str(), peer.version.as_deref()?)))
+            .collect();
+        match misfit(version, &versions, self.server.has_etcd()).filter(|_| is_new_version) {
+            // A server that is behind may catch up.
+            Some((.., Misstep::Back)) if !seen.is_nothing() => {}
+            Some((other, runs, misstep)) => {
+                return Err(BringUpError::Skew {
+                    to: version.to_owned(),
+                    other: other.to_owned(),
+                    runs: runs.to_owned(),
+                    misstep,
+                });
+            }
+            None => {}
+        }
+        if is_new_node {
+            // If no server can delete it, k3s' log says "Node password rejected", and the error shows that log.
+            let secret = format!("secret/{}.node-password.k3s", self.server.node());
+            delete_object(
+                self.connections,
+                cluster,
+                &running.keys().collect::<Vec<_>>(),
+                self.server.node(),
+                &secret,
+            )
+            .await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,390 @@
+//! Observes and installs k3s on a server.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use time::OffsetDateTime;
+
+use super::errors::BringUpError;
+use super::model::{CONFIGURATION, Install, K3sServerModel, TOKEN, installed_at};
+use crate::ambient::clock;
+use crate::backend::k3s::{INSTALLED, PROBES, PROGRAM, TRUST, directory, unit};
+use crate::config::model::k3s::DATA;
+use crate::core::membership::incarnation::Incarnation;
+use crate::etcd::certificates::ended;
+use crate::etcd::wal;
+use crate::etcd::wal::{HAS_LOG, TELL_HEAD};
+use crate::host::shell::quote;
+use crate::host::{
+    DOWNLOAD, FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState, Upload,
+};
+
+const PLACE_OF: Fragment = Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
+const LOOK: Fragment = Fragment::steps(
+    include_str!("look.sh"),
+    &[PRIVILEGE, TELL_HEAD, PROBES, PROGRAM, PLACE_OF, TRUST],
+);
+const FETCH_SCRIPT: Fragment = Fragment::functions(include_str!("fetch.sh"), &[DOWNLOAD]);
+const STOP_JOINING: Fragment = Fragment::steps(include_str!("stop_joining.sh"), &[HAS_LOG]);
+
+/// The program that a server is to run.
+#[derive(Clone)]
+pub(crate) struct Program {
+    pub path: String,
+    /// The version that it reports.
+    pub version: String,
+    /// Its SHA-256.
+    pub sum: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Installed {
+    pub configuration: Option<String>,
+    /// The unit and what it starts.
+    pub files: (Option<String>, Option<String>),
+    pub binary: Option<String>,
+    /// The version that the requested program reports.
+    pub version: Option<String>,
+    /// The SHA-256 of that program.
+    pub sum: Option<String>,
+    /// A path of that program that users other than root can change.
+    pub loose: Option<String>,
+    /// The service's state, as systemd names it.
+    pub active: Option<String>,
+    /// Whether systemd starts it again and again.
+    pub ends_again: bool,
+    /// The object of Terraform's that it belongs to.
+    pub object: Option<Incarnation>,
+    /// It was to be restarted, and was not.
+    pub pending: bool,
+    /// Its member was removed from the cluster, as k3s itself reports.
+    pub removed: bool,
+    /// The purpose and expiry time of each expired certificate of its etcd.
+    pub ended: BTreeMap<&'static str, OffsetDateTime>,
+    /// Whether it has a write-ahead log of etcd.
+    pub has_data: bool,
+    /// The ID of the member whose data it has.
+    pub data_id: Option<u64>,
+    /// Whether it has the password of its node.
+    pub node_password: bool,
+    /// The configuration for `kubectl`.
+    pub kubeconfig: Option<Secret>,
+    /// The token with the authority's checksum.
+    pub join_token: Option<Secret>,
+}
+
+impl Installed {
+    pub(crate) fn service(&self) -> ServiceState<'_> {
+        ServiceState::named(self.active.as_deref())
+    }
+
+    /// Whether k3s runs, or is being started.
+    pub(crate) fn runs(&self) -> bool {
+        self.service().is_up() || self.service().is_starting()
+    }
+
+    pub(crate) fn is_nothing(&self) -> bool {
+        self.binary.is_none() && self.configuration.is_none()
+    }
+
+    /// Whether what runs there has exactly this. The guard is read at each start: another one needs no restart.
+    pub(crate) fn is(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
+        let unit = unit::k3s(&server.cluster.name, server.has_etcd());
+        self.configuration.as_deref() == Some(configuration)
+            && self.binary.as_deref() == Some(binary)
+            && self.files.0.as_ref() == Some(&unit)
+    }
+
+    /// Whether it runs, and a restart changes what it runs with.
+    pub(super) fn is_to_be_restarted(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
+        self.runs() && (self.pending || !self.ended.is_empty() || !self.is(server, configuration, binary))
+    }
+
+    /// Whether the program is another than the one with this SHA-256.
+    pub(crate) fn has_another_program(&self, left: Option<&str>) -> bool {
+        self.sum.is_some() && left.is_some() && self.sum.as_deref() != left
+    }
+
+    /// Whether the guard is an earlier one.
+    pub(super) fn has_old_guard(&self, cluster: &str) -> bool {
+        self.files.1.is_some() && self.files.1 != Some(unit::guard(cluster))
+    }
+}
+
+/// Looks at one server. `wanted` is the program whose version is asked for.
+///
+/// # Errors
+/// If the script fails.
+pub(crate) async fn look(host: &Host, server: &K3sServerModel, wanted: &str) -> Result<Installed, RunError> {
+    let script = Script::new("looking for k3s")
+        .set("cluster", &server.cluster.name)
+        .set("wanted", wanted)
+        .set("head", wal::HEAD.to_string())
+        .include(LOOK);
+    Ok(installed(&host.run_checked(&script).await?))
+}
+
+fn installed(output: &Output) -> Installed {
+    let text = |key| output.text(key).map(str::to_owned);
+    let certificates = [
+        ("peers", output.text("certificate-peer")),
+        ("clients", output.text("certificate-server")),
+        ("k3s itself", output.text("certificate-client")),
+    ];
+    let service = ServiceState::of(output);
+    Installed {
+        ended: ended(certificates, clock::now()),
+        has_data: output.value("log-head").is_some(),
+        data_id: output.value("log-head").and_then(wal::member_id_of_hex),
+        configuration: text("options"),
+        files: (text("unit"), text("guard")),
+        binary: output.value("binary").map(str::to_owned),
+        version: output.value("version").map(str::to_owned),
+        sum: output.value("sum").filter(|sum| !sum.is_empty()).map(str::to_owned),
+        loose: output
+            .value("loose")
+            .filter(|loose| !loose.is_empty())
+            .map(str::to_owned),
+        active: service.name().map(str::to_owned),
+        ends_again: service.is_starting() && service.was_restarted_often(),
+        object: output.value("object").and_then(Incarnation::parse),
+        pending: output.value("pending").is_some(),
+        node_password: output.value("node-password").is_some(),
+        removed: output.value("removed").is_some(),
+        kubeconfig: text("kubeconfig").map(Secret::new),
+        join_token: text("join-token").map(|token| Secret::new(token.trim())),
+    }
+}
+
+/// Whether k3s failed, or systemd starts it again and again. `output` has `ActiveState` and `NRestarts`.
+pub(crate) fn has_failed(output: &Output) -> bool {
+    let service = ServiceState::of(output);
+    service.has_failed() || (!service.is_active() && service.restarts().is_some_and(|count| count >= 4))
+}
+
+/// The checksum of a local program.
+///
+/// # Errors
+/// If it can't be read.
+pub(super) fn local_sum(path: &str) -> std::io::Result<String> {
+    use sha2::{Digest as _, Sha256};
+    let mut hash = Sha256::new();
+    std::io::copy(&mut std::fs::File::open(path)?, &mut hash)?;
+    Ok(format!("{:x}", hash.finalize()))
+}
+
+/// Where the program is to be on the server, and its SHA-256 if the configuration tells it. `None` while a local file can't be read.
+pub(crate) fn wanted(install: &Install) -> Option<(String, Option<String>)> {
+    let given = install.sha256.as_ref().map(|sum| sum.to_ascii_lowercase());
+    if let Some(path) = &install.host_path {
+        return Some((path.clone(), given));
+    }
+    let sum = match &install.upload {
+        Some(local) => local_sum(local).ok()?,
+        None => given?,
+    };
+    Some((installed_at(&sum), Some(sum)))
+}
+
+/// Has the next apply restart k3s, whatever becomes of this one.
+pub(super) fn to_be_restarted(cluster: &str) -> Script {
+    Script::new("noting that k3s has to be restarted")
+        .set("etc", directory(cluster))
+        .include(PRIVILEGE)
+        .line("only_roots \"$etc\"; if [ -d \"$etc\" ]; then write_text \"$etc/restart-pending\" ''; fi")
+}
+
+/// Brings the program onto the server, and checks what it is.
+///
+/// # Errors
+/// If it can't be brought there, or is none.
+pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Duration) -> Result<Program, BringUpError> {
+    let install = &server.install;
+    let failed = |why: String| BringUpError::Binary {
+        server: server.server.clone(),
+        why,
+    };
+    let path = match install {
+        Install {
+            host_path: Some(path), ..
+        } => path.clone(),
+        Install {
+            upload: Some(local), ..
+        } => {
+            let sum = local_sum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
+            is_wanted(install, local, Some(&sum)).map_err(&failed)?;
+            let to = installed_at(&sum);
+            let upload = Upload {
+                from: local.into(),
+                to: make_place(host, &to).await?,
+                mode: 0o755,
+                sha256: sum,
+                look_first: true,
+            };
+            host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
+            to
+        }
+        Install {
+            url: Some(url),
+            sha256: Some(sum),
+            ..
+        } => {
+            let (sum, to) = (sum.to_ascii_lowercase(), installed_at(&sum.to_ascii_lowercase()));
+            let place = make_place(host, &to).await?;
+            let script = Script::new("fetching k3s")
+                .timeout(within)
+                .include(FETCH_SCRIPT)
+                .line(format!("fetch_k3s {} {} {}", quote(url), quote(&sum), quote(&place)));
+            host.run_checked(&script).await?;
+            to
+        }
+        _ => return Err(failed("install says nothing".to_owned())),
+    };
+    let Installed {
+        version: found,
+        loose,
+        sum,
+        ..
+    } = look(host, server, &path).await?;
+    if let Some(loose) = loose {
+        return Err(failed(format!(
+            "another user than root can change what root would run from {path} ({loose}). Make it root's alone (`chown root:root`, \
+             `chmod go-w`), the folders above it too, or use another place. Nothing was changed on this server"
+        )));
+    }
+    is_wanted(install, &path, sum.as_deref()).map_err(&failed)?;
+    match (found, &server.version) {
+        (None, _) => Err(failed(format!("there is no program at {path}"))),
+        (Some(found), Some(wanted)) if version_text(&found) != version_text(wanted) => Err(failed(format!(
+            "the program at {path} is k3s {found}, and version is {wanted}"
+        ))),
+        (Some(version), _) => Ok(Program { path, version, sum }),
+    }
+}
+
+/// Makes the folder for a program, and returns the program's path on this server.
+async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
+    let script = Script::new("making the folder for k3s").set("usual", usual).include(PLACE_OF)
+        .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
+    Ok(match host.run_checked(&script).await?.value("place") == Some(usual) {
+        true => usual.to_owned(),
+        false => usual.replacen("/usr/local/lib/", "/opt/terraform-", 1),
+    })
+}
+
+/// Compares the SHA-256 of a program with the one that the configuration gives.
+fn is_wanted(install: &Install, path: &str, found: Option<&str>) -> Result<(), String> {
+    match (&install.sha256, found) {
+        (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
+            "{path} has the SHA-256 {found}, and `sha256` is {wanted}. Nothing was changed on this server"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// A version as k3s writes it, with a "v" in front.
+pub(crate) fn version_text(text: &str) -> String {
+    format!("v{}", text.trim_start_matches('v'))
+}
+
+/// The right of a server without data to start.
+#[derive(Clone, Debug)]
+pub(super) enum Permit {
+    /// None: it has data, or needs none.
+    None,
+    Found,
+    /// To join through this address.
+    Join(String),
+}
+
+/// Comes before the removal of the server's member. Otherwise a k3s without data would add itself again at once, by its joining permit.
+pub(super) fn stop_joining(cluster: &str) -> Script {
+    Script::new("keeping k3s from joining by itself")
+        .set("etc", directory(cluster))
+        .set("data", format!("{DATA}/server/db/etcd"))
+        .include(STOP_JOINING)
+}
+
+/// Brings the guard up to date, which the next start reads.
+pub(super) fn guard(cluster: &str) -> Script {
+    let etc = directory(cluster);
+    Script::new("writing what starts k3s")
+        .include(PRIVILEGE)
+        .set("etc", &etc)
+        .line("only_roots \"$etc\"")
+        .write_file(&FileSpec::of_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
+}
+
+/// Files, permits and start, in one script. A running k3s is restarted.
+pub(super) fn start(
+    server: &K3sServerModel,
+    configuration: &str,
+    binary: &str,
+    token: Option<&Secret>,
+    permit: &Permit,
+    object: Option<FileSpec>,
+) -> Script {
+    let cluster = &server.cluster.name;
+    let etc = directory(cluster);
+    let mut script = Script::new("starting k3s")
+        .allow(Duration::from_secs(180))
+        .set("etc", &etc)
+        .set("binary", binary)
+        .include(PRIVILEGE)
+        .line("umask 022; mkdir -p \"$etc\" /etc/rancher/k3s/config.yaml.d; umask 077")
+        .line("only_roots \"$etc\"; only_roots /etc/rancher/k3s/config.yaml.d")
+        // Until it runs with these files.
+        .line("write_text \"$etc/restart-pending\" ''; remove_files \"$etc/resting\"")
+        .write_file(&FileSpec::of_root(CONFIGURATION, 0o600, configuration))
+        .write_file(&FileSpec::of_root(
+            crate::host::unit::unit_path("k3s.service"),
+            0o644,
+            unit::k3s(cluster, server.has_etcd()),
+        ))
+        .write_file(&FileSpec::of_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
+        .include(PLACE_OF)
+        .line("binary=$(place_of \"$binary\"); relabel \"$binary\"; write_text \"$etc/binary\" \"$binary\"");
+    if let Some(token) = token {
+        script = script.write_file(&FileSpec::of_root(TOKEN, 0o600, format!("{}\n", token.expose())));
+    } else {
+        // If a power cut has emptied the file, k3s' own copy has the token that its data is encrypted with.
+        script = script
+            .set("given", TOKEN)
+            .set("stored", format!("{DATA}/server/token"))
+            .line(r#"if [ -f "$given" ] && [ ! -s "$given" ] && [ -s "$stored" ]; then write_text "$given" "$(cat "$stored")"; fi"#);
+    }
+    if let Some(object) = object {
+        script = script.write_file(&object);
+    }
+    if !server.has_etcd() {
+        script = script.write_file(&FileSpec::of_root(format!("{etc}/external"), 0o644, ""));
+    }
+    script = match permit {
+        Permit::None => script,
+        Permit::Found => script
+            .line("remove_files \"$etc/joining-permit\"")
+            .write_file(&FileSpec::of_root(
+                format!("{etc}/founding-permit"),
+                0o600,
+                format!("{}\n", server.cluster.id()),
+            )),
+        Permit::Join(url) => script
+            .line("remove_files \"$etc/founding-permit\"")
+            .write_file(&FileSpec::of_root(
+                format!("{etc}/joining-permit"),
+                0o600,
+                format!("server: {url}\n"),
+            )),
+    };
+    script
+        .line("umask 022; mkdir -p /usr/local/bin 2>/dev/null || true")
+        .line("case $binary in /usr/local/lib/etcd-k3s/*) if is_installed_k3s \"$binary\" && { [ ! -e /usr/local/bin/k3s ] || is_installed_k3s \"$(readlink /usr/local/bin/k3s)\"; }; then ln -sfn \"$binary\" /usr/local/bin/k3s; sync_names /usr/local/bin/k3s; fi ;; esac")
+        .line("services_reload\nservice_reset k3s.service")
+        .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true\nservice_begin start k3s.service")
+}
+
+/// The administrator's kubeconfig. `None` if k3s has not run.
+pub(crate) async fn kubeconfig(host: &Host) -> Result<Option<String>, RunError> {
+    let script = Script::new("reading the kubeconfig").line("tell_file kubeconfig /etc/rancher/k3s/k3s.yaml");
+    Ok(host.run_checked(&script).await?.text("kubeconfig").map(str::to_owned))
+}

@@ -1,0 +1,140 @@
+//! The steps of leaving that only a k3s server has. [`crate::fleet::members::leave`] has the others.
+
+use async_trait::async_trait;
+
+use super::install::stop_joining;
+use super::model::K3sServerModel;
+use super::thing;
+use crate::backend::k3s::peers::delete_object;
+use crate::backend::k3s::{REMOVE, etcd_client, observe};
+use crate::config::kind::Kind;
+use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::k3s::Data;
+use crate::core::membership::leaving::Leaving;
+use crate::core::topology::{Topology, Translation};
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::leave::{Leaver, Occupant, Steps};
+use crate::fleet::members::leaving::{Departed, StepError};
+use crate::fleet::members::survey::Survey;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::stamp;
+use crate::host::{Host, RunError, Script};
+
+pub(crate) struct Leave<'a> {
+    pub connections: &'a Connections,
+    pub server: &'a K3sServerModel,
+    pub topology: &'a Topology,
+    /// None if k3s has no etcd of its own.
+    pub translation: Option<&'a Translation>,
+    /// The same cluster, as the etcd client sees it.
+    pub etcd: &'a ClusterModel,
+}
+
+#[async_trait]
+impl Steps for Leave<'_> {
+    fn leaver(&self) -> Leaver<'_> {
+        let (cluster, server) = (&self.server.cluster, &self.server.server);
+        Leaver {
+            kind: Kind::K3s,
+            connections: self.connections,
+            cluster: self.etcd,
+            name: &cluster.name,
+            topology: self.topology,
+            server,
+            id: None,
+            thing: thing(cluster.id(), server),
+            unit: "k3s.service".to_owned(),
+            has_etcd: self.translation.is_some(),
+        }
+    }
+
+    /// With a certificate that any server lends.
+    async fn etcd_client<'s>(&'s self, _: Option<&Host>) -> Option<EtcdClient<'s>> {
+        let all = self.translation?;
+        let tls = etcd_client::borrowed(self.connections, &self.server.cluster, &self.server.server).await?;
+        Some(EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls)).by_address(all))
+    }
+
+    async fn occupant(&self, host: &Host) -> Result<Occupant, RunError> {
+        let seen = observe::observe(host, &self.server.cluster).await?;
+        // Without data of its own, one counts once it is ready.
+        let ready = self.translation.is_some() || seen.holding.founded;
+        let has_data = seen.holding.data != Data::Empty || seen.holding.unmounted.is_some();
+        let holds = (seen.holding.runs && ready) || (has_data && !seen.resting);
+        Ok(Occupant {
+            needed: holds && !seen.left_running,
+            resting: seen.resting,
+        })
+    }
+
+    /// Mounts below k3s' folders are no obstacle yet: its pods have volumes there while it runs.
+    async fn check_removable(&self, host: &Host) -> Result<(), StepError> {
+        // The member of a broken server has to leave all the same.
+        let seen = observe::observe(host, &self.server.cluster).await.ok();
+        let unmounted = seen.and_then(|seen| seen.holding.unmounted);
+        unmounted.map_or(Ok(()), |point| Err(StepError::Unmounted(point)))
+    }
+
+    async fn disconnect_member(&self, survey: &Survey) {
+        if survey.list.own().is_some_and(|own| !own.healthy) {
+            self.close_stale_connections(Some(survey), None).await;
+        }
+    }
+
+    async fn before_removal(&self, host: &Host) {
+        if let Err(error) = host.run_checked(&stop_joining(&self.server.cluster.name)).await {
+            // The member of a broken server has to leave all the same.
+            tracing::debug!(%error, "k3s may keep its joining permit");
+        }
+    }
+
+    async fn close_stale_connections(&self, survey: Option<&Survey>, _: Option<&EtcdClient<'_>>) {
+        let names = survey.map(|survey| survey.names.clone()).unwrap_or_default();
+        etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, &names).await;
+    }
+
+    async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
+        let mode = self.server.on_destroy.as_deref().unwrap_or("keep_data");
+        let script = Script::new("taking k3s off the server")
+            .set("cluster", &self.server.cluster.name)
+            .set("stamp", stamp())
+            .set("mode", mode)
+            .include(REMOVE);
+        let script = match how {
+            Leaving::Rest => script.line("rest_k3s \"$cluster\" \"$mode\""),
+            Leaving::LeaveRunning => script.line("leave_running \"$cluster\" \"$mode\""),
+            // The cluster lives on, perhaps only on servers that its state does not have. It must not look as if it was never founded.
+            Leaving::Remove => script
+                .set("id", self.server.cluster.id())
+                .line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\"")
+                .line("if [ -d \"$etc\" ]; then write_text \"$etc/founded\" \"$id\"; fi"),
+            _ => script.line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\""),
+        };
+        let output = host.run_checked(&script).await?;
+        if output.value("runs").is_some() {
+            return Ok(Departed::Runs);
+        }
+        Ok(Departed::of_removal(&output))
+    }
+
+    /// Deletes the node from Kubernetes, since nothing else does. If that fails, the server still leaves.
+    async fn after_leaving(&self, how: &Leaving) {
+        if matches!(how, Leaving::Rest | Leaving::LeaveRunning) || !self.server.has_agent() {
+            return;
+        }
+        let cluster = &self.server.cluster;
+        let others: Vec<&String> = cluster
+            .servers
+            .keys()
+            .filter(|name| **name != self.server.server)
+            .collect();
+        delete_object(
+            self.connections,
+            cluster,
+            &others,
+            self.server.node(),
+            &format!("node/{}", self.server.node()),
+        )
+        .await;
+    }
+}

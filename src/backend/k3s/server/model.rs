@@ -1,0 +1,240 @@
+//! A k3s server's configuration, and the files that are rendered from it.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::IpAddr;
+
+pub(crate) use crate::config::schema::k3s::{Install, K3sServerModel};
+use crate::core::membership::k3s::shared::Shared;
+use crate::core::topology::{Server, ServerName, Topology, Translation};
+use crate::etcd::yaml;
+
+impl K3sServerModel {
+    pub fn has_etcd(&self) -> bool {
+        self.cluster.datastore.is_none()
+    }
+
+    pub fn has_agent(&self) -> bool {
+        let off = self.config.as_ref().and_then(|config| config.get("disable-agent"));
+        off.is_none_or(|off| off != "true")
+    }
+
+    /// The name of its Kubernetes node.
+    pub fn node(&self) -> &str {
+        let named = self.config.as_ref().and_then(|config| config.get("node-name"));
+        named.map_or(self.server.as_str(), String::as_str)
+    }
+}
+
+/// Where the program is on the server, for this checksum.
+pub(super) fn installed_at(sha256: &str) -> String {
+    format!("/usr/local/lib/etcd-k3s/{}/k3s", sha256.get(..16).unwrap_or(sha256))
+}
+
+/// Options that this provider sets, or that would break what it does.
+pub(crate) const OWNED: &[(&str, &str)] = &[
+    ("token", "it comes from the cluster"),
+    ("token-file", "the token comes from the cluster"),
+    ("agent-token", "agents join with the cluster's token"),
+    ("agent-token-file", "agents join with the cluster's token"),
+    (
+        "etcd-s3-secret-key",
+        "plans and state show options; k3s takes it from a Secret (etcd-s3-config-secret), or from a file of yours in /etc/rancher/k3s/config.yaml.d",
+    ),
+    (
+        "etcd-s3-session-token",
+        "plans and state show options; k3s takes it from a Secret (etcd-s3-config-secret), or from a file of yours in /etc/rancher/k3s/config.yaml.d",
+    ),
+    ("server", "servers join through whichever server is up"),
+    (
+        "cluster-init",
+        "the cluster is founded once, by the server that is created first",
+    ),
+    (
+        "cluster-reset",
+        "it is no option for a service; run `k3s server --cluster-reset` by hand",
+    ),
+    (
+        "cluster-reset-restore-path",
+        "it is no option for a service; run `k3s server --cluster-reset` by hand",
+    ),
+    ("node-ip", "it is the address of the server's etcd member"),
+    ("node-external-ip", "it is the server's public_address"),
+    ("advertise-address", "it follows from the server's addresses"),
+    ("data-dir", "it is /var/lib/rancher/k3s"),
+    ("config", "it is /etc/rancher/k3s/config.yaml"),
+    ("write-kubeconfig", "it is /etc/rancher/k3s/k3s.yaml"),
+    ("https-listen-port", "it is 6443"),
+    (
+        "bind-address",
+        "the server is reached at its private and its public address",
+    ),
+    ("disable-etcd", "each server of this cluster runs etcd"),
+    ("disable-apiserver", "other servers could not join through this one"),
+    ("datastore-endpoint", "it comes from the cluster's `datastore`"),
+    ("datastore-cafile", "it comes from the cluster's `datastore`"),
+    ("datastore-certfile", "it comes from the cluster's `datastore`"),
+    ("datastore-keyfile", "it comes from the cluster's `datastore`"),
+    (
+        "vpn-auth",
+        "the VPN's addresses would replace those that the provider translates",
+    ),
+    (
+        "vpn-auth-file",
+        "the VPN's addresses would replace those that the provider translates",
+    ),
+];
+
+/// The file with k3s' options, without secrets. `None` if the server is not in the topology.
+pub(crate) fn configuration(
+    server: &K3sServerModel,
+    topology: &Topology,
+    translation: Option<&Translation>,
+) -> Option<String> {
+    let name = ServerName::parse(&server.server).ok()?;
+    let place = topology.servers().get(&name)?;
+    let own = match translation {
+        Some(all) => all.members().get(&name)?.to_string(),
+        None => place.private_address.to_string(),
+    };
+    let mut options: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut set = |option: &str, value: String| {
+        options.insert(option.to_owned(), vec![value]);
+    };
+    set("node-name", server.node().to_owned());
+    set("node-ip", own);
+    set("token-file", TOKEN.to_owned());
+    if let Some(public) = place.public_ip() {
+        set("node-external-ip", public.to_string());
+    }
+    if place.outbound_only {
+        // Pods and agents could not reach it. k3s calls this a dedicated etcd node (https://docs.k3s.io/installation/server-roles).
+        for part in ["disable-apiserver", "disable-controller-manager", "disable-scheduler"] {
+            set(part, "true".to_owned());
+        }
+    }
+    // The same on all servers, whatever addresses they have: k3s has none join that differs.
+    if topology.servers().values().any(|other| other.network != place.network) {
+        set("flannel-external-ip", "true".to_owned());
+        set("flannel-backend", "wireguard-native".to_owned());
+    }
+    if let Some(datastore) = &server.cluster.datastore {
+        set("datastore-endpoint", datastore.endpoint.clone());
+        for (option, file) in [
+            ("datastore-cafile", &datastore.ca_file),
+            ("datastore-certfile", &datastore.cert_file),
+            ("datastore-keyfile", &datastore.key_file),
+        ] {
+            if let Some(file) = file {
+                set(option, file.clone());
+            }
+        }
+    }
+    let own = |place: &Server| { [Some(place.private_address), place.public_ip()].into_iter().flatten() }.collect();
+    let names: Vec<IpAddr> = translation.map_or_else(|| own(place), |all| all.subject_alternative_names(&name));
+    let mut names: Vec<String> = names.iter().map(ToString::to_string).collect();
+    for (option, value) in server.config.iter().flatten() {
+        let values = listed(value);
+        if option == "tls-san" {
+            names.extend(
+                values
+                    .into_iter()
+                    .filter(|one| !names.contains(one))
+                    .collect::<Vec<_>>(),
+            );
+        } else {
+            options.insert(option.clone(), values);
+        }
+    }
+    if place.outbound_only {
+        let (taints, own) = (
+            options.entry("node-taint".to_owned()).or_default(),
+            "node-role.kubernetes.io/etcd=true:NoExecute".to_owned(),
+        );
+        if !taints.contains(&own) {
+            taints.push(own);
+        }
+    }
+    options.insert("tls-san".to_owned(), names);
+    // k3s would advertise the public address to pods and agents, which are all in this network.
+    if place.public_ip().is_some() && !Shared::of(&options).is("flannel-external-ip", "true") {
+        options.insert("advertise-address".to_owned(), vec![place.private_address.to_string()]);
+    }
+    let mut text = String::from("# Managed by Terraform.\n");
+    for (option, values) in options {
+        match values.as_slice() {
+            [one] if option != "tls-san" => {
+                let _ = writeln!(text, "{option}: {}", yaml(one));
+            }
+            all => {
+                let _ = writeln!(text, "{option}:");
+                for one in all {
+                    let _ = writeln!(text, "- {}", yaml(one));
+                }
+            }
+        }
+    }
+    Some(text)
+}
+
+pub(super) const TOKEN: &str = "/etc/rancher/k3s/etcd-k3s.token";
+pub(super) const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml";
+
+/// The shared options in a configuration file.
+pub(crate) fn shared(configuration: &str) -> Shared {
+    Shared::of(&read(configuration))
+}
+
+fn read(configuration: &str) -> BTreeMap<String, Vec<String>> {
+    let options = yaml::options(configuration).unwrap_or_default();
+    let text = |value: &serde_json::Value| match value {
+        serde_json::Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    let options = options.iter().map(|(option, value)| {
+        let values = match value {
+            serde_json::Value::Array(all) => all.iter().map(text).collect(),
+            one => vec![text(one)],
+        };
+        (option.clone(), values)
+    });
+    options.collect()
+}
+
+/// The `config` of a server with this file of options. `plain` is the file that the server would have without a `config`.
+pub(crate) fn further_options(configuration: &str, plain: &str) -> BTreeMap<String, String> {
+    let plain = read(plain);
+    let owned = |option: &str| OWNED.iter().any(|(owned, _)| *owned == option);
+    let further = read(configuration).into_iter().filter_map(|(option, mut values)| {
+        let before = plain.get(&option);
+        if option == "tls-san" {
+            values.retain(|value| before.is_none_or(|before| !before.contains(value)));
+        }
+        if owned(&option) || values.is_empty() || before == Some(&values) {
+            return None;
+        }
+        let text = match values.as_slice() {
+            [one] => one.clone(),
+            all => serde_json::Value::from(all).to_string(),
+        };
+        Some((option, text))
+    });
+    further.collect()
+}
+
+/// The elements of a list in JSON, or the text itself.
+fn listed(value: &str) -> Vec<String> {
+    let Ok(serde_json::Value::Array(all)) = serde_json::from_str(value) else {
+        return vec![value.to_owned()];
+    };
+    let text = |one: &serde_json::Value| match one {
+        serde_json::Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    all.iter().map(text).collect()
+}
+
+/// Quotes a text for YAML, as a JSON string.
+fn yaml(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}

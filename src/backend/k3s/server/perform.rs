@@ -1,0 +1,381 @@
+//! Performs the steps of bringing a k3s server up. [`crate::core::reconcile::bring_up`] says which and when.
+
+mod k3s;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::sync::OnceCell;
+
+use super::bring_up::{BringUp, Up};
+use super::errors::BringUpError;
+use super::install::{self, Installed, Permit, Program};
+use crate::backend::k3s::{directory, etcd_client};
+use crate::core::membership::damage::Damage;
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::member::{Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
+use crate::core::membership::member_list::MemberList;
+use crate::core::reconcile::bring_up::k3s::bring_up;
+use crate::core::reconcile::bring_up::{Backend, DesiredState, Pairs};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
+use crate::etcd::api::Member;
+use crate::etcd::lock::Lock;
+use crate::etcd::metrics::active_peers;
+use crate::fleet::members::claim::InCluster;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::leaving::try_to_hand_over;
+use crate::fleet::members::survey::{QUESTION, Survey, survey_as};
+use crate::fleet::members::turn::take_lock;
+use crate::host::{Host, Script};
+
+/// The pause after a survey in which the server's member did not answer. Each survey connects to all members.
+const AGAIN: Duration = Duration::from_millis(400);
+
+struct Reached<'a, 'b> {
+    up: &'a BringUp<'b>,
+    host: &'a Host,
+    program: OnceCell<Program>,
+    clock_checked: OnceCell<()>,
+    last: Mutex<Last>,
+}
+
+/// The last answers of the other servers.
+#[derive(Default)]
+struct Last {
+    /// A server with the cluster's data. A server without data may have certificates of another cluster.
+    lender: Option<String>,
+    in_doubt: bool,
+    names: BTreeMap<u64, String>,
+    answering: BTreeSet<String>,
+}
+
+impl BringUp<'_> {
+    /// Brings the server up.
+    ///
+    /// # Errors
+    /// If that failed, or is not allowed.
+    pub(crate) async fn run(&self) -> Result<Up, BringUpError> {
+        let session = self.session();
+        session.departures.announce_coming(&self.server.server);
+        let host = self.own_host().await?;
+        let backend = Reached {
+            up: self,
+            host: &host,
+            program: OnceCell::new(),
+            clock_checked: OnceCell::new(),
+            last: Mutex::default(),
+        };
+        let desired = DesiredState {
+            server: self.server.server.clone(),
+            member: Desired {
+                token: self.server.cluster.id().to_owned(),
+                ..Desired::default()
+            },
+        };
+        let limits = self.connections.limits(self.deadline)?;
+        if let Err(obstacle) = Box::pin(bring_up(&backend, &session, &desired, &limits)).await {
+            return Err(self.explain(obstacle).await);
+        }
+        Ok(Up {
+            installed: backend.observe().await?,
+            program: backend.program().await?.clone(),
+        })
+    }
+}
+
+impl<'b> Reached<'_, 'b> {
+    fn name(&self) -> &str {
+        &self.up.server.server
+    }
+
+    fn folder(&self) -> String {
+        directory(&self.up.server.cluster.name)
+    }
+
+    fn last(&self) -> MutexGuard<'_, Last> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The first call brings the program to the server.
+    async fn program(&self) -> Result<&Program, BringUpError> {
+        self.program
+            .get_or_try_init(|| install::provide(self.host, self.up.server, self.up.remaining()))
+            .await
+    }
+
+    async fn etcd_client(&self) -> Option<EtcdClient<'b>> {
+        self.up.translation?;
+        let lender = self.last().lender.clone();
+        let tls = etcd_client::borrowed(
+            self.up.connections,
+            &self.up.server.cluster,
+            lender.as_deref().unwrap_or(self.name()),
+        )
+        .await;
+        self.up.etcd_client(tls.as_ref())
+    }
+
+    /// The error has the log of k3s, if k3s is not ready.
+    async fn failure(&self, otherwise: &str) -> BringUpError {
+        let error = self.up.until_ready(self.host).await.err();
+        error.unwrap_or_else(|| self.up.not_now(otherwise.to_owned()))
+    }
+}
+
+#[async_trait]
+impl Admin for Reached<'_, '_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = BringUpError;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, BringUpError> {
+        self.last().in_doubt = false;
+        let Some(etcd_client) = self.etcd_client().await else {
+            return Ok(None);
+        };
+        let survey = survey_as(&etcd_client, own.unwrap_or_default(), None, self.up.topology).await;
+        let mut last = self.last();
+        last.in_doubt = etcd_client.is_in_doubt();
+        if let Some(survey) = &survey {
+            (last.names, last.answering) = (survey.names.clone(), survey.list.answering());
+        }
+        Ok(survey)
+    }
+
+    /// The version of etcd follows that of k3s, which has rules of its own.
+    fn list(&self, survey: &Survey) -> MemberList {
+        let mut list = survey.list.clone();
+        list.entries.iter_mut().for_each(|one| one.minor = None);
+        list
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
+        let server = self.name().to_owned();
+        take_lock(survey, limits.deadline)
+            .await
+            .map_err(|source| BringUpError::Turn { server, source })
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        try_to_hand_over(self.etcd_client().await.as_ref(), survey).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for Reached<'_, '_> {
+    /// Only the server's own previous member is removed.
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        let script = install::stop_joining(&self.up.server.cluster.name);
+        self.host.run_checked(&script).await?;
+        let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
+        let remove = || survey.api.member_remove(id, QUESTION);
+        self.up.listed("removing its old member", survey, gone, remove).await?;
+        self.up.forget(self.host).await
+    }
+}
+
+#[async_trait]
+impl Fleet for Reached<'_, '_> {
+    async fn close_stale_connections(&self, survey: Option<&Survey>) {
+        let names = survey.map_or_else(|| self.last().names.clone(), |survey| survey.names.clone());
+        self.up.end_stale_connections(&names).await;
+    }
+
+    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        tracing::info!(server = self.name(), ?refusal, "waiting for other servers");
+        let down = self.up.others_down().await;
+        !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+    }
+}
+
+#[async_trait]
+impl Backend for Reached<'_, '_> {
+    type Seen = Installed;
+    type Status = Answer;
+    type NoAnswer = ();
+    type Verified = ();
+    type MissingPairs = Vec<String>;
+
+    async fn observe(&self) -> Result<Installed, BringUpError> {
+        // The checksum of the program is needed only before it may be replaced.
+        let program = self.up.left.filter(|_| !self.program.initialized());
+        let seen = install::look(self.host, self.up.server, program.map_or("", |(path, _)| path)).await?;
+        let check = || Box::pin(self.up.check_clock(self.host, &seen));
+        self.clock_checked.get_or_try_init(check).await?;
+        Ok(seen)
+    }
+
+    fn observed(&self, seen: &Installed) -> Observed {
+        let BringUp {
+            server, configuration, ..
+        } = self.up;
+        Observed {
+            bare: seen.is_nothing(),
+            data: if seen.removed {
+                Data::Removed
+            } else if seen.has_data || !server.has_etcd() {
+                Data::Member
+            } else {
+                Data::Empty
+            },
+            service: if seen.runs() {
+                Service::Running
+            } else {
+                Service::Stopped
+            },
+            restart_needed: self
+                .program
+                .get()
+                .is_some_and(|program| seen.is_to_be_restarted(server, configuration, &program.path)),
+            expired: !seen.ended.is_empty(),
+            ..Observed::to_be_restarted(server.cluster.id())
+        }
+    }
+
+    fn owner(&self, seen: &Installed) -> Option<Incarnation> {
+        seen.object.clone()
+    }
+
+    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, BringUpError> {
+        Ok(self.up.claim.take(self.host, &self.folder(), now).await?)
+    }
+
+    async fn record_owner_in_cluster(&self, _: Option<&Answer>) {
+        if let Ok(Some(survey)) = self.survey(Some(self.name())).await
+            && let Some(id) = survey.list.own
+        {
+            let in_cluster = InCluster {
+                cluster: &self.up.server.cluster.name,
+                server: self.name(),
+            };
+            in_cluster.tell(&survey.api, id, self.up.claim.object()).await;
+        }
+    }
+
+    async fn restore_owner(&self, before: Option<&Incarnation>) {
+        self.up.claim.give_back(self.host, &self.folder(), before).await;
+    }
+
+    fn left_running(&self, _: &BringUpError) -> bool {
+        false
+    }
+
+    fn peer_url(&self, _: &Survey) -> PeerUrl {
+        PeerUrl::Wanted
+    }
+
+    fn data_id(&self, seen: &Installed) -> Option<u64> {
+        seen.data_id.filter(|_| !seen.runs())
+    }
+
+    fn copied(&self, seen: &Installed, survey: Option<&Survey>) -> Option<Damage> {
+        survey?.damage((self.name(), seen.runs()), seen.data_id)
+    }
+
+    fn still_differs_error(&self, _: &Installed) -> BringUpError {
+        self.up
+            .not_now("its files differ again each time that they are written".to_owned())
+    }
+
+    async fn install(
+        &self,
+        seen: &Installed,
+        start: Start,
+        survey: Option<&Survey>,
+    ) -> Result<Installed, BringUpError> {
+        let program = self.program().await?;
+        let (token, permit) = match (start, survey) {
+            (Start::Found, _) if self.up.server.has_etcd() => (self.up.token.cloned(), Permit::Found),
+            (Start::Found, _) => (self.up.token.cloned(), Permit::None),
+            (Start::Join, Some(survey)) => {
+                let (url, token) = self.up.way_in(survey).await?;
+                (Some(token), Permit::Join(url))
+            }
+            // A new machine has the old data volume.
+            (Start::Resume, _) if seen.is_nothing() => (self.up.token.cloned(), Permit::None),
+            _ => (None, Permit::None),
+        };
+        self.up.begin(self.host, &program.path, token.as_ref(), &permit).await?;
+        self.observe().await
+    }
+
+    async fn set_aside(&self) -> Result<(), BringUpError> {
+        self.up.set_aside(self.host).await
+    }
+
+    /// k3s promotes learners too, every 15 seconds.
+    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
+        let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
+        self.up
+            .listed("promoting a learner", survey, votes, || {
+                survey.api.member_promote(id, QUESTION)
+            })
+            .await
+    }
+
+    /// A k3s that is ready has caught up.
+    async fn ask(&self, _: bool) -> Result<Result<Answer, ()>, BringUpError> {
+        let survey = self.survey(Some(self.name())).await?;
+        match survey.and_then(|survey| survey.list.own().cloned()) {
+            Some(own) if own.voter && own.healthy => Ok(Ok(Answer::Voter)),
+            Some(own) if !own.voter && own.started => Ok(Ok(Answer::Learner)),
+            _ => Ok(self.up.connections.pause(AGAIN).await.map(Err)?),
+        }
+    }
+
+    fn answer(&self, status: &Answer) -> Answer {
+        *status
+    }
+
+    /// A survey does not count the answer of a copy.
+    async fn answers_as_another(&self, _: &Answer) -> Option<Damage> {
+        None
+    }
+
+    async fn runs(&self) -> Result<bool, BringUpError> {
+        let script = Script::new("waiting for k3s")
+            .line("tell unit.ActiveState \"$(service_value ActiveState k3s.service)\"")
+            .line("tell unit.NRestarts \"$(service_value NRestarts k3s.service)\"");
+        Ok(!install::has_failed(&self.host.run_checked(&script).await?))
+    }
+
+    async fn exited_error(&self) -> BringUpError {
+        self.failure("k3s ended several times there, and its etcd is no voter yet. Apply again")
+            .await
+    }
+
+    async fn no_answer_error(&self, _: Duration, (): ()) -> BringUpError {
+        self.failure("k3s runs there, and its etcd did not become a voter in time")
+            .await
+    }
+
+    /// Of the members that answered together with this one.
+    async fn pairs(
+        &self,
+        _: Option<&BTreeSet<String>>,
+        _: Option<Vec<String>>,
+    ) -> Result<Pairs<(), Vec<String>>, BringUpError> {
+        let servers: Vec<String> = self.last().answering.iter().cloned().collect();
+        let connected =
+            active_peers(&etcd_client::metrics_of(self.up.connections, &self.up.server.cluster, &servers).await);
+        let mut missing = Vec::new();
+        for (id, name) in self.last().names.iter().filter(|(_, name)| servers.contains(name)) {
+            let without = connected
+                .iter()
+                .filter(|(from, peers)| *from != name && !peers.contains(id));
+            missing.extend(without.map(|(from, _)| format!("{from} is not connected to {name}")));
+        }
+        Ok(if missing.is_empty() {
+            Pairs::Connected(())
+        } else {
+            Pairs::Missing(missing)
+        })
+    }
+
+    async fn not_connected_error(&self, _: Duration, missing: Vec<String>) -> BringUpError {
+        BringUpError::Pairs(missing)
+    }
+}

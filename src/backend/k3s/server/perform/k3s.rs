@@ -1,0 +1,139 @@
+//! The steps that only k3s has. [`crate::core::reconcile::bring_up::k3s`] says which and when.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+
+use super::Reached;
+use crate::backend::k3s::observe;
+use crate::backend::k3s::server::errors::BringUpError;
+use crate::backend::k3s::server::install::{self, Installed};
+use crate::backend::k3s::server::model::shared;
+use crate::core::membership::k3s::shared::Shared;
+use crate::core::membership::k3s::step::Unlisted;
+use crate::core::membership::k3s::versions::upgrades;
+use crate::core::membership::k3s::{self, Other};
+use crate::core::reconcile::bring_up::k3s::ObservedFleet;
+use crate::core::reconcile::bring_up::{self, Backend as _};
+use crate::etcd::api::Member;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::each::on_each;
+
+#[async_trait]
+impl bring_up::k3s::Fleet for Reached<'_, '_> {
+    async fn observe_all(&self) -> ObservedFleet {
+        let cluster = &self.up.server.cluster;
+        let observed = on_each(
+            self.up.connections,
+            &cluster.servers,
+            QUESTION * 3,
+            false,
+            |_, host| async move { observe::observe(&host, cluster).await },
+        )
+        .await;
+        let reached = observed
+            .iter()
+            .filter_map(|(name, seen)| Some((name, seen.as_ref().ok()?)));
+        let with_data = reached.filter(|(_, seen)| {
+            seen.holding.data == k3s::Data::Etcd && seen.holding.id.as_deref() == Some(cluster.id())
+        });
+        let options = with_data.map(|(name, seen)| (name.clone(), shared(seen.options.as_deref().unwrap_or_default())));
+        let options: BTreeMap<_, _> = options.collect();
+        self.last().lender = options.keys().next().cloned();
+        ObservedFleet {
+            servers: observe::seen(&observed),
+            options,
+        }
+    }
+
+    async fn others(&self) -> Vec<Other> {
+        let server = self.up.server;
+        let mut looked = on_each(
+            self.up.connections,
+            &server.cluster.servers,
+            QUESTION * 3,
+            false,
+            |_, host| async move { install::look(&host, server, "").await },
+        )
+        .await;
+        looked.remove(self.name());
+        let how = |seen: Installed| match (seen.runs(), seen.ended.is_empty()) {
+            (false, _) => Other::Stopped,
+            (true, false) => Other::Expired,
+            (true, true) => Other::Well,
+        };
+        looked
+            .into_values()
+            .flatten()
+            .filter(|seen| !seen.is_nothing())
+            .map(how)
+            .collect()
+    }
+
+    async fn take_permit(&self, holder: &str) -> Result<bool, BringUpError> {
+        self.up.take_permit(holder).await
+    }
+}
+
+#[async_trait]
+impl bring_up::k3s::Backend for Reached<'_, '_> {
+    fn members(&self) -> usize {
+        self.up.translation.map_or(0, |all| all.members().len())
+    }
+
+    fn options(&self) -> Shared {
+        shared(self.up.configuration)
+    }
+
+    async fn prepare(&self, seen: &Installed) -> Result<Installed, BringUpError> {
+        let cluster = &self.up.server.cluster.name;
+        self.up.check_needs(self.host, seen).await?;
+        if seen.runs() && seen.has_another_program(self.up.left.map(|(_, sum)| sum)) {
+            self.host.run_checked(&install::to_be_restarted(cluster)).await?;
+        }
+        let to = &self.program().await?.version;
+        if let Some(from) = self.up.previous {
+            upgrades(from, to, self.up.server.has_etcd()).map_err(|misstep| BringUpError::Version {
+                server: self.name().to_owned(),
+                from: from.to_owned(),
+                to: to.clone(),
+                misstep,
+            })?;
+        }
+        self.up.fit_token(self.host).await?;
+        if seen.runs() && seen.has_old_guard(cluster) {
+            self.host.run_checked(&install::guard(cluster)).await?;
+        }
+        self.observe().await
+    }
+
+    async fn fit_in(&self, seen: &Installed) -> Result<(), BringUpError> {
+        self.up.fit_in(seen, &self.program().await?.version).await
+    }
+
+    fn unlisted(&self, survey: &Survey) -> Unlisted {
+        // k3s appends eight characters of its own to the name of a member.
+        let named = |one: &Member| {
+            one.name
+                .rsplit_once('-')
+                .is_some_and(|(name, _)| name == self.up.server.node())
+        };
+        match survey.list.own {
+            None if survey.members.iter().any(named) => Unlisted::OtherAddress,
+            None if survey.healthy.keys().any(|id| !survey.list.has(*id)) => Unlisted::Apart,
+            _ => Unlisted::Removed,
+        }
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        self.last().in_doubt
+    }
+
+    async fn until_ready(&self) -> Result<(), BringUpError> {
+        self.up.until_ready(self.host).await
+    }
+
+    async fn note_started(&self) -> Result<(), BringUpError> {
+        self.up.note_started(self.host).await
+    }
+}

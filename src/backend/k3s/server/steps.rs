@@ -1,0 +1,158 @@
+//! The single steps of bringing a k3s server up.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::install::{self, Permit};
+use crate::backend::k3s::{directory, etcd_client};
+use crate::config::model::k3s::DATA;
+use crate::etcd::api::{ApiError, Member, TlsMaterial};
+use crate::etcd::wal::HAS_LOG;
+use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::fleet::members::list_changes::{Unlisted, until_listed};
+use crate::fleet::members::survey::Survey;
+use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::servers::each::{root_file, stamp};
+use crate::host::{Host, PRIVILEGE, Script, Secret, ServiceState};
+
+const AGAIN: Duration = Duration::from_secs(1);
+
+impl<'a> BringUp<'a> {
+    /// The client for the cluster's etcd, with this certificate.
+    pub(crate) fn etcd_client(&self, tls: Option<&TlsMaterial>) -> Option<EtcdClient<'a>> {
+        let etcd_client = EtcdClient::new(self.connections, self.etcd, self.topology, Some(tls?.clone()));
+        Some(etcd_client.by_address(self.translation?))
+    }
+
+    /// Takes the right to found from a server. Returns whether it was still there.
+    pub(super) async fn take_permit(&self, other: &str) -> Result<bool, BringUpError> {
+        let host = self.host(other).await?;
+        // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
+        let script = Script::new("taking the permit to found")
+            .set("etc", directory(&self.server.cluster.name))
+            .line("if mv -T \"$etc/founding-permit\" \"$etc/founding-permit.taken\" 2>/dev/null; then remove_files \"$etc/founding-permit.taken\"; tell taken yes; fi");
+        Ok(host.run_checked(&script).await?.value("taken").is_some())
+    }
+
+    /// Brings files into place, and starts it.
+    pub(super) async fn begin(
+        &self,
+        host: &Host,
+        binary: &str,
+        token: Option<&Secret>,
+        permit: &Permit,
+    ) -> Result<(), BringUpError> {
+        let object = self.claim.file(&directory(&self.server.cluster.name));
+        let script = install::start(self.server, self.configuration, binary, token, permit, object);
+        host.run_checked(&script).await?;
+        Ok(())
+    }
+
+    /// For a k3s that can't be ready before other servers run. If it refuses its options, it ends at once, and again 5 s later.
+    pub(super) async fn note_started(&self, host: &Host) -> Result<(), BringUpError> {
+        let script = Script::new("noting that k3s was started")
+            .set("etc", directory(&self.server.cluster.name))
+            .line("ended() { sleep \"$1\"; case $(service_value SubState k3s.service) in auto-restart* | failed) ;; *) return 1 ;; esac; }")
+            .line("if ended 2 && ended 6; then tell ended yes; else remove_files \"$etc/restart-pending\"; fi");
+        match host.run_checked(&script).await?.value("ended") {
+            // That error has the log.
+            Some(_) => self.until_ready(host).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until k3s says that it is ready.
+    pub(super) async fn until_ready(&self, host: &Host) -> Result<(), BringUpError> {
+        let etc = directory(&self.server.cluster.name);
+        // This mark records that the cluster was founded, even if the data is lost later.
+        let done = Script::new("noting that k3s runs")
+            .set("etc", &etc)
+            .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
+            .include(PRIVILEGE)
+            .write_file(&root_file(format!("{etc}/founded"), self.server.cluster.id()));
+        let settle = if self.server.has_agent() { "10" } else { "0" };
+        loop {
+            let output = host
+                .run_checked(
+                    &Script::new("waiting for k3s")
+                        .set("settle", settle)
+                        .line(include_str!("ready.sh")),
+                )
+                .await?;
+            if ServiceState::of(&output).is_active() {
+                host.run_checked(&done).await?;
+                return Ok(());
+            }
+            let failed = install::has_failed(&output);
+            if failed || self.remaining() < AGAIN {
+                let what = match failed {
+                    true => "ends again and again".to_owned(),
+                    false => "runs, and was not ready in time".to_owned(),
+                };
+                let mut lines: Vec<String> = output.values("log").map(str::to_owned).collect();
+                lines.extend(self.way_out(host).await.map(|way_out| format!("\n{way_out}")));
+                return Err(BringUpError::NotReady {
+                    server: self.server.server.clone(),
+                    what,
+                    log: lines.join("\n"),
+                });
+            }
+            self.connections.pause(AGAIN / 4).await?;
+        }
+    }
+
+    pub(super) async fn listed<F: Future<Output = Result<(), ApiError>>>(
+        &self,
+        what: &'static str,
+        survey: &Survey,
+        done: impl Fn(&[Member]) -> bool,
+        ask: impl Fn() -> F,
+    ) -> Result<(), BringUpError> {
+        let outcome = until_listed(self.connections, self.deadline, &survey.voters, done, ask, || {
+            self.end_stale_connections(&survey.names)
+        })
+        .await;
+        outcome.map_err(|unlisted| match unlisted {
+            Unlisted::Stopped => ConnectionError::Stopped.into(),
+            Unlisted::Late(last) => BringUpError::Membership {
+                server: self.server.server.clone(),
+                what,
+                last: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
+                    member: self.server.server.clone(),
+                }))),
+            },
+        })
+    }
+
+    pub(super) async fn end_stale_connections(&self, names: &BTreeMap<u64, String>) {
+        etcd_client::end_stale_connections(self.connections, &self.server.cluster, self.translation, names).await;
+    }
+
+    /// Keeps the data of a server aside that was taken out of the cluster.
+    pub(super) async fn set_aside(&self, host: &Host) -> Result<(), BringUpError> {
+        let script = Script::new("keeping the data of the removed member aside")
+            .set("db", format!("{DATA}/server/db"))
+            .set("aside", format!("{DATA}/server/db.removed-{}", stamp()))
+            .set("etc", directory(&self.server.cluster.name))
+            .line("service_do stop k3s.service 2>/dev/null || true")
+            // It joins by a permit that it is given when it is to.
+            .line("remove_files \"$etc/founding-permit\" \"$etc/joining-permit\"")
+            .line("if [ -d \"$db\" ]; then mv -T \"$db\" \"$aside\"; sync_names \"$aside\"; fi");
+        host.run_checked(&script).await?;
+        Ok(())
+    }
+
+    /// Sets aside the leftovers on a server that lost its data, such as the old member's name.
+    pub(super) async fn forget(&self, host: &Host) -> Result<(), BringUpError> {
+        let script = Script::new("clearing what the old member left")
+            .set("etcd", format!("{DATA}/server/db/etcd"))
+            .set("aside", format!("{DATA}/server/db/etcd.removed-{}", stamp()))
+            .include(HAS_LOG)
+            .line("has_log \"$etcd\" || service_do stop k3s.service 2>/dev/null || true")
+            .line("if [ -d \"$etcd\" ] && ! has_log \"$etcd\"; then mv -T \"$etcd\" \"$aside\"; sync_names \"$aside\"; fi");
+        host.run_checked(&script).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,161 @@
+//! The files that the translation and k3s need on a server.
+
+use super::{TRUST, directory};
+use crate::core::topology::translation::table_name;
+use crate::core::topology::{ClusterName, ServerName, Translation};
+use crate::etcd::unit::REFUSED_STATUS;
+use crate::etcd::wal::HAS_LOG;
+use crate::host::sandbox::{Sandbox, Writes};
+use crate::host::unit::{FIREWALLS, FOLDER, NETWORK, Restart, Started, Unit, unit_path};
+use crate::host::{DISK, FileSpec, PRIVILEGE, by_hand};
+
+/// The name of the unit that puts the translation into place, without its ending.
+pub fn name(cluster: &str) -> String {
+    format!("etcd-k3s-{cluster}")
+}
+
+fn of_cluster(text: &str, cluster: &ClusterName, table: &str) -> String {
+    text.replace("@CLUSTER@", cluster.as_str()).replace("@TABLE@", table)
+}
+
+/// The script that starts k3s.
+pub fn guard(cluster: &str) -> String {
+    let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
+    format!(
+        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK}{PRIVILEGE}{HAS_LOG}{TRUST}{guard}"
+    )
+}
+
+/// The service that puts the translation into place before `service`, the one that checks it, and the timer of that.
+fn translation_units(cluster: &str, service: &str) -> [String; 3] {
+    let etc = directory(cluster);
+    let description = format!("Addresses of the etcd of k3s cluster {cluster}");
+    let sandbox = Sandbox {
+        capabilities: "CAP_NET_ADMIN",
+        writes: Writes::Runtime,
+        sockets: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
+        ..Sandbox::default()
+    };
+    let up = Unit::service(&description, Started::Finished)
+        .after(&[FIREWALLS])
+        .before(service)
+        .stays_active()
+        .run(format!("/bin/sh {etc}/translation up"))
+        .reload(format!("/bin/sh {etc}/translation up"))
+        .sandbox(&sandbox)
+        .at_boot();
+    let check = Unit::service(&description, Started::Finished)
+        .run(format!("/bin/sh {etc}/translation check"))
+        .quiet()
+        .sandbox(&sandbox);
+    let timer = Unit::timer(&description).repeats("5s", "5s").accuracy("1s");
+    [up, check, timer].map(|unit| unit.short_header().to_string())
+}
+
+/// One server's translation: its rules and address, and the units that restore them at boot or after removal.
+pub fn translation(cluster: &ClusterName, server: &ServerName, all: &Translation, service: &str) -> Vec<FileSpec> {
+    let etc = directory(cluster.as_str());
+    let unit = name(cluster.as_str());
+    let address = all
+        .own_address(server)
+        .map_or_else(String::new, |address| format!("{address}\n"));
+    let [service, check, timer] = translation_units(cluster.as_str(), service);
+    vec![
+        FileSpec::of_root(format!("{etc}/rules.nft"), 0o644, all.nft(server)),
+        FileSpec::of_root(format!("{etc}/address"), 0o644, address),
+        FileSpec::of_root(
+            format!("{etc}/translation"),
+            0o755,
+            of_cluster(include_str!("translation.sh"), cluster, &all.table()),
+        ),
+        FileSpec::of_root(unit_path(&format!("{unit}.service")), 0o644, service),
+        FileSpec::of_root(unit_path(&format!("{unit}-check.service")), 0o644, check),
+        FileSpec::of_root(unit_path(&format!("{unit}-check.timer")), 0o644, timer),
+    ]
+}
+
+/// The command that takes away by hand what the provider made on a server, except the data. A reboot takes away the rest.
+pub fn put_away(cluster: &str) -> String {
+    let (etc, unit, units) = (directory(cluster), name(cluster), FOLDER);
+    let table = ClusterName::parse(cluster)
+        .map(|name| table_name(&name))
+        .unwrap_or_default();
+    let stop = by_hand::disable(&format!("k3s {unit}-check.timer {unit}"));
+    format!(
+        "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
+         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.token; {}; {} && nft delete table ip {table}",
+        crate::etcd::put_away::links(&format!("k3s_{cluster}")),
+        by_hand::RELOAD
+    )
+}
+
+/// The unit of k3s itself.
+pub fn k3s(cluster: &str, translated: bool) -> String {
+    let etc = directory(cluster);
+    let translation = format!("{}.service", name(cluster));
+    let needs: &[&str] = if translated {
+        &[NETWORK, &translation]
+    } else {
+        &[NETWORK]
+    };
+    Unit::service(format!("k3s server of cluster {cluster}"), Started::Ready)
+        .short_header()
+        .documentation("https://docs.k3s.io")
+        .after(needs)
+        .wants(needs)
+        .run(format!("/bin/sh {etc}/guard"))
+        .runs_containers()
+        .start_timeout("0")
+        .restart(Restart::Always, "5s")
+        .gives_up_on(REFUSED_STATUS)
+        .at_boot()
+        .to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::etcd::unit::may_do_at_most;
+
+    #[test]
+    fn systemd_finds_little_that_the_translation_may_do() {
+        let [up, check, _timer] = translation_units("main", "k3s.service");
+        may_do_at_most(2.2, &up);
+        may_do_at_most(2.2, &check);
+    }
+
+    #[test]
+    fn the_units_keep_their_bytes() {
+        let translation = translation_units("main", "k3s.service").concat();
+        insta::assert_snapshot!([translation, k3s("main", true), k3s("main", false)].concat() + "(end)");
+    }
+
+    #[test]
+    fn a_program_that_others_can_change_is_not_started_and_uses_up_no_permit() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (here, program) = (folder.path().join("here"), folder.path().join("k3s"));
+        std::fs::create_dir(&here).expect("a folder");
+        std::fs::write(&program, "#!/bin/sh\necho started\n").expect("a file");
+        std::fs::write(here.join("binary"), program.display().to_string()).expect("a file");
+        std::fs::write(here.join("founding-permit"), "id").expect("a file");
+        let guard = guard("main").replace("/etc/etcd-k3s/main", &here.display().to_string());
+        let options = here.join("options.yaml");
+        std::fs::write(&options, "debug: false\n").expect("a file");
+        let guard = guard.replace(
+            "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml",
+            &options.display().to_string(),
+        );
+        // The folder for temporary files is everybody's.
+        for shell in ["sh", "bash"] {
+            let ran = std::process::Command::new(shell).args(["-c", &guard]).output();
+            let ran = ran.expect("the shell runs");
+            let said = String::from_utf8_lossy(&ran.stderr);
+            assert_eq!(ran.status.code(), Some(78), "{shell}: {said}");
+            assert!(said.contains("another user than root can change"), "{shell}: {said}");
+            assert!(
+                ran.stdout.is_empty() && here.join("founding-permit").exists(),
+                "{shell}"
+            );
+        }
+    }
+}

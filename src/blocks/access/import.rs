@@ -1,0 +1,80 @@
+//! Import of roles, users and access control: the cluster is read back from its servers, the rest from etcd.
+
+use crate::blocks::import::{find, given};
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::schema::access::{AUTH, name_of};
+use crate::config::schema::identity::IDENTITY;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::field::Field;
+use crate::plugin::schema::{Attribute, Kind};
+use crate::plugin::value::Value;
+
+/// The attributes of the identity. They include a name if a cluster can have several such resources.
+pub fn identity(name: Option<&'static str>) -> Vec<Attribute> {
+    let cluster = IDENTITY.cluster().attribute();
+    let name = name.map(|description| IDENTITY.name().attribute().describe(description));
+    [Some(cluster), name, Some(IDENTITY.servers().attribute())]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// The identity of a state. The servers are for the import only: they come and go.
+pub fn identity_of(state: &Value, named: bool) -> Value {
+    let mut identity = object!(IDENTITY {
+        cluster: state.get(AUTH.cluster().name()).clone(),
+        servers: Value::Null
+    });
+    if named {
+        identity.set(IDENTITY.name(), name_of(state).clone());
+    }
+    identity
+}
+
+/// A state that the read after it completes. `named` is the attribute that gets the name.
+pub async fn take_over(
+    connections: &Connections,
+    what: &'static str,
+    request: &ImportRequest,
+    named: Option<Field<String>>,
+) -> ImportResponse {
+    ImportResponse {
+        private: PrivateState::default().with(Note::Imported).write(),
+        ..found(connections, what, request, named).await.into()
+    }
+}
+
+async fn found(
+    connections: &Connections,
+    what: &'static str,
+    request: &ImportRequest,
+    named: Option<Field<String>>,
+) -> Result<(Value, Diagnostics), Diagnostics> {
+    let (given, name) = given::in_cluster(request, what, named.is_some())?;
+    let found = find(connections, &given).await?;
+    let mut state = object!(AUTH {
+        cluster: known_to(&AUTH.cluster().attribute(), &found.cluster),
+        id: given.cluster.as_str()
+    });
+    if let Some((name, field)) = name.zip(named) {
+        state.set(AUTH.id(), format!("{}/{name}", given.cluster));
+        state.set(field, name);
+    }
+    Ok((state, Diagnostics::new()))
+}
+
+/// Keeps the parts of a value that the attribute's schema has.
+fn known_to(attribute: &Attribute, value: &Value) -> Value {
+    match (&attribute.kind, value) {
+        (Kind::Single(nested), Value::Map(_)) => {
+            let entries = nested
+                .iter()
+                .map(|one| (one.name.to_owned(), known_to(one, value.entry(one.name))));
+            Value::Map(entries.collect())
+        }
+        _ => value.clone(),
+    }
+}

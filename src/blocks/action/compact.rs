@@ -1,0 +1,130 @@
+//! `etcd_compact`: drops old revisions.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::invocation::{self, Invocation, Members};
+use crate::config::refusals::Code;
+use crate::core::membership::upkeep::{History, compaction};
+use crate::core::reconcile::upkeep::take_turn;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+
+attributes! {
+    /// The action's own attributes.
+    struct Arguments as COMPACT {
+        /// Values that were replaced or deleted before this revision are removed.
+        revision: i64,
+        /// How many of the latest revisions stay. Either this or `revision`.
+        keep: i64,
+        /// Whether to wait until the database has removed it, so that a defragmentation frees the space. Default: true.
+        physical: bool [default(true)],
+    }
+}
+
+pub struct Compact {
+    connections: Arc<Connections>,
+}
+
+impl Compact {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+        let invocation = Invocation::of(&self.connections, config)?;
+        let history = history_of(config)?;
+        let physical = config.known(COMPACT.physical()) == Some(true);
+        let backend = invocation.members(progress).await?;
+        let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
+        let outcome = compact(&backend, &seen, history, physical).await;
+        turn.end().await;
+        Ok(outcome?)
+    }
+}
+
+async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physical: bool) -> Result<(), Diagnostic> {
+    let (invocation, progress) = (backend.invocation, backend.progress);
+    let current = seen.api.revision(QUESTION).await;
+    let current = current.map_err(|error| invocation.trouble("can't be asked", format!("{error}.")))?;
+    let refused = |why: String| {
+        Diagnostic::error("Nothing was compacted", format!("{why}."))
+            .at(attribute(history))
+            .coded(Some(Code::ActionRevisionInFuture.into()))
+    };
+    let Some(revision) = compaction(current, history).map_err(refused)? else {
+        progress.say(format!(
+            "the cluster is at revision {current}: there is nothing to compact"
+        ));
+        return Ok(());
+    };
+    match seen.api.compact(revision, physical, invocation.remaining()).await {
+        Ok(()) => progress.say(format!(
+            "values that were replaced before revision {revision} are removed. The cluster is at {current}"
+        )),
+        // An earlier compaction did it, perhaps by this action.
+        Err(error) if error.is_compacted() => {
+            progress.say(format!("revision {revision} was compacted already"));
+        }
+        Err(error) => return Err(invocation.trouble("was not compacted", format!("{error}."))),
+    }
+    Ok(())
+}
+
+fn attribute(history: History) -> Field<i64> {
+    match history {
+        History::From(_) => COMPACT.revision(),
+        History::Keep(_) => COMPACT.keep(),
+    }
+}
+
+fn history_of(config: &Value) -> Result<History, Diagnostic> {
+    match (config.known(COMPACT.revision()), config.known(COMPACT.keep())) {
+        (Some(revision), None) if revision > 0 => Ok(History::From(revision)),
+        (None, Some(keep)) if keep >= 0 => Ok(History::Keep(keep)),
+        (Some(_), Some(_)) | (None, None) => Err(Diagnostic::error(
+            "Set either revision or keep",
+            "`revision` removes values that were replaced before it. `keep` is the number of revisions that stay.",
+        )),
+        (Some(_), None) => Err(Diagnostic::error("No such revision", "Revisions begin at 1.").at(COMPACT.revision())),
+        (None, Some(_)) => {
+            Err(Diagnostic::error("keep is not valid", "The number can't be negative.").at(COMPACT.keep()))
+        }
+    }
+}
+
+#[async_trait]
+impl Action for Compact {
+    fn name(&self) -> &'static str {
+        "etcd_compact"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "Removes values that were replaced or deleted before a revision.",
+            attributes: invocation::attributes_with(COMPACT.attributes()),
+        }
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = invocation::validate(config);
+        if !config.get(COMPACT.revision()).is_unknown() && !config.get(COMPACT.keep()).is_unknown() {
+            diagnostics.append(history_of(config).err().into_iter().collect());
+        }
+        diagnostics
+    }
+
+    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+        self.perform(&config, progress).await.err().unwrap_or_default()
+    }
+}

@@ -1,0 +1,128 @@
+//! `etcd_defragment`: every member's database is written again without its free space, one after the other, the leader last.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::invocation::{self, COMMON, Invocation, Members, members, name_of, size};
+use crate::core::membership::upkeep::Member;
+use crate::core::reconcile::upkeep::defragment::{Backend, defragment};
+use crate::etcd::api::Status;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+
+pub struct Defragment {
+    connections: Arc<Connections>,
+}
+
+impl Defragment {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+        let invocation = Invocation::of(&self.connections, config)?;
+        let backend = invocation.members(progress).await?;
+        let freed = defragment(&backend, &backend.session, &invocation.wanted(config), &backend.limits).await;
+        let freed = freed.map_err(|obstacle| invocation.explain(obstacle))?;
+        let bytes = freed.iter().copied().fold(0, u64::saturating_add);
+        progress.say(format!("{} freed on {} members", size(bytes), freed.len()));
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Backend for Members<'_> {
+    fn members(&self, survey: &Survey) -> (Vec<Member>, u64) {
+        (members(survey), survey.leader)
+    }
+
+    async fn move_leader_to(&self, survey: &Survey, id: u64) {
+        match self.transfer_leadership(survey, id).await {
+            Ok(()) => self.progress.say(format!("{} leads now", name_of(survey, id))),
+            Err(error) => tracing::debug!(error = error.detail, "the leader could not be moved"),
+        }
+    }
+
+    async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {
+        let (invocation, etcd_client, progress) = (self.invocation, &self.etcd_client, self.progress);
+        let name = name_of(seen, id);
+        let failed = |why: String| invocation.trouble("was not defragmented", format!("The member on {name}: {why}."));
+        let api = etcd_client
+            .to(&name, QUESTION)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        let before = api.status(QUESTION).await.map_err(|error| failed(error.to_string()))?;
+        progress.say(format!(
+            "{name}: {}, of which {} are in use",
+            size(before.db_size.unwrap_or(0)),
+            size(before.db_size_in_use.unwrap_or(0))
+        ));
+        api.defragment(invocation.remaining())
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        let after = serves_again(invocation, &api, &before).await.map_err(failed)?;
+        let now = after.db_size.unwrap_or(0);
+        let won = before.db_size.unwrap_or(0).saturating_sub(now);
+        progress.say(format!("{name}: {} now, {} freed", size(now), size(won)));
+        Ok(won)
+    }
+}
+
+/// Waits until the member takes part in its quorum again, and has applied what was committed before.
+async fn serves_again(
+    invocation: &Invocation<'_>,
+    api: &crate::etcd::api::Api,
+    before: &Status,
+) -> Result<Status, String> {
+    loop {
+        let (status, quorum) = tokio::join!(api.status(QUESTION), async {
+            match before.is_learner {
+                true => Ok(()),
+                false => api.confirm_quorum(QUESTION).await,
+            }
+        });
+        let last = match (status, quorum) {
+            (Ok(status), Ok(())) if status.raft_applied_index >= before.raft_index => return Ok(status),
+            (Ok(_), Ok(())) => "it has not caught up".to_owned(),
+            (Err(error), _) | (_, Err(error)) => error.to_string(),
+        };
+        if invocation.remaining().is_zero() {
+            return Err(format!("it was defragmented, and does not serve requests yet: {last}"));
+        }
+        let waited = invocation.connections.pause(Duration::from_millis(100)).await;
+        waited.map_err(|error| error.to_string())?;
+    }
+}
+
+#[async_trait]
+impl Action for Defragment {
+    fn name(&self) -> &'static str {
+        "etcd_defragment"
+    }
+
+    fn schema(&self) -> Schema {
+        let servers = COMMON
+            .servers()
+            .input("The servers whose members are defragmented. Default: all.");
+        Schema {
+            version: 0,
+            description: "Rewrites the members' databases without their free space, one after the other, the leader last.",
+            attributes: invocation::attributes_with(vec![servers]),
+        }
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        invocation::validate(config)
+    }
+
+    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+        self.perform(&config, progress).await.err().unwrap_or_default()
+    }
+}

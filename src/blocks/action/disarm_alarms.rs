@@ -1,0 +1,157 @@
+//! `etcd_disarm_alarms`: an alarm is taken back when its reason is gone.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::invocation::{self, COMMON, Invocation, Members, name_of};
+use crate::config::refusals::Code;
+use crate::core::membership::upkeep::{UNKNOWN_MEMBER, has_room};
+use crate::core::reconcile::upkeep::take_turn;
+use crate::etcd::api::Alarm;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+
+attributes! {
+    /// The action's own attributes.
+    struct Arguments as DISARM {
+        /// Whether `CORRUPT` is disarmed too. Set it only after you replaced the member whose data differed. Default: false.
+        corrupt: bool,
+    }
+}
+
+pub struct DisarmAlarms {
+    connections: Arc<Connections>,
+}
+
+impl DisarmAlarms {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+        let invocation = Invocation::of(&self.connections, config)?;
+        let corrupt = config.known(DISARM.corrupt()) == Some(true);
+        let backend = invocation.members(progress).await?;
+        let seen = invocation.survey(&backend.etcd_client).await?;
+        let alarms = raised(&invocation, &seen).await?;
+        // Under CORRUPT the lock is refused, and etcd ends no lease: the lock of a dead run would keep the alarm for ever.
+        if alarms.is_empty() || alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
+            return disarm(&backend, &seen, &alarms, corrupt).await;
+        }
+        let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
+        // Another run may have disarmed them while this one waited.
+        let outcome = match raised(&invocation, &seen).await {
+            Ok(alarms) => disarm(&backend, &seen, &alarms, corrupt).await,
+            Err(error) => Err(error.into()),
+        };
+        turn.end().await;
+        outcome
+    }
+}
+
+async fn raised(invocation: &Invocation<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
+    let alarms = seen.api.alarms(QUESTION).await;
+    alarms.map_err(|error| invocation.trouble("can't be asked", format!("{error}.")))
+}
+
+async fn disarm(
+    backend: &Members<'_>,
+    seen: &Survey,
+    alarms: &BTreeSet<(u64, Alarm)>,
+    corrupt: bool,
+) -> Result<(), Diagnostics> {
+    let (invocation, progress) = (backend.invocation, backend.progress);
+    if alarms.is_empty() {
+        progress.say("no alarm is raised");
+    }
+    let mut refused = Diagnostics::new();
+    for (id, alarm) in alarms {
+        let listed = seen.members.iter().any(|one| one.id == *id);
+        let name = if listed { name_of(seen, *id) } else { whose(*id) };
+        let fit = match alarm {
+                // Its database left with it.
+                Alarm::NoSpace if !listed => Ok(()),
+                Alarm::NoSpace => room(&backend.etcd_client, &name).await,
+                Alarm::Corrupt if corrupt => Ok(()),
+                Alarm::Corrupt if *id == UNKNOWN_MEMBER => Err(
+                    "the members' data differ, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint hashkv --cluster, on a server). Disarm the alarm with \
+                     `corrupt = true`. Then replace the others one by one"
+                        .to_owned(),
+                ),
+                Alarm::Corrupt => Err(format!(
+                    "the data of the member on {name} differ from the others'. Destroy that member and create it again: it then fetches the data \
+                     from the others. After that, set `corrupt = true`"
+                )),
+            };
+        match fit {
+            Err(why) => {
+                let at = if *alarm == Alarm::Corrupt {
+                    DISARM.corrupt().any()
+                } else {
+                    COMMON.cluster().any()
+                };
+                let summary = format!("The alarm of {name} was not disarmed");
+                let error = Diagnostic::error(summary, format!("{why}.")).at(at);
+                refused.push(error.coded(Some(Code::ActionAlarmStays.into())));
+            }
+            Ok(()) => {
+                let disarmed = seen.api.disarm(*id, *alarm, QUESTION).await;
+                disarmed.map_err(|error| invocation.trouble("still has the alarm", format!("{error}.")))?;
+                progress.say(format!("{name}: {alarm} is disarmed"));
+            }
+        }
+    }
+    if refused.has_errors() { Err(refused) } else { Ok(()) }
+}
+
+/// The name for the alarm of a member that isn't listed.
+fn whose(id: u64) -> String {
+    if id == UNKNOWN_MEMBER {
+        "the whole cluster".to_owned()
+    } else {
+        format!("a member that has left ({id:x})")
+    }
+}
+
+async fn room(etcd_client: &EtcdClient<'_>, name: &str) -> Result<(), String> {
+    let metrics = etcd_client.metrics(name, QUESTION).await;
+    let metrics =
+        metrics.map_err(|error| format!("the member on {name} does not say how large its database is: {error}"))?;
+    match (metrics.db_size, metrics.quota) {
+        (Some(size), Some(quota)) => has_room(name, size, quota),
+        _ => Err(format!("the member on {name} does not say how large its database is")),
+    }
+}
+
+#[async_trait]
+impl Action for DisarmAlarms {
+    fn name(&self) -> &'static str {
+        "etcd_disarm_alarms"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "Disarms alarms whose reason is gone, so that the cluster accepts writes again.",
+            attributes: invocation::attributes_with(DISARM.attributes()),
+        }
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        invocation::validate(config)
+    }
+
+    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+        self.perform(&config, progress).await.err().unwrap_or_default()
+    }
+}

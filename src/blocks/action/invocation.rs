@@ -1,0 +1,157 @@
+//! One invocation of an action: its cluster, its connections and its deadline.
+
+mod attributes;
+mod members;
+mod size;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::config::model::cluster::{self as model, ClusterModel};
+use crate::config::refusals::Code;
+use crate::config::schema::timeouts;
+use crate::core::reconcile::upkeep::Obstacle;
+use crate::core::topology::Topology;
+use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::survey::{QUESTION, Survey, survey_as};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::Progress;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::{Value, from_value};
+
+pub(super) use attributes::{COMMON, attributes_with, validate};
+pub(super) use members::{Members, members, name_of};
+pub(super) use size::size;
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// One run of an action on a cluster.
+pub(super) struct Invocation<'a> {
+    pub connections: &'a Connections,
+    pub model: ClusterModel,
+    pub topology: Topology,
+    pub deadline: Instant,
+}
+
+impl<'a> Invocation<'a> {
+    /// The one of a configuration.
+    ///
+    /// # Errors
+    /// If the configuration is invalid.
+    pub(super) fn of(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
+        let mut diagnostics = Diagnostics::new();
+        let topology = model::topology_in(config, COMMON.cluster(), &mut diagnostics);
+        let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(COMMON.cluster());
+        let model =
+            from_value::<ClusterModel>(config.get(COMMON.cluster())).map_err(|error| unread(error.to_string()))?;
+        let Some(topology) = topology else {
+            if !diagnostics.has_errors() {
+                diagnostics.push(unread(
+                    "Some of its values are not known yet. Apply the cluster first.".to_owned(),
+                ));
+            }
+            return Err(diagnostics);
+        };
+        let deadline = Instant::now() + timeouts::read(config, COMMON.timeout(), TIMEOUT)?;
+        Ok(Self {
+            connections,
+            model,
+            topology,
+            deadline,
+        })
+    }
+
+    /// Talks to its members, with a certificate that one of its servers lends.
+    ///
+    /// # Errors
+    /// If none was reached.
+    pub(super) async fn etcd_client(&self) -> Result<EtcdClient<'_>, Diagnostic> {
+        let within = QUESTION * 3;
+        borrow(self.connections, &self.model, &self.topology, within)
+            .await
+            .map_err(|why| {
+                self.trouble(
+                    "can't be asked",
+                    format!("No server of the cluster gave this action access to etcd: {why}."),
+                )
+            })
+            .map_err(|error| error.coded(Some(Code::ActionUnreached.into())))
+    }
+
+    /// Asks all members at once.
+    ///
+    /// # Errors
+    /// If there is no quorum.
+    pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>) -> Result<Survey, Diagnostic> {
+        let survey = survey_as(etcd_client, "", None, &self.topology).await;
+        survey.ok_or_else(|| self.explain(Obstacle::NoQuorum))
+    }
+
+    /// Connects to the members, for the loops of [`crate::core::reconcile::upkeep`].
+    ///
+    /// # Errors
+    /// If no server was reached.
+    pub(super) async fn members<'s>(&'s self, progress: &'s Progress) -> Result<Members<'s>, Diagnostic> {
+        Ok(Members {
+            invocation: self,
+            etcd_client: self.etcd_client().await?,
+            session: self.connections.session(self.model.token()),
+            limits: self.connections.limits(self.deadline).map_err(|_| self.stopped())?,
+            progress,
+        })
+    }
+
+    /// The error for an action that ended early.
+    pub(super) fn explain(&self, obstacle: Obstacle<Diagnostic>) -> Diagnostic {
+        let code = obstacle.code();
+        let error = match obstacle {
+            Obstacle::NoQuorum => self.trouble(
+                "has no quorum",
+                "No member of a quorum answers, so nothing was changed. `data \"etcd_cluster_status\"` shows the state of each member.",
+            ),
+            Obstacle::Late(error) => self.busy(&error),
+            Obstacle::Stopped => self.stopped(),
+            Obstacle::Refused(name, refusal) => self.trouble("was not restarted completely", format!("The member on {name}: {refusal}.")),
+            Obstacle::Unfinished(name) => {
+                let detail = format!(
+                    "An earlier change of the cluster was interrupted. Finish it before {name} is restarted: run `terraform apply`, then this action."
+                );
+                self.trouble("was not restarted completely", detail)
+            }
+            Obstacle::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
+            Obstacle::Step(error) => error,
+        };
+        error.coded(Some(code))
+    }
+
+    fn busy(&self, error: &dyn std::fmt::Display) -> Diagnostic {
+        self.trouble("is being changed", format!("Nothing was done: {error}."))
+    }
+
+    /// The servers that are named in `servers`, or all.
+    pub(super) fn wanted(&self, config: &Value) -> BTreeSet<String> {
+        match config.known(COMMON.servers()) {
+            Some(named) => named.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            None => self.model.servers.keys().cloned().collect(),
+        }
+    }
+
+    pub(super) fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    pub(super) fn trouble(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
+        Diagnostic::error(format!("Cluster {} {what}", self.model.name), detail).at(COMMON.cluster())
+    }
+
+    pub(super) fn stopped(&self) -> Diagnostic {
+        self.trouble(
+            "has an unfinished action",
+            "Stopped on request. Completed steps stay. Invoke the action again.",
+        )
+        .coded(Some(Obstacle::<Diagnostic>::Stopped.code()))
+    }
+}

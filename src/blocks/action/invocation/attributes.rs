@@ -1,0 +1,50 @@
+//! The attributes that all actions have, and their validation.
+
+use crate::config::model::cluster::{self as model, ClusterModel};
+use crate::config::model::mocked::without_mocked_ports;
+use crate::config::schema::cluster::inputs_of_clients;
+use crate::config::schema::timeouts;
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Attribute;
+use crate::plugin::value::Value;
+
+attributes! {
+    /// The attributes that actions share. Private keys have no place in `cluster`, so Terraform drops them.
+    pub(in crate::blocks::action) struct Common as COMMON {
+        /// The cluster: `etcd_cluster.<name>`.
+        cluster: ClusterModel [required, nested(inputs_of_clients())],
+        // Only some actions have it, and each describes it.
+        servers: Vec<String>,
+        /// How long all of it may take, from `1s` to `7d`. Default: `10m`.
+        timeout: String [check(timeouts::check)],
+    }
+}
+
+/// The attributes of an action, with its own ones.
+pub(in crate::blocks::action) fn attributes_with(own: Vec<Attribute>) -> Vec<Attribute> {
+    [
+        vec![COMMON.cluster().attribute()],
+        own,
+        vec![COMMON.timeout().attribute()],
+    ]
+    .concat()
+}
+
+/// Checks what is known of a configuration.
+pub(in crate::blocks::action) fn validate(config: &Value) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let cluster = without_mocked_ports(config.get(COMMON.cluster()));
+    model::topology(&cluster, &COMMON.cluster().to_path(), &mut diagnostics);
+
+    if let (Some(known), Some(named)) = (config.known(COMMON.cluster().servers()), config.known(COMMON.servers())) {
+        for name in named.iter().filter_map(Value::as_str) {
+            if !known.contains_key(name) {
+                let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
+                let detail = format!("The cluster has no server {name:?}. It has: {known}.");
+                diagnostics.push(Diagnostic::error("No such server", detail).at(COMMON.servers()));
+            }
+        }
+    }
+    diagnostics
+}

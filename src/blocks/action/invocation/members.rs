@@ -1,0 +1,131 @@
+//! The members of an action's cluster, for the loops that restart and defragment them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use crate::core::membership::member_list::MemberList;
+use crate::core::membership::upkeep::{Member, Says};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::Admin;
+use crate::core::reconcile::session::Session;
+use crate::etcd::api::Status;
+use crate::etcd::lock::Lock;
+use crate::etcd::version::Version;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::leaving::try_to_hand_over;
+use crate::fleet::members::survey::{QUESTION, Survey, survey_as};
+use crate::fleet::members::turn::take_lock;
+use crate::plugin::block::Progress;
+use crate::plugin::diagnostics::Diagnostic;
+
+use super::Invocation;
+
+/// How long the new leader may take to show.
+const SHOWS: Duration = Duration::from_secs(30);
+
+/// The members of the cluster, as the backend of [`crate::core::reconcile::upkeep`]. Each action adds its own operations.
+pub(in crate::blocks::action) struct Members<'a> {
+    pub invocation: &'a Invocation<'a>,
+    pub etcd_client: EtcdClient<'a>,
+    pub session: Arc<Session>,
+    pub limits: Limits,
+    pub progress: &'a Progress,
+}
+
+#[async_trait]
+impl Admin for Members<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = Diagnostic;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
+        let topology = &self.invocation.topology;
+        Ok(survey_as(&self.etcd_client, own.unwrap_or_default(), None, topology).await)
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.list.clone()
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
+        take_lock(survey, limits.deadline)
+            .await
+            .map_err(|error| self.invocation.busy(&error))
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        try_to_hand_over(Some(&self.etcd_client), survey).await;
+    }
+}
+
+impl Members<'_> {
+    /// Hands the leadership to this member, and waits until it has it.
+    pub(in crate::blocks::action) async fn transfer_leadership(
+        &self,
+        seen: &Survey,
+        id: u64,
+    ) -> Result<(), Diagnostic> {
+        let (invocation, etcd_client) = (self.invocation, &self.etcd_client);
+        let (from, name) = (name_of(seen, seen.leader), name_of(seen, id));
+        let failed = |why: String| {
+            invocation.trouble(
+                "did not get a new leader",
+                format!("{from} did not hand over to {name}: {why}."),
+            )
+        };
+        // Only the leader accepts the request.
+        let leading = etcd_client
+            .to(&from, QUESTION)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        // The request may time out and still succeed. So only the status counts.
+        let asked = leading.move_leader(id, QUESTION).await;
+        let successor = etcd_client
+            .to(&name, QUESTION)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        let until = invocation.deadline.min(Instant::now() + SHOWS);
+        loop {
+            let status = successor.status(QUESTION).await;
+            if status.as_ref().is_ok_and(|status| status.leader == id) {
+                return Ok(());
+            }
+            if let Err(error) = &asked
+                && Instant::now() + Duration::from_secs(1) >= until
+            {
+                return Err(failed(error.to_string()));
+            }
+            if Instant::now() >= until {
+                return Err(failed("it does not lead yet".to_owned()));
+            }
+            let waited = invocation.connections.pause(Duration::from_millis(100)).await;
+            waited.map_err(|_| invocation.stopped())?;
+        }
+    }
+}
+
+/// The member list as decisions need it.
+pub(in crate::blocks::action) fn members(survey: &Survey) -> Vec<Member> {
+    let says = |status: &Status| {
+        Some(Says {
+            version: Version::parse(&status.version).ok()?.triple(),
+            applied: status.raft_applied_index,
+            committed: status.raft_index,
+        })
+    };
+    let one = |member: &crate::etcd::api::Member| Member {
+        id: member.id,
+        name: name_of(survey, member.id),
+        voter: !member.is_learner,
+        says: survey.healthy.get(&member.id).and_then(says),
+    };
+    survey.members.iter().map(one).collect()
+}
+
+/// The name of a member's server; its ID where it is on none.
+pub(in crate::blocks::action) fn name_of(survey: &Survey, id: u64) -> String {
+    { survey.names.get(&id).cloned() }.unwrap_or_else(|| format!("{id:x}"))
+}

@@ -1,0 +1,101 @@
+//! `etcd_move_leader`: another member leads.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::invocation::{self, COMMON, Invocation, Members, members, name_of};
+use crate::config::refusals::Code;
+use crate::core::membership::upkeep::successor;
+use crate::core::reconcile::upkeep::take_turn;
+use crate::fleet::members::survey::Survey;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+
+attributes! {
+    /// The action's own attributes.
+    struct Arguments as MOVE {
+        /// The server whose member is to lead. Default: the healthy voting member that has applied most of the log.
+        server: String,
+    }
+}
+
+pub struct MoveLeader {
+    connections: Arc<Connections>,
+}
+
+impl MoveLeader {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+        let invocation = Invocation::of(&self.connections, config)?;
+        let backend = invocation.members(progress).await?;
+        let turn = take_turn(&backend, &backend.session, None, &backend.limits).await;
+        let (turn, seen) = turn.map_err(|obstacle| invocation.explain(obstacle))?;
+        let outcome = to(&backend, &seen, config.known(MOVE.server())).await;
+        turn.end().await;
+        Ok(outcome?)
+    }
+}
+
+async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Result<(), Diagnostic> {
+    let progress = backend.progress;
+    let refused = |why: String| {
+        let at = if wanted.is_some() {
+            MOVE.server().any()
+        } else {
+            COMMON.cluster().any()
+        };
+        Diagnostic::error("The leader was not moved", format!("Nothing was changed: {why}."))
+            .at(at)
+            .coded(Some(Code::ActionNoSuccessor.into()))
+    };
+    let chosen = successor(&members(seen), seen.leader, wanted).map_err(refused)?;
+    let from = name_of(seen, seen.leader);
+    let Some(id) = chosen else {
+        progress.say(format!("{from} leads already"));
+        return Ok(());
+    };
+    backend.transfer_leadership(seen, id).await?;
+    progress.say(format!("{} leads now, {from} did before", name_of(seen, id)));
+    Ok(())
+}
+
+#[async_trait]
+impl Action for MoveLeader {
+    fn name(&self) -> &'static str {
+        "etcd_move_leader"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "Moves the leadership to another member.",
+            attributes: invocation::attributes_with(MOVE.attributes()),
+        }
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = invocation::validate(config);
+        let servers = config.get(COMMON.cluster().servers());
+        if let (Some(known), Some(name)) = (servers.as_map(), config.known(MOVE.server()))
+            && !known.contains_key(name)
+        {
+            let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
+            let detail = format!("The cluster has no server {name:?}. It has: {known}.");
+            diagnostics.push(Diagnostic::error("No such server", detail).at(MOVE.server()));
+        }
+        diagnostics
+    }
+
+    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+        self.perform(&config, progress).await.err().unwrap_or_default()
+    }
+}

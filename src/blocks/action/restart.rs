@@ -1,0 +1,207 @@
+//! `etcd_restart`: the members are restarted one after the other, under the rules of any restart.
+
+mod reboot;
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use self::reboot::Reboots;
+use super::invocation::{self, COMMON, Invocation, Members};
+use crate::backend::etcd::member::restart;
+use crate::core::membership::member_list::MemberList;
+use crate::core::membership::pairs;
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::{Admin, Fleet};
+use crate::core::reconcile::upkeep::restart::{Backend, restart};
+use crate::etcd::lock::Lock;
+use crate::etcd::metrics::active_peers;
+use crate::fleet::members::stale_connections;
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+
+/// The default `timeout` with reboots. A physical machine may need ten minutes.
+const WITH_REBOOTS: Duration = Duration::from_secs(3600);
+
+attributes! {
+    /// The attributes that only this action has.
+    struct Own as RESTART {
+        /// Reboots each machine, and waits for a new boot ID and a healthy member before the next one. `timeout` then defaults to `1h`.
+        reboot: bool,
+        /// Also reboots machines that run k3s, a member of another cluster, or this Terraform. Their quorum and workloads are not guarded.
+        allow_shared_machines: bool,
+    }
+}
+
+pub struct Restart {
+    connections: Arc<Connections>,
+}
+
+impl Restart {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn perform(&self, config: &Value, progress: &Progress) -> Result<(), Diagnostics> {
+        let mut invocation = Invocation::of(&self.connections, config)?;
+        let is_set = |option| config.known(option) == Some(true);
+        if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
+            invocation.deadline = tokio::time::Instant::now() + WITH_REBOOTS;
+        }
+        let reboots = is_set(RESTART.reboot()).then(|| Reboots {
+            invocation: &invocation,
+            allows_shared: is_set(RESTART.allow_shared_machines()),
+        });
+        if let Some(reboots) = &reboots {
+            reboots.check(&invocation.wanted(config)).await?;
+        }
+        let members = invocation.members(progress).await?;
+        let backend = Restarting {
+            members: &members,
+            reboots,
+        };
+        let restarted = restart(&backend, &members.session, invocation.wanted(config), &members.limits).await;
+        Ok(restarted.map_err(|obstacle| invocation.explain(obstacle))?)
+    }
+}
+
+fn failed(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnostic {
+    invocation.trouble("has a member that does not come back", format!("{name}: {why}."))
+}
+
+/// The members, with the way in which they are restarted.
+struct Restarting<'a> {
+    members: &'a Members<'a>,
+    reboots: Option<Reboots<'a>>,
+}
+
+#[async_trait]
+impl Admin for Restarting<'_> {
+    type Survey = Survey;
+    type Lock = Lock;
+    type Error = Diagnostic;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
+        self.members.survey(own).await
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        self.members.list(survey)
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, Diagnostic> {
+        self.members.lock(survey, limits).await
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        self.members.move_leader(survey).await;
+    }
+}
+
+#[async_trait]
+impl Fleet for Restarting<'_> {
+    async fn close_stale_connections(&self, _: Option<&Survey>) {
+        let invocation = self.members.invocation;
+        stale_connections::end(
+            invocation.connections,
+            &invocation.model,
+            &invocation.topology,
+            Some(&self.members.etcd_client),
+        )
+        .await;
+    }
+}
+
+#[async_trait]
+impl Backend for Restarting<'_> {
+    type Missing = String;
+
+    async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Diagnostic> {
+        let invocation = self.members.invocation;
+        if let Some(reboots) = &self.reboots {
+            self.members.progress.say(format!("{name} is being rebooted"));
+            return reboots.reboot(name, &survey.list.answering()).await;
+        }
+        self.members.progress.say(format!("{name} is being restarted"));
+        let server = invocation
+            .model
+            .server(name)
+            .map_err(|error| failed(invocation, name, &error))?;
+        let host = invocation.connections.connect(server, QUESTION * 3, false).await;
+        let host = host.map_err(|error| failed(invocation, name, &error))?;
+        let ran = restart::restart(&host, &invocation.model, invocation.remaining()).await;
+        ran.map_err(|error| failed(invocation, name, &error))
+    }
+
+    async fn is_back(&self, name: &str, before: &Survey) -> Result<(), String> {
+        let etcd_client = &self.members.etcd_client;
+        let (api, status) = etcd_client
+            .ask(name, QUESTION)
+            .await
+            .map_err(|error| error.to_string())?;
+        let committed = before.healthy.values().map(|status| status.raft_index).max();
+        if !status.has_leader() || status.raft_applied_index < committed.unwrap_or_default() {
+            return Err("it has not caught up".to_owned());
+        }
+        if !status.is_learner {
+            api.confirm_quorum(QUESTION).await.map_err(|error| error.to_string())?;
+        }
+        let members = api.members(QUESTION).await.map_err(|error| error.to_string())?;
+        let names = etcd_client.names_of(&members);
+        let others = before.list.answering().into_iter().filter(|other| other != name);
+        let all: Vec<String> = others.chain([name.to_owned()]).collect();
+        let reached = pairs::by_name(&active_peers(&etcd_client.metrics_of(&all, QUESTION).await), &names);
+        match pairs::missing(&all, &reached).first() {
+            Some((from, to)) => Err(format!("{from} is not connected to {to}")),
+            None => Ok(()),
+        }
+    }
+
+    fn report_back(&self, name: &str, after: Duration) {
+        self.members
+            .progress
+            .say(format!("{name} is back after {:.1} s", after.as_secs_f64()));
+    }
+
+    fn not_back_error(&self, name: &str, last: String) -> Diagnostic {
+        failed(
+            self.members.invocation,
+            name,
+            &format!("it was restarted, and did not become healthy: {last}"),
+        )
+    }
+}
+
+#[async_trait]
+impl Action for Restart {
+    fn name(&self) -> &'static str {
+        "etcd_restart"
+    }
+
+    fn schema(&self) -> Schema {
+        let servers = COMMON
+            .servers()
+            .input("The servers whose members are restarted. Default: all.");
+        Schema {
+            version: 0,
+            description: "Restarts the members, or reboots their machines, one at a time, the leader last, and only if a quorum stays.",
+            attributes: invocation::attributes_with([vec![servers], RESTART.attributes()].concat()),
+        }
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        invocation::validate(config)
+    }
+
+    async fn invoke(&self, _context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+        self.perform(&config, progress).await.err().unwrap_or_default()
+    }
+}

@@ -1,0 +1,106 @@
+//! The reboots of `etcd_restart`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::time::timeout;
+
+use crate::backend::etcd::member::reboot::{look, reboot};
+use crate::blocks::action::invocation::Invocation;
+use crate::config::refusals::Code;
+use crate::core::membership::reboot::{Machine, RebootRefusal, check_links, check_machine};
+use crate::fleet::members::survey::QUESTION;
+use crate::host::Host;
+use crate::plugin::diagnostics::Diagnostic;
+
+const AGAIN: Duration = Duration::from_secs(1);
+/// One look at a machine that may be down. A connection from before the reboot takes some of it to fail.
+const LOOK: Duration = Duration::from_secs(30);
+
+pub(super) struct Reboots<'a> {
+    pub invocation: &'a Invocation<'a>,
+    pub allows_shared: bool,
+}
+
+impl Reboots<'_> {
+    /// Looks at all machines, so that a refusal comes before the first reboot.
+    pub(super) async fn check(&self, servers: &BTreeSet<String>) -> Result<(), Diagnostic> {
+        let all: BTreeSet<String> = self.invocation.model.servers.keys().cloned().collect();
+        try_join_all(servers.iter().map(|name| self.allowed(name, &all)))
+            .await
+            .map(drop)
+    }
+
+    /// Reboots the machine, and waits for another boot ID.
+    pub(super) async fn reboot(&self, name: &str, answering: &BTreeSet<String>) -> Result<(), Diagnostic> {
+        let invocation = self.invocation;
+        let (host, before) = self.allowed(name, answering).await?;
+        let asked = reboot(&host, &invocation.model).await;
+        asked.map_err(|error| {
+            self.failed(
+                name,
+                &format!("the reboot was asked for, and may not have begun: {error}"),
+            )
+        })?;
+        let mut last = "it has not begun to reboot".to_owned();
+        while !invocation.remaining().is_zero() {
+            invocation
+                .connections
+                .pause(AGAIN)
+                .await
+                .map_err(|_| invocation.stopped())?;
+            match timeout(LOOK.min(invocation.remaining()), self.look(name, true)).await {
+                Ok(Ok((_, now))) if now.boot != before.boot => return Ok(()),
+                Ok(Ok(_)) => {}
+                Ok(Err(why)) => last = why,
+                Err(_) => "it does not answer".clone_into(&mut last),
+            }
+        }
+        Err(self.failed(name, &format!("it was told to reboot, and is not back in time: {last}")))
+    }
+
+    async fn allowed(&self, name: &str, answering: &BTreeSet<String>) -> Result<(Host, Machine), Diagnostic> {
+        let refused = |refusal: RebootRefusal| {
+            let detail = format!("Server {name} was not rebooted: {refusal}.");
+            self.invocation
+                .trouble("was not rebooted completely", detail)
+                .coded(Some((&refusal).into()))
+        };
+        let others = self.invocation.topology.servers().values();
+        let others = others.filter(|other| other.name.as_str() != name && answering.contains(other.name.as_str()));
+        let others: Vec<(&str, bool)> = others
+            .map(|other| (other.network.as_str(), other.outbound_only))
+            .collect();
+        check_links(&others).map_err(refused)?;
+        let looked = self.look(name, false).await;
+        let (host, mut machine) = looked.map_err(|why| self.failed(name, &format!("it was not rebooted: {why}")))?;
+        let own_boot = tokio::fs::read_to_string("/proc/sys/kernel/random/boot_id").await;
+        if own_boot.is_ok_and(|own| own.trim() == machine.boot) {
+            machine.shares.insert("this Terraform".to_owned());
+        }
+        check_machine(&machine, self.allows_shared).map_err(refused)?;
+        Ok((host, machine))
+    }
+
+    async fn look(&self, name: &str, patient: bool) -> Result<(Host, Machine), String> {
+        let invocation = self.invocation;
+        let server = invocation.model.server(name).map_err(|error| error.to_string())?;
+        let host = invocation.connections.connect(server, QUESTION * 3, patient).await;
+        let host = host.map_err(|error| error.to_string())?;
+        let machine = look(&host, &invocation.model)
+            .await
+            .map_err(|error| error.to_string())?;
+        Ok((host, machine))
+    }
+
+    fn failed(&self, name: &str, why: &str) -> Diagnostic {
+        let detail = format!(
+            "Server {name}: {why}. No further machine is rebooted. Look at its console. When `terraform plan` finds it again, invoke this action with \
+             the remaining `servers`."
+        );
+        self.invocation
+            .trouble("was not rebooted completely", detail)
+            .coded(Some(Code::ActionRebootFailed.into()))
+    }
+}

@@ -1,0 +1,135 @@
+//! `etcd_snapshot`: a snapshot when the user asks for it, or before something else happens.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use async_trait::async_trait;
+
+use super::invocation::{self, COMMON, Invocation, size};
+use crate::blocks::snapshot::diagnostics::{explain, warnings};
+use crate::blocks::snapshot::model::{self, SnapshotModel};
+use crate::blocks::snapshot::take::{Progress as Step, Taking};
+use crate::config::schema::snapshot::SNAPSHOT;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Action, Context, Progress};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::{Value, from_value};
+
+/// How many bytes are between two lines of progress.
+const LINE_EVERY: u64 = 256 * 1024 * 1024;
+
+pub struct Snapshot {
+    connections: Arc<Connections>,
+}
+
+impl Snapshot {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn perform(
+        &self,
+        context: &Context,
+        config: &Value,
+        progress: &Progress,
+    ) -> Result<Diagnostics, Diagnostics> {
+        let invocation = Invocation::of(&self.connections, config)?;
+        let unread = |text: String| Diagnostic::error("The snapshot can't be read", text);
+        let wanted = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
+        let place = wanted
+            .place()
+            .ok_or_else(|| unread("neither path nor directory is set".to_owned()))?;
+        let said = AtomicU64::new(0);
+        let taking = Taking {
+            connections: &self.connections,
+            cluster: &invocation.model,
+            topology: &invocation.topology,
+            member: config.known(SNAPSHOT.member()),
+            place: &place,
+            recipients: wanted.age_recipients.clone(),
+            stop: &context.stop,
+            progress: &|step| match step {
+                Step::From(member) => progress.say(format!("taking it from the member on {member}")),
+                Step::Written(written, total) => {
+                    let lines = written / LINE_EVERY;
+                    if said.swap(lines, Ordering::Relaxed) < lines {
+                        progress.say(format!("{} of {}", size(written), size(total)));
+                    }
+                }
+            },
+        };
+        let taken = tokio::time::timeout(invocation.remaining(), taking.take()).await;
+        let taken = taken.map_err(|_| {
+            invocation.trouble(
+                "has no snapshot",
+                "The snapshot was not complete in time. Raise the action's `timeout`.",
+            )
+        })?;
+        let taken = taken.map_err(|error| explain(&error, &invocation.model.name, &place))?;
+        progress.say(format!(
+            "{}: {}, revision {}, sha256 {}",
+            taken.file,
+            size(taken.facts.size),
+            taken.facts.revision,
+            taken.facts.sha256
+        ));
+        let store = self.connections.stores().of(&taken.file);
+        let pruned = store
+            .prune(
+                &place,
+                invocation.model.own_snapshots(),
+                wanted.retention(),
+                &taken.file,
+            )
+            .await;
+        for file in pruned.iter().flat_map(|pruned| &pruned.gone) {
+            progress.say(format!("{file} is old and is deleted"));
+        }
+        Ok(warnings(&taken, &pruned))
+    }
+}
+
+#[async_trait]
+impl Action for Snapshot {
+    fn name(&self) -> &'static str {
+        "etcd_snapshot"
+    }
+
+    fn schema(&self) -> Schema {
+        let attributes = invocation::attributes_with(vec![
+            SNAPSHOT.path().attribute(),
+            SNAPSHOT.directory().attribute(),
+            SNAPSHOT.keep().attribute(),
+            SNAPSHOT.max_age().attribute(),
+            SNAPSHOT.age_recipients().attribute(),
+            SNAPSHOT.member().as_input(),
+        ]);
+        Schema {
+            version: 0,
+            description: "Saves a snapshot of a cluster in a bucket, or on the machine that runs Terraform.",
+            attributes,
+        }
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = invocation::validate(config);
+        model::validate_place(config, &mut diagnostics);
+        if let (Some(servers), Some(member)) = (
+            config.known(COMMON.cluster().servers()),
+            config.known(SNAPSHOT.member()),
+        ) && !servers.contains_key(member)
+        {
+            let text = format!("The cluster has no server {member:?}.");
+            diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(SNAPSHOT.member()));
+        }
+        diagnostics
+    }
+
+    async fn invoke(&self, context: &Context, config: Value, progress: &Progress) -> Diagnostics {
+        self.perform(context, &config, progress)
+            .await
+            .unwrap_or_else(|refused| refused)
+    }
+}

@@ -1,0 +1,102 @@
+//! `etcd_cluster_status`: how a cluster is, member by member and pair by pair. It looks, and changes nothing.
+
+mod report;
+mod schema;
+mod snapshots;
+mod steady;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+
+use crate::backend::etcd::status as look;
+use crate::config::model::cluster::{self as model, ClusterModel};
+use crate::config::model::flows::{LINK, PEER, between};
+use crate::config::model::mocked::without_mocked_ports;
+use crate::config::schema::timeouts;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Context, DataResponse, DataSource};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::{Value, from_value};
+use schema::STATUS;
+
+/// How long one server may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct ClusterStatus {
+    connections: Arc<Connections>,
+}
+
+impl ClusterStatus {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+}
+
+#[async_trait]
+impl DataSource for ClusterStatus {
+    fn name(&self) -> &'static str {
+        "etcd_cluster_status"
+    }
+
+    fn schema(&self) -> Schema {
+        schema::schema()
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        let cluster = without_mocked_ports(config.get(STATUS.cluster()));
+        model::topology(&cluster, &STATUS.cluster().to_path(), &mut diagnostics);
+
+        diagnostics
+    }
+
+    async fn read(&self, _context: &Context, config: Value) -> DataResponse {
+        let mut diagnostics = Diagnostics::new();
+        let topology = model::topology_in(&config, STATUS.cluster(), &mut diagnostics);
+        let cluster = from_value::<ClusterModel>(config.get(STATUS.cluster()));
+        let within = timeouts::read(&config, STATUS.timeout(), TIMEOUT);
+        let (topology, cluster, within) = match (topology, cluster, within) {
+            (Some(topology), Ok(cluster), Ok(within)) => (topology, cluster, within),
+            (_, Err(error), _) => {
+                diagnostics
+                    .push(Diagnostic::error("The cluster can't be read", error.to_string()).at(STATUS.cluster()));
+                return failed(config, diagnostics);
+            }
+            (_, _, Err(error)) => {
+                diagnostics.push(error);
+                return failed(config, diagnostics);
+            }
+            (None, ..) => return failed(config, diagnostics),
+        };
+        let looked = topology.servers().keys().map(|name| {
+            let (cluster, topology) = (&cluster, &topology);
+            async move {
+                (
+                    name.clone(),
+                    look::look(&self.connections, cluster, topology, name, within).await,
+                )
+            }
+        });
+        let looks = join_all(looked).await.into_iter().collect();
+        let measured = self.connections.session(cluster.token()).measured.pairs();
+        let servers = config.known(STATUS.cluster().servers());
+        let flows = servers.and_then(|servers| between(servers, &[PEER, LINK]).ok());
+        let mut state = report::report(config, &topology, &looks, &measured);
+        state.set(STATUS.peer_flows(), flows);
+        DataResponse { state, diagnostics }
+    }
+}
+
+fn failed(config: Value, diagnostics: Diagnostics) -> DataResponse {
+    DataResponse {
+        state: config,
+        diagnostics,
+    }
+}

@@ -1,0 +1,492 @@
+//! From what was seen to the attributes of `etcd_cluster_status`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::schema::{MEMBER_STATUS, PAIR_STATUS, REJECTED, STATUS};
+use super::{snapshots, steady};
+use crate::ambient::clock;
+use crate::backend::etcd::status::{Look, Rejected, agreement};
+use crate::config::schema::member::CERTIFICATES;
+use crate::core::membership::damage::copied;
+use crate::core::membership::health::{self, Elsewhere, Pair, Standing, judge};
+use crate::core::membership::sockets;
+use crate::core::membership::upkeep::UNKNOWN_MEMBER;
+use crate::core::topology::diagram::{Condition, Diagram, SeenPair};
+use crate::core::topology::{Dialled, Server, ServerName, Topology, address};
+use crate::etcd::api::{Alarm, Member, Status};
+use crate::etcd::certificates::parse;
+use crate::etcd::layout::unit_name;
+use crate::fleet::links;
+use crate::fleet::members::etcd_client::names_of;
+use crate::host::by_hand;
+use crate::plugin::declare::object;
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+/// The names of a certificate's file, its attribute, and what it is for in a sentence.
+const FILES: [(&str, Field<String>, &str); 3] = [
+    ("peer", CERTIFICATES.peer(), "peers that dial it"),
+    ("peer-client", CERTIFICATES.peer_client(), "peers that it dials"),
+    ("server", CERTIFICATES.client(), "clients"),
+];
+
+/// All looks with what they are looked at with.
+struct Seen<'a> {
+    topology: &'a Topology,
+    /// The round trips that the preflights measured, in ms, by who dials whom.
+    measured: &'a BTreeMap<(String, String), f64>,
+    /// Whether to show what changes as the cluster is used.
+    counters: bool,
+    looks: &'a BTreeMap<ServerName, Look>,
+    /// The names of the servers by the IDs of their members.
+    names: BTreeMap<u64, String>,
+    /// The member list that most voters give. If they give none, it is one that a quorum confirms, or else any.
+    members: Option<&'a [Member]>,
+    /// The status of a voter that names the leader of most voters.
+    agreed: Option<&'a Status>,
+    now: OffsetDateTime,
+}
+
+/// The data source's state: the configuration with everything computed. `measured` has the round trips of the preflights, in ms, by who dials whom.
+pub(super) fn report(
+    mut state: Value,
+    topology: &Topology,
+    looks: &BTreeMap<ServerName, Look>,
+    measured: &BTreeMap<(String, String), f64>,
+) -> Value {
+    let mut seen = Seen::new(topology, looks, measured, clock::now());
+    seen.counters = state.known(STATUS.counters()) == Some(true);
+    let pairs = seen.pairs();
+    let judged: BTreeMap<String, health::Look> = looks
+        .iter()
+        .map(|(name, look)| (name.to_string(), seen.judged(name, look)))
+        .collect();
+    let health = judge(&judged, &pairs, &seen.elsewhere());
+    let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader));
+    let leader = seen
+        .agreed
+        .map(|status| status.leader)
+        .into_iter()
+        .chain(followed)
+        .find_map(|id| seen.names.get(&id));
+    let leader = leader.filter(|_| health.has_quorum() == Some(true));
+    let statuses = looks.values().filter_map(|look| look.status.as_ref());
+    let cluster_id = seen
+        .agreed
+        .into_iter()
+        .chain(statuses)
+        .next()
+        .map(|status| status.cluster_id);
+    let problems: Vec<Value> = health.problems.iter().map(|one| one.to_string().into()).collect();
+    state.set(STATUS.id(), topology.cluster().as_str());
+    // If no server was reached, nothing is known.
+    let asked = looks.values().any(|look| look.unreached.is_none());
+    let known = |value: Value| if asked { value } else { Value::Null };
+    let healthy = { health.has_quorum() }.map(|has_quorum| has_quorum && problems.is_empty());
+    state.set(STATUS.healthy(), known(healthy.into()));
+    state.set(STATUS.has_quorum(), health.has_quorum());
+    state.set(STATUS.problems(), problems);
+    let codes: BTreeSet<&'static str> = health.problems.iter().map(Into::into).collect();
+    let codes: Vec<Value> = codes.into_iter().map(Value::from).collect();
+    state.set(STATUS.problem_codes(), codes);
+    state.set(STATUS.leader(), leader.cloned());
+    state.set(STATUS.cluster_id(), cluster_id.map(|id| format!("{id:x}")));
+    state.set(STATUS.voters(), to_i64(health.voters));
+    state.set(STATUS.quorum(), to_i64(health.quorum));
+    state.set(STATUS.healthy_voters(), known(to_i64(health.healthy_voters).into()));
+    state.set(
+        STATUS.failures_tolerated(),
+        known(to_i64(health.failures_tolerated).into()),
+    );
+    let networks = health.expendable_networks.iter().map(|network| network.as_str().into());
+    state.set(STATUS.expendable_networks(), known(Value::List(networks.collect())));
+    state.set(
+        STATUS.clock_difference_ms(),
+        known(steady::clock(health.clock_difference_ms).into()),
+    );
+    let members = looks.iter().map(|(name, look)| {
+        // Strangers knock at every port. They matter if a peer may be among them.
+        let lonely = pairs
+            .iter()
+            .any(|pair| pair.to == name.as_str() && pair.connected != Some(true));
+        let member = seen.member(look, &judged[name.as_str()], lonely);
+        (name.to_string(), member)
+    });
+    state.set(STATUS.members(), Value::Map(members.collect()));
+    let each: Vec<Value> = pairs.iter().map(|pair| seen.pair_status(pair)).collect();
+    state.set(STATUS.links(), each);
+    state.set(STATUS.relays(), links::value(topology));
+    let diagram = seen.diagram(&judged, &pairs);
+    state.set(STATUS.diagram_mermaid(), diagram.mermaid());
+    state.set(STATUS.diagram_svg(), diagram.svg());
+    state
+}
+
+impl<'a> Seen<'a> {
+    fn new(
+        topology: &'a Topology,
+        looks: &'a BTreeMap<ServerName, Look>,
+        measured: &'a BTreeMap<(String, String), f64>,
+        now: OffsetDateTime,
+    ) -> Self {
+        let confirmed = looks.values().filter(|look| look.confirmed);
+        let agreed = agreement(topology, looks);
+        let members = agreed
+            .into_iter()
+            .chain(confirmed)
+            .chain(looks.values())
+            .find_map(|look| look.members.as_deref());
+        Self {
+            topology,
+            measured,
+            counters: false,
+            looks,
+            names: names_of(topology, members.unwrap_or_default()),
+            members,
+            agreed: agreed.and_then(|look| look.status.as_ref()),
+            now,
+        }
+    }
+
+    fn id(&self, name: &ServerName) -> Option<u64> {
+        self.names
+            .iter()
+            .find(|(_, known)| *known == name.as_str())
+            .map(|(id, _)| *id)
+    }
+
+    /// The members that are on none of the servers, and their alarms.
+    fn elsewhere(&self) -> Elsewhere {
+        let listed: BTreeMap<u64, String> = { self.members.into_iter().flatten() }
+            .filter(|member| !self.names.contains_key(&member.id))
+            .map(|member| {
+                let member_of_no_server =
+                    format!("{} ({}, ID {:x})", member.name, member.peer_urls.join(", "), member.id);
+                (member.id, member_of_no_server)
+            })
+            .collect();
+        let alarms: BTreeSet<&(u64, Alarm)> = { self.looks.values().flat_map(|look| &look.alarms) }
+            .filter(|(id, _)| !self.names.contains_key(id))
+            .collect();
+        let whose = |id: &u64| match listed.get(id) {
+            Some(member) => member.clone(),
+            None if *id == UNKNOWN_MEMBER => "no member in particular".to_owned(),
+            None => format!("a member that has left (ID {id:x})"),
+        };
+        Elsewhere {
+            alarms: alarms
+                .into_iter()
+                .map(|(id, alarm)| (whose(id), alarm.to_string()))
+                .collect(),
+            members: listed.into_values().collect(),
+        }
+    }
+
+    fn judged(&self, name: &ServerName, look: &Look) -> health::Look {
+        let server = self.topology.servers().get(name);
+        let id = self.id(name);
+        let listed = |members: &[Member]| match members.iter().find(|member| Some(member.id) == id) {
+            Some(member) if member.is_learner => Standing::Learner,
+            Some(_) => Standing::Voter,
+            None => Standing::Stranger,
+        };
+        let active = look.server.is_active();
+        let no_leader = look.status.as_ref().filter(|status| !status.has_leader());
+        let no_quorum = || {
+            look.no_quorum
+                .as_ref()
+                .map(|why| format!("no quorum confirms a read through it: {why}"))
+        };
+        let status = look.status.as_ref();
+        // It takes part as another one, so it is not counted as this one.
+        let copied = status.and_then(|status| copied(name.as_str(), status.member_id, &self.names));
+        let unhealthy = copied.map(|damage| damage.to_string());
+        let unhealthy = unhealthy.or_else(|| look.status_error.clone()).or_else(no_quorum);
+        let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it knows no leader".to_owned()));
+        let apart = id.is_some() && self.agreed.is_some_and(|agreed| look.has_quorum_without(agreed.leader));
+        let unhealthy = unhealthy.or_else(|| apart.then(|| "it has a quorum of its own".to_owned()));
+        let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
+            let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;
+            Some((
+                (*purpose).to_owned(),
+                (end - self.now).whole_days() - i64::from(end < self.now),
+            ))
+        });
+        health::Look {
+            network: server.map(|server| server.network.to_string()).unwrap_or_default(),
+            outbound_only: server.is_some_and(|server| server.outbound_only),
+            unreached: look.unreached.clone(),
+            service: Some(look.server.service.clone()).filter(|_| look.unreached.is_none() && !active),
+            log_command: by_hand::log(&unit_name(self.topology.cluster())),
+            unhealthy,
+            standing: self.members.map(listed),
+            leader: look.status.as_ref().map(|status| status.leader),
+            ports_taken: look.server.ports_taken.clone(),
+            election_timeout_ms: look.server.election_timeout_ms,
+            fsyncs: look.fsyncs,
+            alarms: self.alarms(id),
+            size: look
+                .metrics
+                .as_ref()
+                .and_then(|metrics| metrics.db_size.zip(metrics.quota)),
+            clock: look.server.clock.map(|clock| (clock.ms, clock.uncertainty_ms)),
+            certificate_days: certificates.collect(),
+            snapshots: look.server.snapshots.as_ref().and_then(|look| look.error.clone()),
+        }
+    }
+
+    /// A member's alarms, as any member tells them.
+    fn alarms(&self, id: Option<u64>) -> BTreeSet<String> {
+        let all = self.looks.values().flat_map(|look| &look.alarms);
+        all.filter(|(member, _)| Some(*member) == id)
+            .map(|(_, alarm)| alarm.to_string())
+            .collect()
+    }
+
+    fn pairs(&self) -> Vec<Pair> {
+        let servers = self.topology.servers();
+        let pairs = servers.iter().flat_map(|from| servers.iter().map(move |to| (from, to)));
+        pairs
+            .filter(|(from, to)| from.0 != to.0)
+            .map(|(from, to)| self.pair(from, to))
+            .collect()
+    }
+
+    fn pair(&self, (from, viewer): (&ServerName, &Server), (to, peer): (&ServerName, &Server)) -> Pair {
+        let here = self.looks.get(from);
+        let expected = address(viewer, peer).ok();
+        // etcd may count a peer as lost that it hears all the time (see `crate::fleet::members::stale_connections`).
+        let heard = || {
+            let place = self.dialled(from, to, peer.peer_port)?;
+            Some(here?.server.heard.contains(&place))
+        };
+        let connected = here.and_then(|look| look.metrics.as_ref()).map(|metrics| {
+            let id = self.id(to);
+            let active = metrics.active_ids().into_iter().any(|active| Some(active) == id);
+            active || heard() == Some(true)
+        });
+        let configured = address(peer, viewer).ok().and_then(|address| address.ip());
+        let known: BTreeSet<String> = [configured, self.source(from, to)]
+            .into_iter()
+            .flatten()
+            .map(|address| address.to_string())
+            .collect();
+        let there = self.looks.get(to);
+        let rejected = there
+            .into_iter()
+            .flat_map(|look| &look.server.rejected)
+            .find(|rejected| known.contains(&rejected.address));
+        Pair {
+            from: from.to_string(),
+            to: to.to_string(),
+            address: here.and_then(|look| {
+                let (server, to) = (&look.server, to.as_str());
+                server.names.get(to).or_else(|| server.addresses.get(to)).cloned()
+            }),
+            expected_address: expected.map(|address| address.to_string()),
+            port: peer.peer_port,
+            connected,
+            unreachable: here
+                .and_then(|look| look.dialled.get(to.as_str()))
+                .filter(|dialled| !matches!(dialled, Dialled::Open(_)))
+                .map(ToString::to_string),
+            rejected: rejected.map(|Rejected { count, address, error }| (*count, address.clone(), error.clone())),
+            round_trip_ms: self.round_trip(from, to, peer.peer_port),
+            packets: self
+                .source(to, from)
+                .and_then(|source| here?.server.packets.get(&source).copied()),
+        }
+    }
+
+    /// Where one dials another: address and port, as the kernel has them.
+    fn dialled(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<String> {
+        let address: IpAddr = self.looks.get(from)?.server.addresses.get(to.as_str())?.parse().ok()?;
+        Some(SocketAddr::new(address, port).to_string())
+    }
+
+    /// The address by which the connections of `from` come to `to`.
+    fn source(&self, from: &ServerName, to: &ServerName) -> Option<IpAddr> {
+        let servers = self.topology.servers();
+        let (viewer, peer) = (servers.get(from)?, servers.get(to)?);
+        let (here, there) = (&self.looks.get(from)?.server, &self.looks.get(to)?.server);
+        let dialled: IpAddr = here.addresses.get(to.as_str())?.parse().ok()?;
+        let dialled = SocketAddr::new(dialled.to_canonical(), peer.peer_port);
+        let outgoing: Vec<_> = here
+            .outgoing
+            .iter()
+            .copied()
+            .filter(|one| one.remote == dialled)
+            .collect();
+        let others = servers.iter().filter(|(name, _)| *name != from && *name != to);
+        let others: BTreeSet<IpAddr> = others
+            .filter_map(|(_, other)| address(peer, other).ok()?.ip())
+            .collect();
+        let configured = address(peer, viewer).ok().and_then(|address| address.ip());
+        sockets::source(&outgoing, &there.incoming, configured, &others)
+    }
+
+    /// `lonely`: a peer is not connected to it.
+    fn member(&self, look: &Look, judged: &health::Look, lonely: bool) -> Value {
+        let (status, metrics) = (look.status.as_ref(), look.metrics.as_ref());
+        let number = |of: &dyn Fn(&Status) -> Option<u64>| Value::from(status.and_then(of).map(large));
+        let counter = |of: &dyn Fn(&Status) -> Option<u64>| if self.counters { number(of) } else { Value::Null };
+        let problem = judged.unreached.clone().or_else(|| {
+            let stopped = judged.service.as_ref().map(|state| format!("its service is {state}"));
+            stopped.or_else(|| judged.unhealthy.clone())
+        });
+        // A member that could not be asked may be well.
+        let healthy = { look.unreached.is_none() }.then_some(problem.is_none() && status.is_some());
+        let alarms: Vec<Value> = judged.alarms.iter().map(|alarm| alarm.as_str().into()).collect();
+        let clock = look.server.clock;
+        let rejected = look.server.rejected.iter().filter(|_| self.counters || lonely);
+        let rejected = rejected.map(|rejected| {
+            object!(REJECTED {
+                address: rejected.address.as_str(),
+                count: large(rejected.count),
+                error: rejected.error.as_str()
+            })
+        });
+        object!(MEMBER_STATUS {
+            reachable: look.unreached.is_none(),
+            service: Some(look.server.service.as_str()).filter(|_| look.unreached.is_none()),
+            healthy,
+            error: problem,
+            member_id: status.map(|status| format!("{:x}", status.member_id)),
+            version: status.map(|status| status.version.as_str()),
+            is_leader: status.map(Status::is_leader),
+            is_learner: status.map(|status| status.is_learner),
+            raft_term: number(&|status| Some(status.raft_term)),
+            raft_index: counter(&|status| Some(status.raft_index)),
+            raft_applied_index: counter(&|status| Some(status.raft_applied_index)),
+            leader_changes: metrics.and_then(|metrics| metrics.leader_changes).map(large),
+            db_size: counter(&|status| status.db_size),
+            db_size_in_use: counter(&|status| status.db_size_in_use),
+            quota: metrics.and_then(|metrics| metrics.quota).map(large),
+            wal_fsync_ms: steady::disk(judged.fsyncs, metrics.and_then(|metrics| metrics.fsyncs(None))),
+            alarms,
+            certificate_expiry: expiry(look),
+            clock_offset_ms: clock.map(|clock| steady::clock(clock.ms)),
+            clock_uncertainty_ms: clock.map(|clock| steady::uncertainty(clock.uncertainty_ms)),
+            rejected: rejected.collect::<Vec<_>>(),
+            snapshots: look.server.snapshots.as_ref().map_or(Value::Null, snapshots::value)
+        })
+    }
+
+    fn pair_status(&self, pair: &Pair) -> Value {
+        let find = |name: &str| self.looks.keys().find(|known| known.as_str() == name);
+        let (from, to) = (find(&pair.from), find(&pair.to));
+        let source = from.zip(to).and_then(|(from, to)| self.source(from, to));
+        let metrics = from.and_then(|from| self.looks.get(from)?.metrics.as_ref());
+        let id = to.and_then(|to| self.id(to)).map(|id| format!("{id:x}"));
+        let lost = metrics.map(|metrics| {
+            let lost = metrics.disconnected_peers.iter();
+            lost.filter(|((_, remote), _)| Some(remote) == id.as_ref())
+                .fold(0, |all: u64, (_, count)| all.saturating_add(*count))
+        });
+        let dialled = from.and_then(|from| self.looks.get(from)?.dialled.get(&pair.to));
+        let rejected = pair.rejected.as_ref().map_or(0, |(count, ..)| *count);
+        let reached = to
+            .and_then(|to| self.looks.get(to))
+            .is_some_and(|look| look.unreached.is_none());
+        object!(PAIR_STATUS {
+            from: pair.from.as_str(),
+            to: pair.to.as_str(),
+            connected: pair.connected,
+            reachable: dialled.map(|dialled| matches!(dialled, Dialled::Open(_))),
+            error: pair.unreachable.as_deref(),
+            address: pair.address.as_deref(),
+            port: i64::from(pair.port),
+            source_address: source.map(|address| address.to_string()),
+            rtt_ms: self.steady_round_trip(pair),
+            loss_percent: pair.packets.map(|_| pair.loss_percent().unwrap_or(0.0).floor()),
+            lost_streams: lost.map(large),
+            rejected: Some(large(rejected)).filter(|_| reached)
+        })
+    }
+
+    fn steady_round_trip(&self, pair: &Pair) -> Option<f64> {
+        let measured = self.measured.get(&(pair.from.clone(), pair.to.clone()));
+        Some(steady::round_trip(
+            pair.round_trip_ms?,
+            self.least_round_trip(pair),
+            measured.copied(),
+        ))
+    }
+
+    fn least_round_trip(&self, pair: &Pair) -> Option<f64> {
+        let (_, from) = self.looks.iter().find(|(name, _)| name.as_str() == pair.from)?;
+        let address = from.server.addresses.get(&pair.to)?.parse().ok()?;
+        let dialled = SocketAddr::new(address, pair.port);
+        from.server.least_round_trips.get(&dialled.to_string()).copied()
+    }
+
+    fn diagram(&self, judged: &BTreeMap<String, health::Look>, pairs: &[Pair]) -> Diagram {
+        let condition = |(name, look): (&ServerName, &Look)| {
+            let judged = judged.get(name.as_str())?;
+            let status = look.status.as_ref();
+            let condition = if judged.unreached.is_some() || judged.service.is_some() || judged.unhealthy.is_some() {
+                Condition::Down
+            } else if status.is_some_and(Status::is_leader) {
+                Condition::Leader
+            } else if judged.standing == Some(Standing::Learner) {
+                Condition::Learner
+            } else {
+                Condition::Healthy
+            };
+            Some((name.to_string(), condition))
+        };
+        let conditions = self.looks.iter().filter_map(condition).collect();
+        let pairs = pairs.iter().map(|pair| SeenPair {
+            from: pair.from.clone(),
+            to: pair.to.clone(),
+            rtt_ms: self.steady_round_trip(pair),
+            dead: pair.connected == Some(false) || pair.unreachable.is_some(),
+        });
+        let title = format!("etcd cluster {}", self.topology.cluster());
+        Diagram::of(self.topology, &title).with_seen(&conditions, &pairs.collect::<Vec<_>>())
+    }
+
+    /// The round trip in ms, as the kernel measures it on the connections. etcd's probes are the fallback. Their average begins at 0, so it is too
+    /// low in a member's first minutes (`probing/status.go`).
+    fn round_trip(&self, from: &ServerName, to: &ServerName, port: u16) -> Option<f64> {
+        let look = self.looks.get(from)?;
+        let id = self.id(to).map(|id| format!("{id:x}"));
+        // So near is only the end of a link.
+        let servers = self.topology.servers();
+        let linked = servers.get(to)?.is_linked_from(&servers.get(from)?.network);
+        let kernel = look.server.round_trips.get(&self.dialled(from, to, port)?);
+        let kernel = kernel.filter(|_| !linked);
+        let probed = || look.metrics.as_ref()?.round_trips.get(&id?)?.mean();
+        let probed = || {
+            probed()
+                .filter(|seconds| *seconds > 0.0)
+                .map(|seconds| seconds * 1000.0)
+        };
+        kernel.copied().or_else(probed)
+    }
+}
+
+fn expiry(look: &Look) -> Value {
+    if look.server.certificates.is_empty() {
+        return Value::Null;
+    }
+    let ends = FILES.map(|(file, attribute, _)| {
+        let certificate = look.server.certificates.get(file).and_then(|pem| parse(pem).ok());
+        let end = certificate.and_then(|certificate| certificate.not_after.format(&Rfc3339).ok());
+        (attribute, end.into())
+    });
+    Value::of_fields(ends)
+}
+
+fn to_i64(count: usize) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+/// Null, if it is more than anything that is counted here can be.
+fn large(number: u64) -> Value {
+    i64::try_from(number).ok().into()
+}

@@ -1,0 +1,20 @@
+//! The attribute `snapshots` of a member's status.
+
+use super::schema::SNAPSHOTS_STATUS;
+use crate::backend::etcd::status::snapshots::ScheduledLook;
+use crate::plugin::declare::object;
+use crate::plugin::value::Value;
+
+pub(super) fn value(look: &ScheduledLook) -> Value {
+    let newest = look.newest.as_ref();
+    object!(SNAPSHOTS_STATUS {
+        directory: look.directory.as_str(),
+        count: i64::try_from(look.count).unwrap_or(i64::MAX),
+        newest: newest.map(|file| file.path.as_str()),
+        taken_at: newest.map(|file| file.taken_at.as_str()),
+        revision: newest.map(|file| file.revision),
+        size: newest.map(|file| file.size),
+        copied_taken_at: look.copied.as_deref(),
+        error: look.error.as_deref()
+    })
+}

@@ -1,0 +1,216 @@
+//! A member's malformed or deviating answer changes only that member's values.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use proptest::prelude::*;
+
+use super::{report, schema};
+use crate::backend::etcd::status::{self as look, Look};
+use crate::core::membership::health::Fsyncs;
+use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
+use crate::etcd::api::{Member, Status};
+use crate::etcd::metrics::Metrics;
+use crate::host::Output;
+use crate::plugin::codec::{attributes_type, encode};
+use crate::plugin::value::Value;
+
+fn topology() -> Topology {
+    topology_of(&[("a1", "10.0.0.11"), ("b1", "10.0.0.21")])
+}
+
+fn topology_of(servers: &[(&str, &str)]) -> Topology {
+    let server = |name: &str, address: &str| Server {
+        name: ServerName::parse(name).unwrap(),
+        network: NetworkName::parse("net").unwrap(),
+        private_address: address.parse().unwrap(),
+        public_address: None,
+        egress_addresses: Vec::new(),
+        outbound_only: false,
+        ssh_link: false,
+        peer_port: 2380,
+        client_port: 2379,
+    };
+    let cluster = ClusterName::parse("main").unwrap();
+    let domain = Domain::of_cluster(&cluster);
+    let servers = servers.iter().map(|&(name, address)| server(name, address));
+    Topology::new(cluster, domain, Scheme::Https, servers.collect::<Vec<_>>()).unwrap()
+}
+
+/// A look at a server that measures these numbers, and whose kernel and clock say these.
+fn seen(number: &str, clock: &str) -> Look {
+    let metrics = format!(
+        "etcd_server_has_leader 1\netcd_disk_wal_fsync_duration_seconds_sum {number}\netcd_disk_wal_fsync_duration_seconds_count 10\n\
+         etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"0.064\"}} 10\netcd_server_quota_backend_bytes {number}\n\
+         etcd_mvcc_db_total_size_in_bytes 1\netcd_server_leader_changes_seen_total {number}\n"
+    );
+    let metrics = Metrics::parse(&metrics);
+    let mut output = Output::of_answers(&format!(
+        "date_first={clock}\nunit.ActiveState=active\nhosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=10.0.0.21 b1.main.etcd.internal\n\
+         rtt[]=10.0.0.11:2380 {number}/0.1\nrtt[]=10.0.0.21:2380 {number}/0.1\npackets[]=10.0.0.11 {number} {number}\n\
+         rejected[]={number} 10.0.0.11 EOF\ndate_last={clock}\n"
+    ));
+    output.elapsed = Duration::from_millis(10);
+    Look {
+        server: look::read(&output, &topology(), 2380, SystemTime::now()),
+        fsyncs: metrics.fsyncs(None).map(Fsyncs::from),
+        metrics: Some(metrics),
+        ..Look::default()
+    }
+}
+
+/// The status that Terraform gets if one server sends these values and the other sends valid ones.
+fn status(number: &str, clock: &str) -> Value {
+    let looks = [("a1", seen(number, clock)), ("b1", seen("25", "1700000000.000000000"))];
+    let looks: BTreeMap<ServerName, Look> = { looks.into_iter() }
+        .map(|(name, look)| (ServerName::parse(name).unwrap(), look))
+        .collect();
+    let state = report::report(Value::object([]), &topology(), &looks, &BTreeMap::new());
+    let r#type = attributes_type(&schema::schema().attributes);
+    encode(&state, &r#type).expect("Terraform takes it");
+    state
+}
+
+#[test]
+fn a_number_that_is_none_is_unknown_of_that_member_alone() {
+    for nonsense in ["NaN", "+Inf", "-1", "1e300"] {
+        let state = status(nonsense, "NaN");
+        let number = |server: &str, name: &str| state.at(&["members", server, name]).clone();
+        for name in ["wal_fsync_ms", "quota", "leader_changes"] {
+            assert!(number("a1", name).is_null(), "{nonsense}: {name}");
+            assert!(!number("b1", name).is_null(), "{nonsense}: {name}");
+        }
+        assert!(number("a1", "clock_offset_ms").is_null());
+        let links = state.get("links").as_list().unwrap();
+        let round_trips: Vec<bool> = links.iter().map(|link| link.get("rtt_ms").is_null()).collect();
+        assert_eq!(round_trips, [true, false], "{nonsense}");
+        let drawn = state.get("diagram_svg").as_str().unwrap();
+        assert!(!drawn.contains("NaN") && !drawn.contains("inf"), "{nonsense}: {drawn}");
+    }
+}
+
+#[test]
+fn an_unasked_member_is_null_and_not_unhealthy() {
+    let looks = ["a1", "b1"].map(|name| {
+        let unreached = (name == "b1").then(|| "no answer".to_owned());
+        let look = Look {
+            unreached,
+            ..seen("25", "1700000000.000000000")
+        };
+        (ServerName::parse(name).unwrap(), look)
+    });
+    let state = report::report(Value::object([]), &topology(), &looks.into(), &BTreeMap::new());
+    assert!(state.get("has_quorum").is_null() && state.get("healthy").is_null());
+    assert!(state.at(&["members", "b1", "healthy"]).is_null());
+    assert_eq!(
+        state.at(&["members", "a1", "healthy"]).as_bool(),
+        Some(false),
+        "it was asked"
+    );
+    assert!(!state.get("problems").as_list().unwrap().is_empty());
+    assert!(!state.get("problem_codes").as_list().unwrap().is_empty());
+}
+
+#[test]
+fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
+    let looks = ["a1", "b1"].map(|name| {
+        let mut look = seen("25", "1700000000.000000000");
+        look.server.service = "failed".to_owned();
+        (ServerName::parse(name).unwrap(), look)
+    });
+    let state = report::report(Value::object([]), &topology(), &looks.into(), &BTreeMap::new());
+    let command = "`journalctl -u etcd-main.service || tail /var/l??/etcd-services/etcd-main.service.log`";
+    let problems = state.get("problems").as_list().unwrap();
+    let named = problems.iter().filter(|one| one.as_str().unwrap().contains(command));
+    assert_eq!(named.count(), 2, "{problems:?}");
+}
+
+/// The status of three members with the IDs 1 to 3. Each names a leader, and has so many of them in its list.
+fn of_three(answers: [(u64, usize); 3]) -> Value {
+    let servers = [("a1", "10.0.0.11"), ("b1", "10.0.0.21"), ("c1", "10.0.0.31")];
+    let topology = topology_of(&servers);
+    let member = |(id, (name, _)): (u64, (&str, &str))| Member {
+        id,
+        name: name.to_owned(),
+        peer_urls: vec![format!("https://{name}.main.etcd.internal:2380")],
+        client_urls: Vec::new(),
+        is_learner: false,
+    };
+    let members: Vec<Member> = (1..).zip(servers).map(member).collect();
+    let looks = members.iter().zip(answers).map(|(own, (leader, listed))| {
+        let status = Status {
+            member_id: own.id,
+            cluster_id: 7,
+            leader,
+            raft_term: 2,
+            raft_index: 9,
+            raft_applied_index: 9,
+            storage_minor: None,
+            downgrade_minor: None,
+            version: "3.6.0".to_owned(),
+            db_size: None,
+            db_size_in_use: None,
+            is_learner: false,
+            errors: Vec::new(),
+        };
+        let look = Look {
+            status: Some(status),
+            confirmed: leader != 0,
+            members: Some(members[..listed].to_vec()),
+            ..seen("25", "1700000000.000000000")
+        };
+        (ServerName::parse(&own.name).unwrap(), look)
+    });
+    let looks: BTreeMap<ServerName, Look> = looks.collect();
+    report::report(Value::object([]), &topology, &looks, &BTreeMap::new())
+}
+
+#[test]
+fn the_first_member_does_not_speak_for_the_others() {
+    let state = of_three([(1, 1), (2, 3), (2, 3)]);
+    assert_eq!(state.get("voters"), &Value::from(3_i64));
+    assert_eq!(state.get("healthy_voters"), &Value::from(2_i64));
+    assert_eq!(state.get("leader").as_str(), Some("b1"));
+    let error = state.at(&["members", "a1", "error"]).as_str();
+    assert_eq!(error, Some("it has a quorum of its own"));
+}
+
+#[test]
+fn a_lone_leader_does_not_make_the_cluster_healthy() {
+    let state = of_three([(1, 1), (0, 3), (0, 3)]);
+    assert_eq!(state.get("voters"), &Value::from(1_i64), "only a1 accepts writes");
+    assert_eq!(state.get("healthy").as_bool(), Some(false));
+    let codes = state.get("problem_codes").as_list().unwrap();
+    for code in ["not-listed", "unhealthy"] {
+        assert!(codes.contains(&Value::from(code)), "{code}: {codes:?}");
+    }
+}
+
+#[test]
+fn a_list_of_another_moment_is_no_split() {
+    // a1 catches up after c1 joined. Then c1 was removed between the two questions.
+    for answers in [[(3, 2), (3, 3), (3, 3)], [(3, 2), (3, 2), (0, 2)]] {
+        let state = of_three(answers);
+        assert_eq!(state.at(&["members", "a1", "error"]), &Value::Null, "{answers:?}");
+    }
+}
+
+#[test]
+fn without_a_quorum_each_member_has_its_own_error() {
+    let state = of_three([(0, 2); 3]);
+    assert_eq!(state.get("voters"), &Value::from(2_i64), "by a member's own list");
+    assert_eq!(state.get("has_quorum").as_bool(), Some(false));
+    let error = state.at(&["members", "b1", "error"]).as_str();
+    assert_eq!(error, Some("it knows no leader"));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(200))]
+    #[test]
+    fn no_number_breaks_the_status(
+        number in "([-+]?[0-9]{0,22}([.][0-9]{0,5})?(e[-+]?[0-9]{0,4})?|[-+]?(NaN|Inf|inf|nan))",
+        clock in "[-+]?[0-9]{0,20}([.][0-9N%]{0,10})?",
+    ) {
+        status(&number, &clock);
+    }
+}

@@ -1,0 +1,130 @@
+//! `etcd_snapshots`: the snapshots in a bucket or folder. It needs no server and no state.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use crate::ambient::clock;
+use crate::config::schema::snapshot::check_directory;
+use crate::config::warnings::Warning;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Context, DataResponse, DataSource};
+use crate::plugin::declare::{attributes, object};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+use crate::store::Listed;
+
+/// The state holds each one.
+const SHOWN: usize = 1000;
+/// The revision of a cluster that was never written to.
+const EMPTY: i64 = 1;
+/// Servers name a snapshot when it begins, by their own clocks. So the revisions of one cluster may be out of order within this time.
+const AT_ONCE: time::Duration = time::Duration::minutes(15);
+
+attributes! {
+    /// The data source.
+    struct Listing as SNAPSHOTS {
+        /// `s3://bucket/folder` with all folders below it, or one folder on this machine.
+        directory: String [required, check(check_directory)],
+        /// The name of the cluster that the snapshots were taken from.
+        cluster_name: String [required],
+        /// Up to 1000 snapshots, the newest first.
+        snapshots: Vec<Stored> [computed],
+        /// The first of `snapshots`. Those of an empty cluster are passed over if an older one has data. Null if there is none.
+        newest: Stored [computed],
+    }
+
+    /// One snapshot.
+    struct Stored as STORED {
+        /// Its path, for `restore.snapshot_file`.
+        file: String [computed],
+        /// When it was taken, in RFC 3339.
+        taken_at: String [computed],
+        /// The revision of the newest change in it.
+        revision: i64 [computed],
+        /// The size of the file in bytes.
+        size: i64 [computed],
+        /// Whether a restore needs the provider's `age_identity`.
+        encrypted: bool [computed],
+    }
+}
+
+pub struct Snapshots {
+    connections: Arc<Connections>,
+}
+
+impl Snapshots {
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+}
+
+fn value(listed: &Listed) -> Value {
+    object!(STORED {
+        file: listed.file.as_str(),
+        taken_at: listed.name.time(),
+        revision: listed.name.revision,
+        size: i64::try_from(listed.size).ok(),
+        encrypted: listed.name.encrypted
+    })
+}
+
+/// The warning if the latest snapshot can't be a later one of the cluster that took an older one.
+fn dropped(oldest_first: &[Listed]) -> Option<Diagnostic> {
+    let latest = oldest_first.last()?;
+    let folder = |one: &'_ Listed| one.file.rsplit_once('/').map(|(folder, _)| folder.to_owned());
+    let is_before = |one: &&Listed| {
+        latest.name.revision == EMPTY
+            || folder(one) == folder(latest)
+            || one.name.taken_at + AT_ONCE < latest.name.taken_at
+    };
+    let before = oldest_first
+        .iter()
+        .filter(is_before)
+        .rfind(|one| one.name.revision > latest.name.revision)?;
+    let warning = Warning::SnapshotRevisionDropped {
+        newest: &latest.file,
+        before: &before.file,
+        taken: latest.name.revision > EMPTY,
+    };
+    Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
+}
+
+#[async_trait]
+impl DataSource for Snapshots {
+    fn name(&self) -> &'static str {
+        "etcd_snapshots"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "Lists the snapshots of a cluster in a bucket, or in a folder on the machine that runs Terraform.",
+            attributes: SNAPSHOTS.attributes(),
+        }
+    }
+
+    async fn read(&self, _context: &Context, config: Value) -> DataResponse {
+        let [folder, cluster] =
+            [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
+        let store = self.connections.stores().of(folder);
+        let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
+        match store.list(folder, cluster, clock::now()).await {
+            Ok(listed) => {
+                let newest = listed.iter().rfind(|one| one.name.revision > EMPTY).or(listed.last());
+                state.set(SNAPSHOTS.newest(), newest.map(value));
+                diagnostics.append(dropped(&listed).into_iter().collect());
+                state.set(
+                    SNAPSHOTS.snapshots(),
+                    listed.iter().rev().take(SHOWN).map(value).collect::<Vec<_>>(),
+                );
+            }
+            Err(error) => {
+                let detail = format!("{folder} can't be read: {error}.");
+                diagnostics.push(Diagnostic::error("The snapshots can't be listed", detail).at(SNAPSHOTS.directory()));
+            }
+        }
+        DataResponse { state, diagnostics }
+    }
+}

@@ -1,0 +1,112 @@
+//! `etcd_k3s_kubeconfig`: credentials of a k3s cluster for `kubectl` and other providers, read from a server and stored nowhere.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use crate::backend::k3s::server::install::kubeconfig;
+use crate::config::model::k3s::{API_PORT, K3sClusterModel};
+use crate::config::refusals::Code;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Context, Deferral, Ephemeral, Opened};
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::{Value, from_value};
+
+const WITHIN: Duration = Duration::from_secs(30);
+
+attributes! {
+    /// The ephemeral resource.
+    struct Kubeconfig as KUBECONFIG {
+        /// Its cluster: `etcd_k3s_cluster.<name>`.
+        cluster: K3sClusterModel [required, nested(vec![
+            K3S_CLUSTER.name().input("Its name.").required(),
+            K3S_CLUSTER.servers().input("Its servers by name.").required(),
+        ])],
+        /// The server that it is read from, and that `kubectl` connects to. Either `etcd_k3s_server.<name>.id`, which is not known before k3s is
+        /// there, or a key of the cluster's `servers`.
+        server: String [required],
+        /// The address that it connects to.
+        url: String [computed],
+        /// The whole of it, in YAML.
+        kubeconfig: String [computed, sensitive],
+    }
+}
+
+pub struct K3sKubeconfig {
+    connections: Arc<Connections>,
+}
+
+impl K3sKubeconfig {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn look(&self, config: &Value) -> Result<(String, String), Diagnostic> {
+        let cluster: K3sClusterModel = from_value(config.get(KUBECONFIG.cluster()))
+            .map_err(|error| Diagnostic::error("The cluster can't be read", error.to_string()))?;
+        let given = config.known(KUBECONFIG.server()).unwrap_or_default();
+        let name = given.rsplit('/').next().unwrap_or(given);
+        let failed = |detail: String| {
+            Diagnostic::error(format!("There is no kubeconfig from server {name}"), detail).at(KUBECONFIG.server())
+        };
+        let Some(server) = cluster.servers.get(name) else {
+            return Err(failed("It is not a server of the cluster.".to_owned()));
+        };
+        let host = self
+            .connections
+            .connect(server, WITHIN, false)
+            .await
+            .map_err(|error| failed(error.to_string()).coded(Some(Code::ServerUnreached.into())))?;
+        let text = kubeconfig(&host).await.map_err(|error| failed(error.to_string()))?;
+        let Some(text) = text else {
+            let detail = "/etc/rancher/k3s/k3s.yaml is not there: k3s has not run. If this apply installs k3s, let this \
+                 block wait for it: server = etcd_k3s_server.<name>.id.";
+            return Err(failed(detail.to_owned()).coded(Some(Code::KubeconfigMissing.into())));
+        };
+        let address = server.ssh_address();
+        let url = match address.parse() {
+            Ok(address) => format!("https://{}", std::net::SocketAddr::new(address, API_PORT)),
+            Err(_) => format!("https://{address}:{API_PORT}"),
+        };
+        Ok((text.replace(&format!("https://127.0.0.1:{API_PORT}"), &url), url))
+    }
+}
+
+#[async_trait]
+impl Ephemeral for K3sKubeconfig {
+    fn name(&self) -> &'static str {
+        "etcd_k3s_kubeconfig"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "The administrator's access to a k3s cluster, for kubectl and other providers. It is read from a server and stored nowhere.",
+            attributes: KUBECONFIG.attributes(),
+        }
+    }
+
+    fn defers(&self, _config: &Value) -> Option<Deferral> {
+        self.connections.defers()
+    }
+
+    async fn open(&self, _context: &Context, config: Value) -> Opened {
+        match self.look(&config).await {
+            Ok((kubeconfig, url)) => {
+                let mut result = config;
+                result.set(KUBECONFIG.url(), url);
+                result.set(KUBECONFIG.kubeconfig(), kubeconfig);
+                Opened {
+                    result,
+                    ..Opened::default()
+                }
+            }
+            Err(diagnostic) => Diagnostics::from(diagnostic).into(),
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! `ephemeral "etcd_tunnel"`: a port or a socket on the machine that runs Terraform, through SSH to a healthy member's port for clients, for
+//! as long as the run lasts. It ends with the process at the latest.
+
+mod forward;
+mod listener;
+pub(crate) mod warnings;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::config::model::cluster::{self as model, ClusterModel};
+use crate::config::model::mocked::without_mocked_ports;
+use crate::config::schema::cluster::inputs_of_clients;
+use crate::config::schema::timeouts;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Context, Deferral, Ephemeral, Opened};
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::{Value, from_value};
+use forward::Forward;
+use listener::Listener;
+use warnings::Warning;
+
+/// How long a healthy member is waited for.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+attributes! {
+    /// The ephemeral resource.
+    struct TunnelObject as TUNNEL {
+        /// The cluster: `etcd_cluster.<name>`.
+        cluster: ClusterModel [required, nested(inputs_of_clients())],
+        /// How long to wait for a healthy member, at first and with every connection, from `1s` to `7d`. Default: `30s`.
+        timeout: String [check(timeouts::check)],
+        /// Whether to listen at a socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use the socket. Every user of the
+        /// machine can connect to the port. Default: false.
+        unix_socket: bool,
+        /// Where to connect to, such as `127.0.0.1:40123`, or the path of the socket.
+        address: String [computed],
+        /// The same as an endpoint of etcd, such as `https://127.0.0.1:40123` or `unix:///tmp/etcd-tunnel-x1y2z3/localhost`.
+        endpoint: String [computed],
+        /// A name for which every member's certificate is valid, if a client needs one. Null without TLS.
+        server_name: String [computed],
+        /// The certificate authority that the client has to trust, in PEM. Null without TLS.
+        ca_pem: String [computed],
+    }
+}
+
+pub struct Tunnel {
+    connections: Arc<Connections>,
+    /// Those that are open, by what their private data say.
+    open: Mutex<HashMap<String, DropGuard>>,
+    numbers: AtomicU64,
+}
+
+impl Tunnel {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self {
+            connections,
+            open: Mutex::default(),
+            numbers: AtomicU64::default(),
+        }
+    }
+
+    async fn start(&self, context: &Context, mut config: Value) -> Result<Opened, Diagnostics> {
+        let mut diagnostics = Diagnostics::new();
+        let at = TUNNEL.cluster().to_path();
+        let trouble = |summary: &str, detail: String| Diagnostic::error(summary, detail).at(TUNNEL.cluster());
+        let topology = model::topology(config.get(TUNNEL.cluster()), &at, &mut diagnostics);
+        let cluster = from_value::<ClusterModel>(config.get(TUNNEL.cluster()))
+            .map_err(|error| trouble("The cluster can't be read", error.to_string()))?;
+        let Some(topology) = topology else {
+            return Err(diagnostics);
+        };
+        let within = timeouts::read(&config, TUNNEL.timeout(), TIMEOUT)?;
+        let tls = cluster
+            .certificate_authorities
+            .as_ref()
+            .map(|all| all.client.trusted().to_owned());
+        let forward = Arc::new(Forward::new(Arc::clone(&self.connections), cluster, topology, within));
+        let ended = CancellationToken::new();
+        let guard = ended.clone().drop_guard();
+        let healthy = tokio::select! {
+            healthy = forward.first_look() => healthy,
+            () = context.stop.cancelled() => return Err(trouble("No tunnel", "Stopped on request.".to_owned()).into()),
+        };
+        if let Err(why) = healthy {
+            // A plan opens it too, perhaps the one that is to bring the members back.
+            diagnostics.push(Warning::Unanswered { why }.into());
+        }
+        let private = config.known(TUNNEL.unix_socket()) == Some(true);
+        if tls.is_none() && !private {
+            let cluster = config.known(TUNNEL.cluster().name()).unwrap_or_default();
+            diagnostics.push(Warning::OpenToAll { cluster }.into());
+        }
+        let no_place =
+            |error: std::io::Error| trouble("The tunnel can't open a local port or socket", error.to_string());
+        let listener = if private {
+            Listener::socket()
+        } else {
+            Listener::port().await
+        };
+        let listener = listener.map_err(no_place)?;
+        let address = listener.address().map_err(no_place)?;
+        tokio::spawn(Arc::clone(&forward).watch(ended.clone()));
+        tokio::spawn(forward.accept(listener, ended));
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed).to_string();
+        self.all().insert(number.clone(), guard);
+        let scheme = match (private, tls.is_some()) {
+            (true, _) => "unix",
+            (false, true) => "https",
+            (false, false) => "http",
+        };
+        config.set(TUNNEL.endpoint(), format!("{scheme}://{address}"));
+        config.set(TUNNEL.address(), address);
+        config.set(TUNNEL.server_name(), tls.is_some().then_some("localhost"));
+        config.set(TUNNEL.ca_pem(), tls);
+        Ok(Opened {
+            result: config,
+            private: number.into_bytes(),
+            diagnostics,
+            ..Opened::default()
+        })
+    }
+
+    fn all(&self) -> std::sync::MutexGuard<'_, HashMap<String, DropGuard>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[async_trait]
+impl Ephemeral for Tunnel {
+    fn name(&self) -> &'static str {
+        "etcd_tunnel"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "A local port or socket that leads through SSH to a healthy member's client port during the run.",
+            attributes: TUNNEL.attributes(),
+        }
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        let cluster = without_mocked_ports(config.get(TUNNEL.cluster()));
+        model::topology(&cluster, &TUNNEL.cluster().to_path(), &mut diagnostics);
+
+        diagnostics
+    }
+
+    fn defers(&self, _config: &Value) -> Option<Deferral> {
+        self.connections.defers()
+    }
+
+    async fn open(&self, context: &Context, config: Value) -> Opened {
+        self.start(context, config).await.unwrap_or_else(Opened::from)
+    }
+
+    async fn close(&self, _context: &Context, private: Vec<u8>) -> Diagnostics {
+        // Dropping the guard ends the listener and every stream.
+        self.all().remove(String::from_utf8_lossy(&private).as_ref());
+        Diagnostics::new()
+    }
+}

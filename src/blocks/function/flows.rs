@@ -1,0 +1,196 @@
+//! Connections as data, for firewalls: `peer_flows`, `k3s_flows` and `access_flows`.
+//!
+//! A plan knows the keys of these maps before any machine exists, since they are made of names alone. An address may come later.
+
+use std::collections::BTreeMap;
+
+use super::{servers_parameter, topology, wrong};
+use crate::config::model::flows::{ACCESS, Flow, LINK, PEER, between, flows_type, is_outbound_only, of_k3s};
+use crate::config::schema::server::SERVER;
+use crate::plugin::block::{Function, FunctionError, Parameter};
+use crate::plugin::schema::Type;
+use crate::plugin::value::Value;
+
+pub struct PeerFlows;
+
+pub struct K3sFlows;
+
+pub struct AccessFlows;
+
+impl Function for PeerFlows {
+    fn name(&self) -> &'static str {
+        "peer_flows"
+    }
+
+    fn summary(&self) -> &'static str {
+        "The connections between the servers of a cluster, for firewalls"
+    }
+
+    fn description(&self) -> &'static str {
+        "Returns a map with one entry for each connection that the members need. A plan knows its keys before any machine exists, so \
+         `for_each` of a firewall rule can take it."
+    }
+
+    fn parameters(&self) -> Vec<Parameter> {
+        vec![planned_servers()]
+    }
+
+    fn returns(&self) -> Type {
+        flows_type()
+    }
+
+    fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
+        of_servers(arguments, |servers| between(servers, &[PEER, LINK]))
+    }
+}
+
+impl Function for K3sFlows {
+    fn name(&self) -> &'static str {
+        "k3s_flows"
+    }
+
+    fn summary(&self) -> &'static str {
+        "The connections between the servers of a k3s cluster, for firewalls"
+    }
+
+    fn description(&self) -> &'static str {
+        "Returns the same as `peer_flows`, for the servers of an `etcd_k3s_cluster`: etcd, the Kubernetes API, the kubelet, and flannel's \
+         WireGuard."
+    }
+
+    fn parameters(&self) -> Vec<Parameter> {
+        vec![planned_servers()]
+    }
+
+    fn returns(&self) -> Type {
+        flows_type()
+    }
+
+    fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
+        of_servers(arguments, of_k3s)
+    }
+}
+
+impl Function for AccessFlows {
+    fn name(&self) -> &'static str {
+        "access_flows"
+    }
+
+    fn summary(&self) -> &'static str {
+        "The connections of clients and of SSH to the servers, for firewalls"
+    }
+
+    fn description(&self) -> &'static str {
+        "Returns a map with one entry for each server and each address range that may connect to it. `peer_flows` has the connections \
+         between the servers."
+    }
+
+    fn parameters(&self) -> Vec<Parameter> {
+        vec![
+            planned_servers(),
+            Parameter {
+                name: "sources",
+                r#type: Type::Map(Box::new(Type::Map(Box::new(Type::String)))),
+                description: "The address ranges that may connect, by purpose and name. The purposes are `ssh`, `client` and `kubernetes`.",
+                may_be_unknown: true,
+            },
+        ]
+    }
+
+    fn returns(&self) -> Type {
+        flows_type()
+    }
+
+    fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
+        let [servers, sources] = arguments else {
+            return Err(wrong(0, "two arguments are needed: servers and sources".into()));
+        };
+        let Some(servers) = checked(servers)? else {
+            return Ok(Value::Unknown);
+        };
+        let Some(sources) = sources.as_map() else {
+            return Ok(Value::Unknown);
+        };
+        let mut flows = BTreeMap::new();
+        for (purpose, ranges) in sources {
+            let Some(service) = ACCESS.iter().find(|service| service.purpose == purpose) else {
+                let known: Vec<&str> = ACCESS.iter().map(|service| service.purpose).collect();
+                let message = format!("{purpose:?} is not a known purpose: use one of {}", known.join(", "));
+                return Err(wrong(1, message));
+            };
+            let Some(ranges) = ranges.as_map() else {
+                return Ok(Value::Unknown);
+            };
+            for (to, server) in servers {
+                for (source, range) in ranges {
+                    let address = match server.get(SERVER.public_address()) {
+                        Value::Null => server.get(SERVER.private_address()),
+                        public => public,
+                    };
+                    let flow = Flow {
+                        from: (source, &Value::Null),
+                        to: (to, server),
+                        source_cidr: range.clone(),
+                        address,
+                    };
+                    flow.add(service, source, &mut flows);
+                }
+            }
+        }
+        Ok(Value::Map(flows))
+    }
+}
+
+/// The servers before all of their addresses are known.
+fn planned_servers() -> Parameter {
+    Parameter {
+        may_be_unknown: true,
+        ..servers_parameter()
+    }
+}
+
+fn of_servers(
+    arguments: &[Value],
+    flows: fn(&BTreeMap<String, Value>) -> Result<Value, String>,
+) -> Result<Value, FunctionError> {
+    let [servers] = arguments else {
+        return Err(wrong(0, "one argument is needed: servers".into()));
+    };
+    match checked(servers)? {
+        Some(servers) => flows(servers).map_err(|problem| wrong(0, problem)),
+        None => Ok(Value::Unknown),
+    }
+}
+
+/// The servers by name, if their networks are known. Their other known attributes get the same checks as a cluster's servers.
+fn checked(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, FunctionError> {
+    if servers.is_unknown() {
+        return Ok(None);
+    }
+    let entries = servers.as_map().into_iter().flatten();
+    if entries.map(|(_, server)| server).any(Value::is_unknown) {
+        return Ok(None);
+    }
+    topology(servers)?;
+    let Some(entries) = servers.as_map() else {
+        return Ok(None);
+    };
+    if entries.values().any(|server| server.get(SERVER.network()).is_unknown()) {
+        return Ok(None);
+    }
+    for (name, server) in entries {
+        let elsewhere = entries
+            .iter()
+            .find(|(_, other)| other.get(SERVER.network()) != server.get(SERVER.network()));
+        if let (Some((viewer, _)), Value::Null, false) =
+            (elsewhere, server.get(SERVER.public_address()), is_outbound_only(server))
+        {
+            let message = format!("the server {name:?} has no public_address, and {viewer} is in another network");
+            return Err(wrong(0, message));
+        }
+    }
+    Ok(Some(entries))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,337 @@
+//! Observes a cluster that was made by other means, and checks whether it can be adopted. Changes nothing.
+
+mod trust;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::given::Given;
+use super::{Found, FoundMember, hindered, refused};
+use crate::config::model::cluster::{self as model, ClusterModel};
+use crate::config::model::keys::Keys;
+use crate::config::model::server::ServerModel;
+use crate::config::refusals::Code;
+use crate::config::schema::cluster::{CLUSTER, TLS};
+use crate::config::ssh_settings::ShownKeys;
+use crate::core::topology::{ClusterName, Domain};
+use crate::etcd::api::{Api, Member, Status, TlsMaterial};
+use crate::etcd::certificates::PrivateKeyPem;
+use crate::etcd::foreign::ForeignMember;
+use crate::etcd::version::Version;
+use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::fleet::members::foreign::{self, Sight};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::on_each;
+use crate::host::Secret;
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::path::Path;
+use crate::plugin::value::{Value, from_value};
+
+/// How long a server or a member may take to answer.
+const READ: Duration = Duration::from_secs(20);
+
+/// The observed state of the member on one server.
+struct Seen {
+    keys: ShownKeys,
+    sight: Sight,
+    foreign_member: ForeignMember,
+    version: Version,
+}
+
+/// A member's status, and the client that got it.
+struct Answer {
+    api: Api,
+    status: Status,
+}
+
+/// Looks at all servers and members.
+///
+/// # Errors
+/// If a member can't be asked or can't be adopted.
+pub(super) async fn look(connections: &Connections, given: &Given, service: &str) -> Result<Found, Diagnostics> {
+    let name = given.cluster.as_str();
+    let cluster_error = |problem: String| hindered(Code::AdoptionClusterUnfit, name, &problem);
+    if service == format!("etcd-{name}.service") {
+        return Err(cluster_error(format!(
+            "The provider's own service for this cluster would also be called {service}. Give the cluster another name."
+        )));
+    }
+    let mut models = BTreeMap::new();
+    for (key, server) in given.servers.as_map().into_iter().flatten() {
+        let model: ServerModel = from_value(server).map_err(|error| refused(name, &error.to_string()))?;
+        models.insert(key.clone(), model);
+    }
+    let seen = on_servers(connections, name, &models, service).await?;
+    let tls = seen.values().any(|one| one.foreign_member.tls);
+    if seen.values().any(|one| one.foreign_member.tls != tls) {
+        return Err(cluster_error(
+            "Some of its members use TLS, and others don't. Change all of them to the same first.".to_owned(),
+        ));
+    }
+    let mut cluster = describe(given, service, &seen);
+    let mut trust = trust::Trust::default();
+    if tls {
+        trust = trust::look(connections, name, &models, &seen).await?;
+        cluster.set(CLUSTER.certificate_authorities(), trust.authorities.clone());
+    }
+    let answers = ask(connections, name, &cluster, trust.borrowed.take()).await?;
+    let members = listed(&answers).await.map_err(cluster_error)?;
+    let statuses = answers
+        .iter()
+        .map(|(server, answer)| (server.clone(), answer.status.clone()));
+    let problems = problems(&statuses.collect(), &members);
+    if !problems.is_empty() {
+        return Err(cluster_error(problems.join(" ")));
+    }
+    let id = answers.values().next().map_or(0, |answer| answer.status.cluster_id);
+    let token = format!("adopted-{id:x}");
+    for (server, one) in &seen {
+        if let Some(other) = one.sight.token.as_ref().filter(|other| **other != token) {
+            return Err(cluster_error(format!(
+                "Server {server} belongs to a cluster of the same name with the token {other:?}. Give this cluster another name."
+            )));
+        }
+    }
+    cluster.set(CLUSTER.token(), token);
+    let found: Result<BTreeMap<String, FoundMember>, String> = seen
+        .into_iter()
+        .map(|(server, one)| {
+            let answer = answers.get(&server).map(|answer| &answer.status);
+            let mut member = found_member(name, &server, one, answer, &members)?;
+            let domain = cluster.known(CLUSTER.domain()).unwrap_or_default();
+            member.lost_names = trust.lost_names(&models[&server], domain);
+            Ok((server, member))
+        })
+        .collect();
+    let members = found.map_err(cluster_error)?;
+    Ok(Found { cluster, members })
+}
+
+async fn on_servers(
+    connections: &Connections,
+    name: &str,
+    models: &BTreeMap<String, ServerModel>,
+    service: &str,
+) -> Result<BTreeMap<String, Seen>, Diagnostics> {
+    let looked = on_each(connections, models, READ, false, |_, host| async move {
+        let sight = foreign::look(&host, name, service).await?;
+        Ok((ShownKeys::with_machine(&host).await?, sight))
+    })
+    .await;
+    let mut seen = BTreeMap::new();
+    let mut diagnostics = Diagnostics::new();
+    for (server, outcome) in looked {
+        let refuse = |why: &str| refused(name, &format!("Server {server}: {why}."));
+        match outcome {
+            Err(error) => {
+                let errors = refuse(&format!("it could not be asked: {error}"));
+                diagnostics.append(errors.coded(Code::ImportUnreached.into()));
+            }
+            Ok((keys, sight)) => match sight.member(service, &models[&server]) {
+                Err(refusal) => {
+                    let code = refusal.code.unwrap_or(Code::AdoptionMemberUnfit.into());
+                    diagnostics.append(refuse(&refusal.why).coded(code));
+                }
+                Ok((foreign_member, version)) => {
+                    let one = Seen {
+                        keys,
+                        sight,
+                        foreign_member,
+                        version,
+                    };
+                    seen.insert(server, one);
+                }
+            },
+        }
+    }
+    if diagnostics.has_errors() {
+        return Err(diagnostics);
+    }
+    Ok(seen)
+}
+
+/// The cluster as far as its servers tell.
+fn describe(given: &Given, service: &str, seen: &BTreeMap<String, Seen>) -> Value {
+    let mut servers = given.servers.clone();
+    for (server, one) in seen {
+        let mut with_key = servers.entry(server).clone();
+        one.keys.pin(&mut with_key);
+        servers.set_entry(server, with_key);
+    }
+    let domain = ClusterName::parse(&given.cluster).map(|name| Domain::of_cluster(&name).to_string());
+    let first = seen.values().next().map(|one| &one.foreign_member);
+    let tls = if first.is_some_and(|foreign_member| foreign_member.tls) {
+        Value::Null
+    } else {
+        object!(TLS { enabled: false })
+    };
+    object!(CLUSTER {
+        name: given.cluster.as_str(),
+        servers,
+        tls,
+        domain: domain.ok(),
+        heartbeat_interval: first.map(|foreign_member| i64::from(foreign_member.heartbeat_interval)),
+        election_timeout: first.map(|foreign_member| i64::from(foreign_member.election_timeout)),
+        founders: Vec::new(),
+        certificate_authorities: Value::Null,
+        adopted_from: service
+    })
+}
+
+/// Asks every member, with a certificate of the authority's where its key is known, and else with that of a member.
+async fn ask(
+    connections: &Connections,
+    name: &str,
+    cluster: &Value,
+    borrowed: Option<(String, Secret)>,
+) -> Result<BTreeMap<String, Answer>, Diagnostics> {
+    let mut diagnostics = Diagnostics::new();
+    let topology = model::topology(cluster, &Path::root(), &mut diagnostics);
+    let model: ClusterModel = from_value(cluster).map_err(|error| refused(name, &error.to_string()))?;
+    let Some(topology) = topology else {
+        diagnostics.append(refused(name, "These servers can't form a cluster."));
+        return Err(diagnostics);
+    };
+    let keys = Keys {
+        client: connections
+            .authority_keys(name)
+            .client_private_key
+            .map(PrivateKeyPem::new),
+        ..Keys::default()
+    };
+    let tls = match (&model.certificate_authorities, &keys.client) {
+        (None, _) => None,
+        (Some(authorities), Some(_)) => {
+            let material = keys.for_this_run(authorities);
+            Some(material.map_err(|error| refused(name, &error.to_string()))?)
+        }
+        (Some(authorities), None) => borrowed.map(|(cert_pem, key_pem)| TlsMaterial {
+            ca_pem: authorities.client.trusted().to_owned(),
+            cert_pem,
+            key_pem,
+        }),
+    };
+    let etcd_client = EtcdClient::new(connections, &model, &topology, tls);
+    let asked = model.servers.keys().map(|server| {
+        let etcd_client = &etcd_client;
+        async move {
+            let (api, status) = etcd_client.ask(server, READ).await?;
+            Ok::<_, EtcdClientError>((server.clone(), Answer { api, status }))
+        }
+    });
+    let mut answers = BTreeMap::new();
+    for (server, outcome) in model.servers.keys().zip(join_all(asked).await) {
+        match outcome {
+            Ok((server, answer)) => drop(answers.insert(server, answer)),
+            Err(EtcdClientError::Api(error)) if error.needs_user() => {
+                return Err(hindered(Code::AdoptionAccessControl, name, AUTHENTICATION));
+            }
+            Err(error) => {
+                let problem =
+                    format!("The member on server {server} does not answer: {error}. All members have to be healthy.");
+                diagnostics.append(hindered(Code::AdoptionMemberUnresponsive, name, &problem));
+            }
+        }
+    }
+    if diagnostics.has_errors() {
+        return Err(diagnostics);
+    }
+    Ok(answers)
+}
+
+/// The member list, confirmed by a quorum.
+async fn listed(answers: &BTreeMap<String, Answer>) -> Result<Vec<Member>, String> {
+    let Some(answer) = answers.values().find(|answer| !answer.status.is_learner) else {
+        return Err("None of its members votes.".to_owned());
+    };
+    let asked = match answer.api.confirm_quorum(READ).await {
+        Ok(()) => answer.api.members(READ).await,
+        Err(error) => Err(error),
+    };
+    asked.map_err(|error| {
+        if error.needs_user() {
+            AUTHENTICATION.to_owned()
+        } else {
+            format!("It has no quorum, or does not give its member list: {error}.")
+        }
+    })
+}
+
+const AUTHENTICATION: &str = "Access control is on in it (etcdctl auth enable), and the provider has no certificate of its user root. Give the \
+                              private key of its authority for clients to the provider (certificate_authorities). The provider then issues one.";
+
+/// The obstacles to adopting the members one at a time.
+fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
+    let mut problems = Vec::new();
+    let clusters: BTreeSet<u64> = statuses.values().map(|status| status.cluster_id).collect();
+    if clusters.len() > 1 {
+        let list = statuses
+            .iter()
+            .map(|(server, status)| format!("{server} is in {:x}", status.cluster_id));
+        problems.push(format!(
+            "These servers are members of different clusters: {}.",
+            list.collect::<Vec<_>>().join(", ")
+        ));
+        return problems;
+    }
+    for (server, status) in statuses {
+        if !status.has_leader() {
+            problems.push(format!("The member on server {server} knows no leader."));
+        }
+        if status.is_learner {
+            problems.push(format!("The member on server {server} is a learner. Promote it first."));
+        }
+        if !status.errors.is_empty() {
+            problems.push(format!(
+                "The member on server {server} says: {}.",
+                status.errors.join(", ")
+            ));
+        }
+    }
+    let ids: BTreeSet<u64> = statuses.values().map(|status| status.member_id).collect();
+    if ids.len() < statuses.len() {
+        problems.push("Two of these servers are the same member: is each reached at its own address?".to_owned());
+    }
+    for member in members.iter().filter(|member| !ids.contains(&member.id)) {
+        problems.push(format!(
+            "It has a member {:x} ({}, {}) that runs on none of these servers. Give its server too, or remove it with etcdctl.",
+            member.id,
+            if member.name.is_empty() { "never started" } else { &member.name },
+            member.peer_urls.join(",")
+        ));
+    }
+    problems
+}
+
+fn found_member(
+    cluster: &str,
+    server: &str,
+    one: Seen,
+    status: Option<&Status>,
+    members: &[Member],
+) -> Result<FoundMember, String> {
+    let name = ClusterName::parse(cluster).map_err(|error| error.to_string())?;
+    let data_dir = one.sight.data_dir(&name);
+    let data_dir = data_dir.map_err(|why| format!("Server {server}: {why}."))?;
+    let listed = members
+        .iter()
+        .find(|member| Some(member.id) == status.map(|status| status.member_id));
+    Ok(FoundMember {
+        keys: one.keys,
+        executable: one.sight.executable,
+        version: Some(one.version.to_string()),
+        data_dir: Some(data_dir),
+        config: one.foreign_member.config,
+        member_id: status.map(|status| format!("{:x}", status.member_id)),
+        cluster_id: status.map(|status| format!("{:x}", status.cluster_id)),
+        peer_url: listed.map(|member| member.peer_urls.join(",")),
+        client_url: listed.map(|member| member.client_urls.join(",")),
+        ..FoundMember::default()
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,131 @@
+//! The trusted authorities and the peer identities of a cluster that was made by other means.
+
+use std::collections::BTreeMap;
+
+use super::{READ, Seen};
+use crate::blocks::import::hindered;
+use crate::config::model::server::ServerModel;
+use crate::config::refusals::Code;
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
+use crate::etcd::certificates::{count, parse};
+use crate::fleet::scripts::PROCESS_FILE;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::on_each;
+use crate::host::{Script, Secret};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+
+/// The certificates on the servers.
+#[derive(Default)]
+pub(super) struct Trust {
+    /// As `certificate_authorities` has them, without keys.
+    pub authorities: Value,
+    /// One member's certificate and key, borrowed to ask all members.
+    pub borrowed: Option<(String, Secret)>,
+    /// The certificate that each member shows to clients.
+    shown: BTreeMap<String, String>,
+}
+
+/// Reads the certificates. The authorities have to be the same on all servers, one for each kind.
+///
+/// # Errors
+/// If they are not.
+pub(super) async fn look(
+    connections: &Connections,
+    name: &str,
+    models: &BTreeMap<String, ServerModel>,
+    seen: &BTreeMap<String, Seen>,
+) -> Result<Trust, Diagnostics> {
+    let read = on_each(connections, models, READ, false, |server, host| {
+        let files = seen[server].foreign_member.certificates.clone();
+        async move {
+            let script = Script::new("reading the certificates of the authorities")
+                .set("peer", &files.peer_authority)
+                .set("client", &files.client_authority)
+                .set("certificate", &files.certificate)
+                .set("key", &files.key)
+                .set("main", seen[server].sight.process.as_deref().unwrap_or("0"))
+                .include(PROCESS_FILE)
+                .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
+                .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
+            let output = host.run_checked(&script).await?;
+            let text = |key: &str| output.text(key).map(str::to_owned);
+            let unreadable = output.values("unreadable").map(str::to_owned).collect::<Vec<_>>();
+            Ok((["peer", "client", "certificate", "key"].map(text), unreadable))
+        }
+    })
+    .await;
+    let mut trust = Trust::default();
+    // Compare the certificates, not their text: one certificate may be formatted in several ways.
+    let mut authorities: [BTreeMap<String, String>; 2] = Default::default();
+    for (server, files) in read {
+        let files = files.map_err(|error| {
+            let problem = format!("Server {server} could not be asked: {error}.");
+            hindered(Code::ImportUnreached, name, &problem)
+        })?;
+        let ([peer, client, certificate, key], unreadable) = files;
+        if !unreadable.is_empty() {
+            let problem = format!(
+                "Server {server}: {} can't be read as the user that the member runs as. Let that user or its groups read it.",
+                unreadable.join(", ")
+            );
+            return Err(hindered(Code::AdoptionMemberUnfit, name, &problem));
+        }
+        for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
+            let Some((fingerprint, text)) = file.as_deref().and_then(authority) else {
+                let problem = format!(
+                    "Server {server}: its member's trusted-ca-file for {what} has to be the certificate of exactly one authority. Correct that first."
+                );
+                return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
+            };
+            authorities[all].entry(fingerprint).or_insert(text);
+        }
+        trust.shown.extend(certificate.clone().map(|text| (server, text)));
+        trust.borrowed = trust.borrowed.or(certificate.zip(key.map(Secret::new)));
+    }
+    let mut kinds = BTreeMap::new();
+    for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&authorities) {
+        let [certificate] = all.values().collect::<Vec<_>>()[..] else {
+            let problem =
+                format!("Its members trust different authorities for {kind}s. All have to trust the same one.");
+            return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
+        };
+        let authority = object!(AUTHORITY {
+            certificate: certificate.as_str(),
+            trusted: certificate.as_str(),
+            private_key: Value::Null
+        });
+        kinds.insert(kind.to_string(), authority);
+    }
+    trust.authorities = Value::Map(kinds);
+    Ok(trust)
+}
+
+/// The one authority in a file, and what it is told by.
+fn authority(text: &str) -> Option<(String, String)> {
+    let info = parse(text).ok()?;
+    let one = count(text) == 1;
+    (one && info.is_ca).then(|| (info.fingerprint, text.to_owned()))
+}
+
+impl Trust {
+    /// The names in the member's old certificate for clients that the new one will lack.
+    pub(super) fn lost_names(&self, server: &ServerModel, domain: &str) -> Vec<String> {
+        let Some(info) = self.shown.get(&server.name).and_then(|text| parse(text).ok()) else {
+            return Vec::new();
+        };
+        let stay = [
+            "localhost".to_owned(),
+            "127.0.0.1".to_owned(),
+            "::1".to_owned(),
+            server.private_address.clone(),
+            server.public_address.clone().unwrap_or_default(),
+            format!("{}.{domain}", server.name),
+        ];
+        let addresses = info.ip_addresses.iter().map(ToString::to_string);
+        let mut names: Vec<String> = info.dns_names.iter().cloned().chain(addresses).collect();
+        names.retain(|name| !stay.contains(name));
+        names
+    }
+}

@@ -1,0 +1,264 @@
+//! The input of an import: an ID in JSON, or an identity (Terraform 1.12 and later).
+
+use super::refused;
+use crate::config::model::server::{CLIENT_PORT, PEER_PORT};
+use crate::config::schema::identity::IDENTITY;
+use crate::config::schema::member::MEMBER;
+use crate::config::schema::server::{SERVER, arguments};
+use crate::plugin::block::ImportRequest;
+use crate::plugin::codec::{attributes_type, decode_given};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::field::Field;
+use crate::plugin::schema::{Attribute, Type};
+use crate::plugin::value::Value;
+
+/// The cluster and the member that the user wants to import.
+#[derive(Debug)]
+pub(crate) struct Given {
+    pub cluster: String,
+    /// The server of the member; empty for the cluster itself.
+    pub server: String,
+    /// All servers of the cluster by name, as `etcd_cluster.servers` has them, without host keys.
+    pub servers: Value,
+    /// The service that runs its members, if this provider did not make it.
+    pub adopted_from: Option<String>,
+}
+
+/// The identity attributes of a resource that runs on one server of a cluster.
+pub(crate) fn on_server_identity() -> Vec<Attribute> {
+    vec![
+        IDENTITY.cluster().attribute(),
+        IDENTITY.server().attribute(),
+        IDENTITY.servers().attribute(),
+    ]
+}
+
+/// The same of a state. The servers are for the import only: they come and go.
+pub(crate) fn on_server_identity_of(state: &Value) -> Value {
+    object!(IDENTITY {
+        cluster: state.get(MEMBER.cluster().name()).clone(),
+        server: state.get(MEMBER.server()).clone(),
+        servers: Value::Null
+    })
+}
+
+/// Parses the import of an `etcd_server`: its arguments.
+///
+/// # Errors
+/// If the ID is none.
+pub(crate) fn server(request: &ImportRequest) -> Result<Value, Diagnostics> {
+    let example = r#"jsonencode({ name = "a1", network = "office", private_address = "10.0.0.11", public_address = "203.0.113.11" })"#;
+    let what = "etcd_server";
+    let mut given = match &request.id {
+        Some(id) => decode(id, &attributes_type(&arguments()), what, example)?,
+        None => request.identity.clone(),
+    };
+    for name in [SERVER.name(), SERVER.network(), SERVER.private_address()] {
+        if given.known(name).is_none_or(str::is_empty) {
+            return Err(refused(what, &format!("{name} is missing. The ID is {example}.")));
+        }
+    }
+    default_ports(&mut given);
+    Ok(given)
+}
+
+/// Parses the import of a cluster: `what` is `etcd_cluster` or `etcd_k3s_cluster`.
+///
+/// # Errors
+/// If ID or identity is none.
+pub(crate) fn cluster(request: &ImportRequest, what: &str) -> Result<Given, Diagnostics> {
+    let example = r#"jsonencode({ name = "main", servers = local.servers })"#;
+    let given = id_or_identity(request, &[IDENTITY.name()], what, example)?;
+    Ok(Given {
+        cluster: text(&given, IDENTITY.name(), what, example)?,
+        server: String::new(),
+        servers: servers(given.get(IDENTITY.servers()), what, example)?,
+        adopted_from: service(&given, what)?,
+    })
+}
+
+/// Parses the import of one server of a cluster: `what` is `etcd_member` or `etcd_k3s_server`.
+///
+/// # Errors
+/// If the ID or identity is invalid, or the server is not among the servers.
+pub(crate) fn member(request: &ImportRequest, what: &str) -> Result<Given, Diagnostics> {
+    let example = r#"jsonencode({ cluster = "main", server = "a1", servers = local.servers })"#;
+    let given = id_or_identity(request, &[IDENTITY.cluster(), IDENTITY.server()], what, example)?;
+    let given = Given {
+        cluster: text(&given, IDENTITY.cluster(), what, example)?,
+        server: text(&given, IDENTITY.server(), what, example)?,
+        servers: servers(given.get(IDENTITY.servers()), what, example)?,
+        adopted_from: service(&given, what)?,
+    };
+    if given.servers.entry(&given.server).is_null() {
+        let problem = format!("There is no {:?} among its servers.", given.server);
+        return Err(refused(what, &problem));
+    }
+    Ok(given)
+}
+
+/// Parses the import of something in a cluster: with a name, where a cluster has several.
+///
+/// # Errors
+/// If ID or identity is none.
+pub(crate) fn in_cluster(
+    request: &ImportRequest,
+    what: &'static str,
+    named: bool,
+) -> Result<(Given, Option<String>), Diagnostics> {
+    let (example, texts): (_, &[_]) = if named {
+        let example = r#"jsonencode({ cluster = "main", name = "app", servers = local.servers })"#;
+        (example, &[IDENTITY.cluster(), IDENTITY.name()])
+    } else {
+        let example = r#"jsonencode({ cluster = "main", servers = local.servers })"#;
+        (example, &[IDENTITY.cluster()])
+    };
+    let given = id_or_identity(request, texts, what, example)?;
+    let name = named
+        .then(|| text(&given, IDENTITY.name(), what, example))
+        .transpose()?;
+    let given = Given {
+        cluster: text(&given, IDENTITY.cluster(), what, example)?,
+        server: String::new(),
+        servers: servers(given.get(IDENTITY.servers()), what, example)?,
+        adopted_from: service(&given, what)?,
+    };
+    Ok((given, name))
+}
+
+/// The ID, or the identity with its servers decoded.
+fn id_or_identity(
+    request: &ImportRequest,
+    texts: &[Field<String>],
+    what: &str,
+    example: &str,
+) -> Result<Value, Diagnostics> {
+    let of_servers = Type::Map(Box::new(attributes_type(&SERVER.attributes())));
+    let Some(id) = &request.id else {
+        let mut given = request.identity.clone();
+        let json = text(&given, IDENTITY.servers(), what, example)?;
+        given.set(IDENTITY.servers(), decode(&json, &of_servers, what, example)?);
+        return Ok(given);
+    };
+    let mut attributes: Vec<Attribute> = texts.iter().map(|field| field.attribute()).collect();
+    attributes.push(IDENTITY.servers().attribute().of_type(of_servers));
+    attributes.push(IDENTITY.adopted_from().attribute());
+    decode(id, &attributes_type(&attributes), what, example)
+}
+
+fn decode(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Diagnostics> {
+    let parsed = serde_json::from_str(json).map_err(|error| {
+        let problem = format!("{json:?} is not valid JSON ({error}). The ID is {example}; see the guide on adoption.");
+        refused(what, &problem)
+    })?;
+    decode_given(&parsed, of).map_err(|error| {
+        let problem = format!("{error}. The ID is {example}; each server has the arguments of etcd_server.");
+        refused(what, &problem)
+    })
+}
+
+fn text(given: &Value, name: Field<String>, what: &str, example: &str) -> Result<String, Diagnostics> {
+    let text = given.known(name).filter(|text| !text.is_empty());
+    text.map(str::to_owned)
+        .ok_or_else(|| refused(what, &format!("{name} is missing. The ID is {example}.")))
+}
+
+/// Whether this can be the name of a service, and is no option of `systemctl`'s.
+pub(crate) fn is_service(name: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@:".contains(&byte);
+    !name.is_empty() && !name.starts_with('-') && name.bytes().all(plain)
+}
+
+/// The name of a service, with its ending.
+fn service(given: &Value, what: &str) -> Result<Option<String>, Diagnostics> {
+    let Some(name) = given.known(IDENTITY.adopted_from()) else {
+        return Ok(None);
+    };
+    if !is_service(name) {
+        let problem =
+            format!("adopted_from is {name:?}, which is not the name of a service, such as \"etcd.service\".");
+        return Err(refused(what, &problem));
+    }
+    let ending = if name.ends_with(".service") { "" } else { ".service" };
+    Ok(Some(format!("{name}{ending}")))
+}
+
+/// The servers with what the configuration has by default; the key is the name.
+fn servers(given: &Value, what: &str, example: &str) -> Result<Value, Diagnostics> {
+    let mut servers = given.as_map().cloned().unwrap_or_default();
+    if servers.is_empty() {
+        return Err(refused(what, &format!("servers is missing. The ID is {example}.")));
+    }
+    for (name, server) in &mut servers {
+        if server.get(SERVER.name()).is_null() {
+            server.set(SERVER.name(), name.as_str());
+        }
+        default_ports(server);
+    }
+    Ok(servers.into())
+}
+
+fn default_ports(server: &mut Value) {
+    for (name, port) in [(SERVER.peer_port(), PEER_PORT), (SERVER.client_port(), CLIENT_PORT)] {
+        if server.get(name).is_null() {
+            server.set(name, port);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn by_id(id: &str) -> ImportRequest {
+        ImportRequest {
+            id: Some(id.to_owned()),
+            identity: Value::Null,
+        }
+    }
+
+    #[test]
+    fn an_id_and_an_identity_say_the_same() {
+        let servers = r#"{"a1": {"network": "a", "private_address": "10.0.0.11", "public_address": "203.0.113.11"}}"#;
+        let id = format!(r#"{{"cluster": "main", "server": "a1", "servers": {servers}}}"#);
+        let one = member(&by_id(&id), "etcd_member").unwrap();
+        let identity = [
+            ("cluster", "main".into()),
+            ("server", "a1".into()),
+            ("servers", servers.into()),
+        ];
+        let by_identity = ImportRequest {
+            id: None,
+            identity: Value::object(identity),
+        };
+        let other = member(&by_identity, "etcd_member").unwrap();
+        assert_eq!(one.servers, other.servers);
+        assert_eq!((one.cluster, one.server), (other.cluster, other.server));
+        let server = one.servers.get("a1");
+        assert_eq!(server.get("name").as_str(), Some("a1"));
+        assert_eq!(server.get("peer_port").as_i64(), Some(2380));
+    }
+
+    #[test]
+    fn the_faults_of_an_id_are_reported() {
+        let said = |id: &str| {
+            member(&by_id(id), "etcd_member")
+                .unwrap_err()
+                .iter()
+                .map(|one| one.detail.clone())
+                .collect::<String>()
+        };
+        assert!(said("main/a1").contains("is not valid JSON"), "{}", said("main/a1"));
+        let misspelt = r#"{"cluster": "main", "server": "a1", "servers": {"a1": {"private": "10.0.0.11"}}}"#;
+        assert!(
+            said(misspelt).contains(r#"no attribute "private""#),
+            "{}",
+            said(misspelt)
+        );
+        let other = r#"{"cluster": "main", "server": "b1", "servers": {"a1": {"private_address": "10.0.0.11"}}}"#;
+        assert!(said(other).contains(r#"no "b1" among"#), "{}", said(other));
+        let without = r#"{"cluster": "main", "server": "a1"}"#;
+        assert!(said(without).contains("servers is missing"), "{}", said(without));
+    }
+}

@@ -1,0 +1,229 @@
+//! Imports this provider's k3s clusters and servers by reading them from the servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use crate::backend::k3s::{PROBES, unit};
+use crate::blocks::import::given::Given;
+use crate::blocks::import::{ask_all, hindered, refused, with_keys};
+use crate::config::model::k3s::POOL;
+use crate::config::refusals::Code;
+use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
+use crate::config::schema::server::SERVER;
+use crate::config::ssh_settings::ShownKeys;
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::topology::Pool;
+use crate::etcd::yaml;
+use crate::fleet::members::leaving::imported;
+use crate::fleet::servers::connections::Connections;
+use crate::host::{Fragment, Script, Secret};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+
+const K3S: Fragment = Fragment::steps(include_str!("k3s.sh"), &[PROBES]);
+
+/// A cluster as read from its servers.
+pub(crate) struct Found {
+    /// The attributes that `etcd_k3s_cluster` has and `etcd_k3s_server.cluster` takes from it.
+    pub cluster: Value,
+    pub servers: BTreeMap<String, FoundServer>,
+}
+
+/// A k3s server as read from its machine.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FoundServer {
+    keys: ShownKeys,
+    id: Option<String>,
+    address: Option<Ipv4Addr>,
+    service: Option<String>,
+    token: Option<Secret>,
+    /// Its options, as this provider wrote them.
+    pub options: Option<String>,
+    /// The program that it starts.
+    pub binary: Option<String>,
+    /// The object of Terraform's that it belongs to.
+    pub object: Option<Incarnation>,
+    /// The token for agents.
+    pub join_token: Option<Secret>,
+}
+
+impl FoundServer {
+    fn option(&self, name: &str) -> Option<String> {
+        let options = yaml::options(self.options.as_ref()?).ok()?;
+        options.get(name)?.as_str().map(str::to_owned)
+    }
+
+    /// The address of its member: etcd has stored it, and k3s has it as an option.
+    fn member(&self) -> Option<Ipv4Addr> {
+        let option = self.option("node-ip").and_then(|address| address.parse().ok());
+        option.or(self.address)
+    }
+}
+
+/// Asks all servers of a k3s cluster of this provider. Changes nothing.
+///
+/// # Errors
+/// If it can't be imported.
+pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Found, Diagnostics> {
+    let name = &given.cluster;
+    if given.adopted_from.is_some() {
+        let problem = "A k3s that was installed by other means is not adopted: leave adopted_from out.";
+        return Err(refused(name, problem));
+    }
+    let servers = ask_all(connections, name, &given.servers, |host| async move {
+        let script = Script::new("reading back what the server knows of the k3s cluster")
+            .set("cluster", name)
+            .include(K3S);
+        let output = host.run_checked(&script).await?;
+        let value = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
+        let secret = |key: &str| output.text(key).map(|text| Secret::new(text.trim()));
+        Ok(FoundServer {
+            keys: ShownKeys::with_machine(&host).await?,
+            id: value("id"),
+            address: value("address").and_then(|address| address.parse().ok()),
+            service: value("service"),
+            token: secret("token"),
+            options: output.text("options").map(str::to_owned),
+            binary: value("binary"),
+            object: output.value("object").and_then(imported),
+            join_token: secret("join-token"),
+        })
+    })
+    .await?;
+    let cluster = together(name, &given.servers, &servers)
+        .map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
+    Ok(Found { cluster, servers })
+}
+
+/// Combines the servers' answers. The error says why they are not one cluster.
+fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) -> Result<Value, String> {
+    let ids: BTreeSet<&String> = servers.values().filter_map(|server| server.id.as_ref()).collect();
+    let names = || servers.keys().cloned().collect::<Vec<_>>().join(", ");
+    let id = match ids.into_iter().collect::<Vec<_>>()[..] {
+        [id] => id.clone(),
+        [] => {
+            return Err(format!(
+                "None of the servers {} has /etc/etcd-k3s/{name}/id, so this provider made no k3s cluster {name:?} there. \
+                 `terraform apply` makes a new one, without an import. A k3s that was installed by other means is not adopted.",
+                names()
+            ));
+        }
+        _ => {
+            let list =
+                { servers.iter() }.filter_map(|(server, found)| Some(format!("{server} has {}", found.id.as_ref()?)));
+            return Err(format!(
+                "The servers belong to different k3s clusters of this name: {}.",
+                list.collect::<Vec<_>>().join(", ")
+            ));
+        }
+    };
+    let Some(token) = servers.values().find_map(|server| server.token.as_ref()) else {
+        return Err(format!(
+            "None of the servers {} has k3s of this cluster, or its token. If k3s never ran there, nothing is lost: run this on each server, then \
+             `terraform apply` without an import.\n\n  {}",
+            names(),
+            unit::put_away(name)
+        ));
+    };
+    let option = |name: &str| Value::from(servers.values().find_map(|server| server.option(name)));
+    let endpoint = option("datastore-endpoint");
+    let datastore = match &endpoint {
+        Value::Null => Value::Null,
+        _ => object!(DATASTORE {
+            endpoint: endpoint.clone(),
+            ca_file: option("datastore-cafile"),
+            cert_file: option("datastore-certfile"),
+            key_file: option("datastore-keyfile")
+        }),
+    };
+    let mut addresses = BTreeMap::new();
+    for (server, found) in servers {
+        if let (Some(address), true) = (found.member(), datastore.is_null()) {
+            addresses.insert(server.clone(), address);
+        }
+    }
+    let service = servers.values().find_map(|server| server.service.clone());
+    Ok(object!(K3S_CLUSTER {
+        name,
+        servers: with_keys(given, servers.iter().map(|(server, found)| (server, &found.keys))),
+        datastore,
+        pool: pool(given, &addresses),
+        token: token.expose(),
+        id,
+        service: service.unwrap_or_else(|| "k3s.service".to_owned()),
+        addresses: Value::Map(
+            { addresses.into_iter() }
+                .map(|(server, address)| (server, address.to_string().into()))
+                .collect(),
+        )
+    }))
+}
+
+/// The pool that the addresses are of which no server has itself. No server tells its length: it is taken to be 24.
+fn pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
+    let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
+    let default = Pool::parse(POOL).ok();
+    let of_pool = { addresses.iter() }.find(|(server, address)| own(server) != Some(address.to_string()));
+    match of_pool {
+        Some((_, address)) if !default.is_some_and(|pool| pool.contains(*address)) => {
+            let [a, b, c, _] = address.octets();
+            format!("{a}.{b}.{c}.0/24")
+        }
+        _ => POOL.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn given() -> Value {
+        let server = |private: &str| Value::object([("private_address", private.into())]);
+        Value::object([("a1", server("10.0.0.11")), ("b1", server("10.0.0.11"))])
+    }
+
+    fn server(id: &str, address: &str) -> FoundServer {
+        FoundServer {
+            id: Some(id.to_owned()),
+            token: Some(Secret::new("secret")),
+            options: Some(format!("node-ip: \"{address}\"\n")),
+            ..FoundServer::default()
+        }
+    }
+
+    #[test]
+    fn members_keep_their_addresses() {
+        let servers = |other: &str| {
+            BTreeMap::from([
+                ("a1".to_owned(), server("x", "10.0.0.11")),
+                ("b1".to_owned(), server("x", other)),
+            ])
+        };
+        let cluster = together("main", &given(), &servers("100.64.77.1")).unwrap();
+        assert_eq!(cluster.at(&["addresses", "b1"]).as_str(), Some("100.64.77.1"));
+        assert_eq!(cluster.get("pool").as_str(), Some(POOL));
+        let cluster = together("main", &given(), &servers("100.65.3.1")).unwrap();
+        assert_eq!(cluster.get("pool").as_str(), Some("100.65.3.0/24"));
+        assert!(cluster.get("datastore").is_null());
+    }
+
+    #[test]
+    fn servers_that_make_no_cluster_are_refused() {
+        let none = BTreeMap::from([("a1".to_owned(), FoundServer::default())]);
+        assert!(
+            together("main", &given(), &none)
+                .unwrap_err()
+                .contains("made no k3s cluster")
+        );
+        let two = BTreeMap::from([
+            ("a1".to_owned(), server("x", "10.0.0.11")),
+            ("b1".to_owned(), server("y", "100.64.77.1")),
+        ]);
+        assert!(
+            together("main", &given(), &two)
+                .unwrap_err()
+                .contains("a1 has x, b1 has y")
+        );
+    }
+}

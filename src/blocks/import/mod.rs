@@ -1,0 +1,340 @@
+//! Import: reads an existing cluster back from the servers that the user names.
+//!
+//! Addresses and networks are the user's knowledge: no server knows how others see it. All else is on the servers: the
+//! token, the domain, the options, the founding set, the authorities' certificates. Their private keys are not.
+
+mod foreign;
+pub(crate) mod given;
+pub(crate) mod k3s;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::time::Duration;
+
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::server::ServerModel;
+use crate::config::refusals::Code;
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
+use crate::config::schema::member::SCHEDULED;
+use crate::config::ssh_settings::ShownKeys;
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::topology::timing;
+use crate::etcd::{certificates, program, yaml};
+use crate::fleet::members::leaving::imported;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::on_each;
+use crate::host::{Fragment, Host, RunError, Script};
+use crate::plugin::block::ImportResponse;
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::{Value, from_value};
+
+/// How long a server may take to answer.
+const READ: Duration = Duration::from_secs(20);
+const READ_BACK: Fragment = Fragment::steps(include_str!("read_back.sh"), &[program::SCRIPT]);
+
+/// A cluster as read from its servers.
+pub(crate) struct Found {
+    /// The attributes that `etcd_cluster` has and `etcd_member.cluster` takes from it.
+    pub cluster: Value,
+    pub members: BTreeMap<String, FoundMember>,
+}
+
+/// A member as read from its server.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FoundMember {
+    /// Its host key and that of its bastion, as `etcd_server` pins them.
+    keys: ShownKeys,
+    token: Option<String>,
+    /// The object of Terraform's that it belongs to.
+    pub object: Option<Incarnation>,
+    pub configuration: Option<String>,
+    founding: Option<String>,
+    pub founded_empty_at: Option<String>,
+    authorities: BTreeMap<&'static str, String>,
+    /// The executable that the service starts.
+    pub executable: Option<String>,
+    /// The version that it says it is.
+    pub version: Option<String>,
+    /// Where its data is to be, of a member that was made by other means; and the rest, which its configuration does not tell then.
+    pub data_dir: Option<String>,
+    pub config: BTreeMap<String, String>,
+    /// etcd's IDs, in hexadecimal.
+    pub member_id: Option<String>,
+    /// Of its cluster.
+    pub cluster_id: Option<String>,
+    /// As the member list has it.
+    pub peer_url: Option<String>,
+    /// As the member list has it.
+    pub client_url: Option<String>,
+    /// The names in the member's old certificate for clients that the new one will lack.
+    pub lost_names: Vec<String>,
+    adopted_from: Option<String>,
+    pub snapshots: Value,
+}
+
+/// Looks at a cluster of this provider's, or at one that was made by other means.
+///
+/// # Errors
+/// If it can't be imported.
+pub(crate) async fn find(connections: &Connections, given: &given::Given) -> Result<Found, Diagnostics> {
+    match &given.adopted_from {
+        Some(service) => foreign::look(connections, given, service).await,
+        None => read_back(connections, &given.cluster, &given.servers).await,
+    }
+}
+
+/// Asks all servers that are given for a cluster.
+///
+/// # Errors
+/// If a server does not answer.
+pub(crate) async fn ask_all<T, F>(
+    connections: &Connections,
+    name: &str,
+    servers: &Value,
+    ask: impl Fn(Host) -> F,
+) -> Result<BTreeMap<String, T>, Diagnostics>
+where
+    F: Future<Output = Result<T, RunError>>,
+{
+    let mut models = BTreeMap::new();
+    for (key, server) in servers.as_map().into_iter().flatten() {
+        let model: ServerModel = from_value(server).map_err(|error| refused(name, &error.to_string()))?;
+        models.insert(key.clone(), model);
+    }
+    let asked = on_each(connections, &models, READ, false, |_, host| ask(host)).await;
+    let mut found = BTreeMap::new();
+    let mut diagnostics = Diagnostics::new();
+    for (server, outcome) in asked {
+        match outcome {
+            Ok(answer) => drop(found.insert(server, answer)),
+            Err(error) => {
+                let problem = format!("Server {server} could not be asked: {error}");
+                diagnostics.append(hindered(Code::ImportUnreached, name, &problem));
+            }
+        }
+    }
+    if diagnostics.has_errors() {
+        return Err(diagnostics);
+    }
+    Ok(found)
+}
+
+/// The servers with the host keys that they showed, as `etcd_server` pins them.
+pub(crate) fn with_keys<'k>(servers: &Value, keys: impl Iterator<Item = (&'k String, &'k ShownKeys)>) -> Value {
+    let mut pinned = servers.clone();
+    for (server, keys) in keys {
+        let mut with_key = servers.entry(server).clone();
+        keys.pin(&mut with_key);
+        pinned.set_entry(server, with_key);
+    }
+    pinned
+}
+
+/// The response for what runs on one server, with the object of Terraform's that it belongs to.
+pub(crate) fn response(found: Result<(Value, Option<Incarnation>), Diagnostics>) -> ImportResponse {
+    let object = found
+        .as_ref()
+        .ok()
+        .map(|(_, object)| PrivateState::of(object.clone()).with(Note::FromImport).write());
+    ImportResponse {
+        private: object.unwrap_or_default(),
+        ..found.map(|(state, _)| (state, Diagnostics::new())).into()
+    }
+}
+
+/// A member's attribute `snapshots`, from the files on its server.
+fn snapshots(schedule: Option<&str>, keep: Option<&str>, directory: Option<&str>) -> Value {
+    let (Some(schedule), Some(keep), Some(directory)) =
+        (schedule, keep.and_then(|keep| keep.parse::<i64>().ok()), directory)
+    else {
+        return Value::Null;
+    };
+    object!(SCHEDULED {
+        schedule,
+        keep,
+        directory,
+        // Its key is on no server in a form that a state could have.
+        s3: Value::Null
+    })
+}
+
+/// Asks all servers of a cluster of this provider's.
+async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Result<Found, Diagnostics> {
+    let members = ask_all(connections, name, servers, |host| async move {
+        let script = Script::new("reading back what the server knows of the cluster")
+            .set("cluster", name)
+            .include(READ_BACK);
+        let output = host.run_checked(&script).await?;
+        let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
+        let decoded = |key: &str| output.text(key).map(str::to_owned);
+        let authority = |kind: &'static str| Some((kind, decoded(kind)?));
+        Ok(FoundMember {
+            keys: ShownKeys::with_machine(&host).await?,
+            token: text("token"),
+            object: output.value("object").and_then(imported),
+            configuration: decoded("config"),
+            founding: decoded("founding"),
+            founded_empty_at: text("founded-empty")
+                .filter(|time| crate::config::model::cluster::time_of(time).is_some()),
+            authorities: ["peer-ca", "client-ca"].into_iter().filter_map(authority).collect(),
+            executable: text("binary"),
+            version: text("version"),
+            adopted_from: text("adopted-from").filter(|name| given::is_service(name)),
+            snapshots: snapshots(
+                output.value("snapshots.schedule"),
+                output.value("snapshots.keep"),
+                output.value("snapshots.directory"),
+            ),
+            ..FoundMember::default()
+        })
+    })
+    .await?;
+    let cluster =
+        together(name, servers, &members).map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
+    Ok(Found { cluster, members })
+}
+
+/// The one error that an import has.
+pub(crate) fn refused(what: &str, problem: &str) -> Diagnostics {
+    Diagnostic::error(format!("{what} can't be imported"), problem).into()
+}
+
+/// The same, if the servers are the reason, and not the user's ID.
+pub(crate) fn hindered(code: Code, what: &str, problem: &str) -> Diagnostics {
+    refused(what, problem).coded(code.into())
+}
+
+/// Combines the servers' answers. The error says why they are not one cluster.
+fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>) -> Result<Value, String> {
+    let tokens: BTreeSet<&String> = members.values().filter_map(|member| member.token.as_ref()).collect();
+    let names = || members.keys().cloned().collect::<Vec<_>>().join(", ");
+    let token = match tokens.into_iter().collect::<Vec<_>>()[..] {
+        [token] => token.clone(),
+        [] => {
+            return Err(format!(
+                "None of the servers {} has /etc/etcd/{name}/token, so this provider made no cluster {name:?} there. A new \
+                 one is made by `terraform apply`, without an import. One that was made by other means is imported with \
+                 adopted_from, the service that runs its members.",
+                names()
+            ));
+        }
+        _ => {
+            let list = members
+                .iter()
+                .filter_map(|(server, member)| Some(format!("{server} has {}", member.token.as_ref()?)));
+            return Err(format!(
+                "The servers belong to different clusters of this name: {}.",
+                list.collect::<Vec<_>>().join(", ")
+            ));
+        }
+    };
+    let configured = members
+        .iter()
+        .find_map(|(server, member)| Some((server, options(member.configuration.as_ref()?))));
+    let Some((server, options)) = configured else {
+        return Err(format!(
+            "None of the servers {} has a member of the cluster {name:?}.",
+            names()
+        ));
+    };
+    let text = |key: &str| options.get(key).and_then(serde_json::Value::as_str);
+    let url = text("initial-advertise-peer-urls").unwrap_or_default();
+    let (scheme, place) = url.split_once("://").unwrap_or_default();
+    let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+    let Some(domain) = host.strip_prefix(&format!("{server}.")) else {
+        return Err(format!(
+            "The member on server {server} has the peer URL {url:?}. The peer URL of a member of this provider has the member's name in it. Is the \
+             key of each server its name?"
+        ));
+    };
+    let authority = |kind: &'static str| {
+        let certificate = members.values().find_map(|member| member.authorities.get(kind));
+        let certificate = certificate.map(String::as_str);
+        object!(AUTHORITY {
+            certificate,
+            trusted: certificate,
+            private_key: Value::Null
+        })
+    };
+    let secured = scheme == "https";
+    let several = |text: &String| certificates::count(text) > 1;
+    if members
+        .values()
+        .flat_map(|member| member.authorities.values())
+        .any(several)
+    {
+        return Err(
+            "Its members trust more than one authority: these were being replaced when the state was lost. No file records which \
+             step the replacement had reached, so such a cluster can't be imported. Restore a backup of the state."
+                .to_owned(),
+        );
+    }
+    let authorities = if secured {
+        object!(AUTHORITIES {
+            peer: authority("peer-ca"),
+            client: authority("client-ca")
+        })
+    } else {
+        Value::Null
+    };
+    let tls = if secured {
+        Value::Null
+    } else {
+        object!(TLS { enabled: false })
+    };
+    let number = |key: &str, default: u32| {
+        let number = options.get(key).and_then(serde_json::Value::as_i64);
+        Value::from(number.unwrap_or_else(|| i64::from(default)))
+    };
+    let adopted_from = members.values().find_map(|member| member.adopted_from.clone());
+    // An adopted cluster has no founders.
+    let founders = match adopted_from {
+        Some(_) => Vec::new(),
+        None => founders(members).into_iter().map(Value::from).collect(),
+    };
+    let servers = with_keys(servers, members.iter().map(|(server, member)| (server, &member.keys)));
+    Ok(object!(CLUSTER {
+        name,
+        servers,
+        tls,
+        token,
+        domain,
+        heartbeat_interval: number("heartbeat-interval", timing::DEFAULT.heartbeat_ms),
+        election_timeout: number("election-timeout", timing::DEFAULT.election_ms),
+        founders,
+        founded_empty_at: members
+            .values()
+            .filter_map(|member| member.founded_empty_at.clone())
+            .max(),
+        certificate_authorities: authorities,
+        adopted_from
+    }))
+}
+
+/// The founders according to the founding configuration, or else all members.
+fn founders(members: &BTreeMap<String, FoundMember>) -> Vec<String> {
+    let founding = members
+        .values()
+        .find_map(|member| member.founding.as_ref())
+        .map(|text| options(text));
+    let founding = founding
+        .as_ref()
+        .and_then(|options| options.get("initial-cluster")?.as_str());
+    let mut names: Vec<String> = match founding {
+        Some(text) => text
+            .split(',')
+            .filter_map(|one| Some(one.split_once('=')?.0.to_owned()))
+            .collect(),
+        None => members.keys().cloned().collect(),
+    };
+    names.sort();
+    names
+}
+
+fn options(text: &str) -> yaml::Options {
+    yaml::options(text).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests;

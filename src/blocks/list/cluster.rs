@@ -1,0 +1,153 @@
+//! `list "etcd_cluster"`: the clusters whose members are on these servers.
+
+pub(crate) mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+
+use crate::backend::etcd::cluster::servers::clusters_on;
+use crate::config::model::server::ServerModel;
+use crate::config::schema::identity::IDENTITY;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{Context, Findings, Found, ImportRequest, List, ListRequest, Resource};
+use crate::plugin::declare::{attributes, object};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::{Number, Value, from_value};
+use warnings::Warning;
+
+/// How long a server may take to answer.
+const QUESTION: Duration = Duration::from_secs(15);
+
+attributes! {
+    /// The `config` of the list.
+    struct Query as QUERY {
+        /// The servers to look at, by name, with the arguments of `etcd_server`.
+        servers: BTreeMap<String, ServerModel> [required],
+    }
+}
+
+pub struct Clusters {
+    connections: Arc<Connections>,
+    resource: Box<dyn Resource>,
+}
+
+impl Clusters {
+    /// The block, with the provider's connections to the servers. `resource` imports the clusters that it finds.
+    pub fn new(connections: Arc<Connections>, resource: Box<dyn Resource>) -> Self {
+        Self { connections, resource }
+    }
+
+    /// The names of the clusters that have something on this server.
+    async fn on(&self, value: &Value) -> Result<BTreeSet<String>, String> {
+        let model: ServerModel = from_value(value).map_err(|error| error.to_string())?;
+        let host = self
+            .connections
+            .connect(&model, QUESTION, false)
+            .await
+            .map_err(|error| error.to_string())?;
+        clusters_on(&host, QUESTION).await.map_err(|error| error.to_string())
+    }
+}
+
+/// Plain JSON of a value, without null attributes.
+fn json(value: &Value) -> serde_json::Value {
+    match value {
+        Value::Null | Value::Unknown => serde_json::Value::Null,
+        Value::Bool(truth) => (*truth).into(),
+        Value::Number(Number::Int(number)) => (*number).into(),
+        Value::Number(Number::Float(number)) => (*number).into(),
+        Value::Number(Number::Decimal(digits)) => digits.clone().into(),
+        Value::String(text) => text.clone().into(),
+        Value::List(items) => items.iter().map(json).collect::<Vec<_>>().into(),
+        Value::Map(entries) => {
+            let given = entries.iter().filter(|(_, value)| !value.is_null());
+            let given = given.map(|(name, value)| (name.clone(), json(value)));
+            serde_json::Value::Object(given.collect())
+        }
+    }
+}
+
+#[async_trait]
+impl List for Clusters {
+    fn name(&self) -> &'static str {
+        "etcd_cluster"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "The clusters of this provider whose members are on these servers.",
+            attributes: QUERY.attributes(),
+        }
+    }
+
+    async fn list(&self, context: &Context, request: ListRequest, findings: &Findings) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        let Some(servers) = request.config.known(QUERY.servers()) else {
+            return Diagnostic::error("No servers", "Say which servers to look at.")
+                .at(QUERY.servers())
+                .into();
+        };
+        let looked = servers
+            .iter()
+            .map(|(name, value)| async move { (name, self.on(value).await) });
+        let mut clusters: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
+        for (name, found) in join_all(looked).await {
+            match found {
+                Ok(found) => {
+                    for cluster in found {
+                        let of_it = clusters.entry(cluster).or_default();
+                        of_it.insert(name.clone(), servers[name].clone());
+                    }
+                }
+                Err(why) => {
+                    diagnostics.push(Warning::ServerSkipped { name, why }.into());
+                }
+            }
+        }
+        for (cluster, servers) in clusters.into_iter().take(request.limit.unwrap_or(usize::MAX)) {
+            let names = servers.keys().cloned().collect::<Vec<_>>().join(", ");
+            let servers = json(&Value::Map(servers)).to_string();
+            let identity = object!(IDENTITY {
+                name: cluster.as_str(),
+                servers,
+                adopted_from: Value::Null
+            });
+            let mut found = Found {
+                identity: identity.clone(),
+                display_name: format!("{cluster} on {names}"),
+                ..Found::default()
+            };
+            if request.with_resource {
+                let import = ImportRequest { id: None, identity };
+                let imported = self.resource.import(context, import).await;
+                // List it even if reading it back failed: a later run may succeed.
+                found.resource = Some(imported.state).filter(|state| !state.is_null());
+                let warnings = imported.diagnostics.into_iter().map(Warning::ClusterNotRead);
+                found.diagnostics = warnings.map(Diagnostic::from).collect();
+            }
+            findings.add(found);
+        }
+        diagnostics
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn absent_values_are_left_out() {
+        let server = Value::object([
+            ("name", "a1".into()),
+            ("public_address", Value::Null),
+            ("peer_port", 2380.into()),
+        ]);
+        assert_eq!(json(&server).to_string(), r#"{"name":"a1","peer_port":2380}"#);
+    }
+}

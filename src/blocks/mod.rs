@@ -1,0 +1,16 @@
+//! The blocks of Terraform, by kind: schema, validation, plan, state and messages. No block uses another one.
+//!
+//! The other modules each have one subject of which there are several blocks.
+
+pub mod action;
+pub mod data_source;
+pub mod ephemeral;
+pub mod function;
+pub mod list;
+pub mod resource;
+
+pub mod access;
+pub mod client_certificate;
+pub(crate) mod import;
+pub mod ownership;
+pub mod snapshot;

@@ -1,0 +1,60 @@
+//! Whether a cluster was founded, as the blocks of etcd and of k3s have it in common. The state of a cluster may be from before: a create ends
+//! before its members start.
+
+use crate::config::kind::Kind;
+use crate::config::model::founding::{FOUNDED, set_phase};
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::warnings::Warning;
+use crate::core::membership::phase::Refreshed;
+use crate::core::reconcile::session::Session;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+/// Writes what a refresh concluded into the state, and keeps it for the plan.
+pub fn note_refresh(session: &Session, kind: Kind, state: &mut Value, refreshed: Refreshed) -> Diagnostics {
+    set_phase(state, refreshed.phase);
+    if let Some(founded) = refreshed.founded {
+        session.seen.note_founded(founded);
+    }
+    session.seen.note_all_data_gone(refreshed.lost);
+    let name = state.known(CLUSTER.name()).unwrap_or_default();
+    let warning = refreshed
+        .lost
+        .then(|| Diagnostic::from(Warning::ClusterLost { kind, name }));
+    warning.into_iter().collect()
+}
+
+/// Whether this run's refresh found no data of the cluster on any server. A new cluster may then take its place.
+pub fn is_lost(connections: &Connections, cluster: &Value, identity: Field<String>) -> bool {
+    let session = cluster.known(identity).map(|token| connections.session(token));
+    session.is_some_and(|session| session.seen.is_all_data_gone())
+}
+
+/// Whether the cluster of a state was founded, as far as this run has seen its servers. `identity` is the attribute that tells it from others.
+pub fn seen_founded(connections: &Connections, prior: &Value, identity: Field<String>) -> Option<bool> {
+    by_state(prior).or_else(|| connections.session(prior.known(identity)?).seen.is_founded())
+}
+
+/// The same, if the state alone settles it.
+pub fn by_state(prior: &Value) -> Option<bool> {
+    if prior.is_null() {
+        return Some(false);
+    }
+    is_founded(prior).then_some(true)
+}
+
+/// If this is false, the cluster may still have been founded after the state was written.
+pub fn is_founded(state: &Value) -> bool {
+    state.known(CLUSTER.founding()) == Some(FOUNDED)
+}
+
+/// A state with what is known of its founding by now. A cluster that may have been founded counts as founded.
+pub fn as_known(prior: &Value, founded: Option<bool>) -> Value {
+    let mut known = prior.clone();
+    if !prior.is_null() && founded != Some(false) {
+        known.set(CLUSTER.founding(), FOUNDED);
+    }
+    known
+}

@@ -1,0 +1,7 @@
+//! Keeps one object of Terraform's from deleting or replacing the things of another one.
+
+pub mod founded;
+pub mod objects;
+pub mod previous;
+pub mod refounding;
+pub mod replacing;

@@ -1,0 +1,129 @@
+//! The identities of Terraform's objects. A create makes one, and private state keeps it. This process knows those that it has created or planned.
+//! The decisions are in [`crate::core::membership::incarnation`].
+
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::leaving::ClusterPlan;
+use crate::fleet::other_aliases;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+/// Members of one kind, as their blocks have them.
+pub struct Members {
+    /// The type of the block.
+    pub block: &'static str,
+    /// The attribute of its `cluster` that sets clusters apart.
+    pub cluster: Field<String>,
+    /// The name of one in this process, by its cluster and its server.
+    pub thing: fn(&str, &str) -> String,
+}
+
+impl Members {
+    /// The private state and the refusals of a plan that creates or keeps a member.
+    pub fn comes_or_stays(&self, connections: &Connections, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        if prior.is_null() {
+            return (PrivateState::of_create(&private).write(), Diagnostics::new());
+        }
+        let twice = self.refuse_twice(connections, prior, &private, false);
+        // Only what is to stay is planned so: a deposed object never is.
+        if let (Some(cluster), Some(server), Some(newest)) =
+            (self.token(prior), prior.known(MEMBER.server()), connections.newest())
+        {
+            newest.note(&(self.thing)(cluster, server), PrivateState::read(&private).object);
+        }
+        (private, twice)
+    }
+
+    /// The same for a plan that deletes a member. The private state tells the delete whether the cluster stays.
+    pub async fn goes(&self, connections: &Connections, prior: &Value, private: &[u8]) -> (PrivateState, Diagnostics) {
+        let twice = self.refuse_twice(connections, prior, private, true);
+        let plan = match self.token(prior) {
+            Some(token) => {
+                connections
+                    .session(token)
+                    .plans
+                    .cluster_plan(other_aliases::skips_refresh())
+                    .await
+            }
+            None => ClusterPlan::Goes,
+        };
+        (PrivateState::read(private).with_cluster(plan), twice)
+    }
+
+    fn token<'a>(&self, prior: &'a Value) -> Option<&'a str> {
+        prior.get(MEMBER.cluster()).known(self.cluster)
+    }
+
+    /// The same as [`refuse_twice`] for the member with this state.
+    fn refuse_twice(&self, connections: &Connections, prior: &Value, private: &[u8], goes: bool) -> Diagnostics {
+        let Some((cluster, server)) = self.token(prior).zip(prior.known(MEMBER.server())) else {
+            return Diagnostics::new();
+        };
+        let (thing, private) = ((self.thing)(cluster, server), PrivateState::read(private));
+        let name = format!("member {server}");
+        refuse_twice(connections, (self.block, &name), (&thing, &private), goes)
+    }
+}
+
+/// Refuses a plan that keeps an object at one address, and deletes it at another one. `block` is its type, and `name` is for the user.
+pub fn refuse_twice(
+    connections: &Connections,
+    (block, name): (&str, &str),
+    (thing, private): (&str, &PrivateState),
+    goes: bool,
+) -> Diagnostics {
+    let object = private.object.as_ref();
+    let elsewhere = other_aliases::has_twin(thing, private.has(Note::FromImport), goes);
+    let newest = connections.newest();
+    let Some(newest) = newest.filter(|newest| newest.is_planned_twice(thing, object, goes) || elsewhere) else {
+        return Diagnostics::new();
+    };
+    if newest.forgets_earlier_plans() {
+        // The run before this one changed nothing, so its end was not noticed.
+        connections.new_run();
+        return Diagnostics::new();
+    }
+    Diagnostic::from(SharedRefusal::ResourceAtTwoAddresses { block, name }).into()
+}
+
+/// An object that is being created. Unless it is kept, what was known before counts again.
+pub struct Creating<'a> {
+    connections: &'a Connections,
+    thing: String,
+    before: Option<Option<Incarnation>>,
+    committed: bool,
+}
+
+impl<'a> Creating<'a> {
+    /// The thing belongs to this object from now on.
+    pub fn new(connections: &'a Connections, thing: String, object: &Incarnation) -> Self {
+        let before = connections
+            .newest()
+            .and_then(|newest| newest.note(&thing, Some(object.clone())));
+        Self {
+            connections,
+            thing,
+            before,
+            committed: false,
+        }
+    }
+
+    /// It is there.
+    pub fn keep(mut self) {
+        self.committed = true;
+    }
+}
+
+impl Drop for Creating<'_> {
+    fn drop(&mut self) {
+        if !self.committed
+            && let Some(newest) = self.connections.newest()
+        {
+            newest.put_back(&self.thing, self.before.take());
+        }
+    }
+}

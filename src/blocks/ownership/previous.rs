@@ -1,0 +1,59 @@
+//! Advice about a cluster that was on the servers before: how to keep it, or get its data back.
+
+use std::collections::BTreeMap;
+
+use crate::config::kind::Kind;
+use crate::config::model::server::{CLIENT_PORT, PEER_PORT, ServerModel};
+use crate::config::schema::server::SERVER;
+use crate::config::warnings::Warning;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::field::Field;
+
+/// Says where data of a previous cluster lies, before an empty one is founded. `aside` has the folders by their servers.
+pub fn set_aside(kind: Kind, cluster: &str, aside: &BTreeMap<String, Vec<String>>) -> Option<Diagnostic> {
+    (!aside.is_empty()).then(|| Warning::FoundedEmpty { kind, cluster, aside }.into())
+}
+
+/// Advice on keeping the cluster that is already on the servers.
+pub fn how_to_keep(kind: Kind, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
+    let (cluster, member) = (kind.cluster_block(), kind.block());
+    let each = { servers.iter() }.fold(String::new(), |text, (name, server)| {
+        text + "    " + name + " = " + &arguments(server) + "\n"
+    });
+    let ssh = match servers.values().any(|server| server.ssh.is_some()) {
+        true => " Add its `ssh` to each server that has one.",
+        false => "",
+    };
+    format!(
+        "\n\nIf the cluster's resources got other addresses in the configuration, write a block for each of them, and apply:\n\n\
+         moved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\n\n\
+         If its state was lost, import it. Write these blocks, and apply.{ssh} The guide \"Adopting a Cluster\" says more.\n\n\
+         locals {{\n  to_import = {{\n{each}  }}\n}}\n\
+         import {{\n  to = {cluster}.<label>\n  id = jsonencode({{ name = {name:?}, servers = local.to_import }})\n}}\n\
+         import {{\n  for_each = local.to_import\n  to       = {member}.<label>[each.key]\n  \
+         id       = jsonencode({{ cluster = {name:?}, server = each.key, servers = local.to_import }})\n}}"
+    )
+}
+
+/// The arguments of an `etcd_server` that an import takes.
+fn arguments(server: &ServerModel) -> String {
+    let text = |name: Field<String>, value: &str| Some(format!("{name} = {value:?}"));
+    let port = |name: Field<i64>, port: u16, usual: i64| (i64::from(port) != usual).then(|| format!("{name} = {port}"));
+    let egress = server.egress_addresses.as_ref();
+    let arguments = [
+        text(SERVER.network(), &server.network),
+        text(SERVER.private_address(), &server.private_address),
+        server
+            .public_address
+            .as_ref()
+            .and_then(|address| text(SERVER.public_address(), address)),
+        egress.map(|addresses| format!("egress_addresses = {addresses:?}")),
+        (server.outbound_only == Some(true)).then(|| "outbound_only = true".to_owned()),
+        port(SERVER.peer_port(), server.peer_port, PEER_PORT),
+        port(SERVER.client_port(), server.client_port, CLIENT_PORT),
+    ];
+    format!(
+        "{{ {} }}",
+        arguments.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    )
+}

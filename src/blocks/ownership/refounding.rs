@@ -1,0 +1,141 @@
+//! Refuses a plan in which a new cluster would replace a founded one. The decisions are in [`crate::core::membership::refounding`].
+
+use super::founded::{as_known, is_founded, is_lost, seen_founded};
+use super::objects::refuse_twice;
+use crate::config::model::private_state::PrivateState;
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::config::schema::server::SERVER;
+use crate::core::membership::refounding::Planned;
+use crate::fleet::other_aliases::{Event, opposite};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+/// A plan can't refuse that: Terraform does not ask the provider about the delete of a tainted object.
+pub const TAINTED: &str =
+    " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
+
+fn elsewhere(kind: Kind, event: Event, cluster: &Planned) -> Option<Planned> {
+    opposite(kind.cluster, event, cluster)
+}
+
+/// A cluster was made or taken away.
+pub fn done(kind: Kind, block: &Value) {
+    elsewhere(kind, Event::Done, &planned(block));
+}
+
+#[derive(Clone, Copy)]
+pub struct Kind {
+    /// The block of the cluster.
+    pub cluster: &'static str,
+    /// The block of its members.
+    pub member: &'static str,
+    /// The attribute that sets it apart.
+    pub token: Field<String>,
+}
+
+pub const ETCD: Kind = Kind {
+    cluster: "etcd_cluster",
+    member: "etcd_member",
+    token: CLUSTER.token(),
+};
+pub const K3S: Kind = Kind {
+    cluster: "etcd_k3s_cluster",
+    member: "etcd_k3s_server",
+    token: K3S_CLUSTER.id(),
+};
+
+fn planned(block: &Value) -> Planned {
+    let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
+    let servers = block.known(CLUSTER.servers());
+    let places = servers
+        .into_iter()
+        .flat_map(|servers| servers.values())
+        .flat_map(|server| {
+            let private = text(server, SERVER.network()).zip(text(server, SERVER.private_address()));
+            let private = private.map(|(network, address)| format!("{network} {address}"));
+            [private, text(server, SERVER.public_address())]
+        });
+    Planned {
+        name: text(block, CLUSTER.name()).unwrap_or_default(),
+        places: places.flatten().collect(),
+    }
+}
+
+/// The plan of a delete.
+pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics {
+    let prior = &as_known(prior, seen_founded(connections, prior, kind.token));
+    let mut diagnostics = refuse_twice_cluster(connections, kind, prior, true);
+    let cluster = planned(prior);
+    if prior.known(CLUSTER.deletion_protection()) == Some(true) {
+        let (block, name) = (kind.cluster, &cluster.name);
+        diagnostics.push(SharedRefusal::ClusterDeletionProtected { block, name }.into());
+    }
+    if has_data(connections, kind, prior) {
+        let new = connections.clusters(kind.cluster, |clusters| {
+            clusters.goes(token(kind, prior), cluster.clone())
+        });
+        let elsewhere = elsewhere(kind, Event::Goes, &cluster);
+        diagnostics.append(
+            new.flatten()
+                .or(elsewhere)
+                .map(|new| refusal(kind, &cluster, &new))
+                .into_iter()
+                .collect(),
+        );
+    }
+    if let Some(token) = prior.known(kind.token) {
+        connections.session(token).plans.end_cluster();
+    }
+    diagnostics
+}
+
+/// The plan of a create, or of a change. A replacement has both.
+pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, planned_block: &Value) -> Diagnostics {
+    if !prior.is_null() {
+        if has_data(connections, kind, prior) {
+            connections.clusters(kind.cluster, |clusters| {
+                clusters.stays(token(kind, prior), planned(prior))
+            });
+        }
+        return refuse_twice_cluster(connections, kind, prior, false);
+    }
+    let new = planned(planned_block);
+    let old = connections.clusters(kind.cluster, |clusters| clusters.comes(new.clone()));
+    let elsewhere = elsewhere(kind, Event::Comes, &new);
+    let old = old.flatten().or(elsewhere);
+    old.map(|old| refusal(kind, &old, &new)).into_iter().collect()
+}
+
+fn has_data(connections: &Connections, kind: Kind, prior: &Value) -> bool {
+    is_founded(prior) && !is_lost(connections, prior, kind.token)
+}
+
+/// Refuses a plan that keeps the cluster, and deletes it at another address.
+fn refuse_twice_cluster(connections: &Connections, kind: Kind, prior: &Value, goes: bool) -> Diagnostics {
+    let name = format!("cluster {}", planned(prior).name);
+    let thing = format!("{} {}", kind.cluster, token(kind, prior));
+    refuse_twice(
+        connections,
+        (kind.cluster, &name),
+        (&thing, &PrivateState::default()),
+        goes,
+    )
+}
+
+fn token(kind: Kind, block: &Value) -> &str {
+    block.known(kind.token).unwrap_or_default()
+}
+
+fn refusal(kind: Kind, old: &Planned, new: &Planned) -> Diagnostic {
+    SharedRefusal::ClusterReplacedByEmpty {
+        cluster: kind.cluster,
+        member: kind.member,
+        old: &old.name,
+        new: &new.name,
+    }
+    .into()
+}

@@ -1,0 +1,92 @@
+//! Plans that replace the machines of a cluster. The decision is in [`crate::core::membership::replacing`].
+
+pub(crate) mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::founded::is_founded;
+use crate::config::model::server::{has_another_instance_id, places};
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::server::SERVER;
+use crate::core::membership::replacing::{Absent, Machine, risk};
+use crate::core::reconcile::session::Session;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+use warnings::Finding;
+
+/// Warns of a plan that may replace too many machines of a founded cluster, or refuses it.
+pub fn judge_plan(session: &Session, prior: &Value, planned: &Value) -> Diagnostics {
+    let after = planned.get(CLUSTER.servers());
+    let machines: BTreeMap<String, Machine> = { prior.known(CLUSTER.servers()).into_iter().flatten() }
+        .map(|(name, before)| match after.is_unknown() {
+            true => (name.clone(), Machine::MayBeReplaced),
+            false => (name.clone(), machine(before, after.entry(name))),
+        })
+        .collect();
+    let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
+    let protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
+    let finding = risk(&machines, &session.seen.absent()).map(|risk| match risk.evident && protected {
+        true => Finding::Protected { cluster, risk },
+        false => Finding::MayBeReplaced { cluster, risk },
+    });
+    finding.into_iter().map(Diagnostic::from).collect()
+}
+
+fn machine(before: &Value, after: &Value) -> Machine {
+    if after.is_null() {
+        return Machine::Leaves;
+    }
+    if after.is_unknown() {
+        return Machine::MayBeReplaced;
+    }
+    if has_another_instance_id(before, after) {
+        return Machine::Replaced;
+    }
+    // A change that the user has written down explains why the server is looked at again.
+    let is_written = |place| after.get(place).is_wholly_known() && after.get(place) != before.get(place);
+    let addresses = [SERVER.private_address(), SERVER.public_address(), SERVER.ssh().host()];
+    let unknown = addresses.iter().any(|address| after.get(address).is_unknown());
+    let unexplained = after.get(SERVER.machine_revision()).is_unknown() && !places().into_iter().any(is_written);
+    match unknown || unexplained {
+        true => Machine::MayBeReplaced,
+        false => Machine::Stays,
+    }
+}
+
+/// What a refresh has found on a server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Holds {
+    /// It was not reached.
+    Unknown,
+    Nothing,
+    /// Files of the cluster, and no data of a member.
+    Files,
+    Data,
+}
+
+/// Keeps for the plan which servers have no vote, and warns of new machines in a cluster that still has data. The servers that are `unwritten` have
+/// never got anything.
+pub fn note_machines<'a>(
+    session: &Session,
+    state: &Value,
+    unwritten: &BTreeSet<String>,
+    machines: impl Iterator<Item = (&'a str, Holds)>,
+) -> Diagnostics {
+    let (mut absent, mut servers) = (Absent::default(), Vec::new());
+    for (name, holds) in machines {
+        match holds {
+            Holds::Unknown => absent.unreached.insert(name.to_owned()),
+            Holds::Nothing | Holds::Files => absent.without_data.insert(name.to_owned()),
+            Holds::Data => continue,
+        };
+        if holds == Holds::Nothing && !unwritten.contains(name) {
+            servers.push(name);
+        }
+    }
+    session.seen.note_absent(absent);
+    if servers.is_empty() || !is_founded(state) || session.seen.is_all_data_gone() {
+        return Diagnostics::new();
+    }
+    let cluster = state.known(CLUSTER.name()).unwrap_or_default();
+    Diagnostic::from(Finding::AreNew { cluster, servers }).into()
+}

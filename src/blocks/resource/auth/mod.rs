@@ -1,0 +1,180 @@
+//! `etcd_auth`: access control, switched on as long as this is there.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::{
+    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
+    perform, plan, plan_destroy,
+};
+use crate::config::model::reference::remember_cluster;
+use crate::config::schema::access::AUTH;
+use crate::core::access;
+use crate::etcd::api::Api;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
+    ReadResponse, Resource,
+};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::value::Value;
+
+const KIND: &str = "auth";
+
+pub struct AuthResource {
+    connections: Arc<Connections>,
+}
+
+impl AuthResource {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+        let state = &request.state;
+        let api = Cluster::of(&self.connections, state)?
+            .enter(Instant::now() + READ)
+            .await?;
+        if !is_enabled(&api).await? {
+            return Ok(None);
+        }
+        let private = Thing::of(KIND, state).seen(&api, &request.private).await?;
+        Ok(Some((state.clone(), private)))
+    }
+
+    async fn switch_on(&self, cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>) -> Result<(), AccessError> {
+        let enabled = is_enabled(api).await?;
+        claim.take(api, enabled).await?;
+        if enabled {
+            return Ok(());
+        }
+        let without = cluster.without_root().await;
+        if !without.is_empty() {
+            return Err(AccessError::Cluster(format!(
+                "root's certificate (operator.crt) is missing next to those of the members on {}. Without it the provider could no longer query \
+                 these members. Apply the members first: a plan shows the missing file as their drift",
+                without.join(", ")
+            )));
+        }
+        let role = api.role(access::ROOT, READ).await?.is_some();
+        let user = api.user(access::ROOT, READ).await?;
+        perform(api, access::enabled(enabled, role, user.as_ref()), None).await?;
+        // As root: that is what everything from now on depends on.
+        Ok(api.confirm_quorum(READ).await?)
+    }
+
+    async fn switch_off(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
+        let thing = Thing::of(KIND, prior);
+        // The create after this finds it on.
+        if thing.is_replaced(private) {
+            return Ok(());
+        }
+        let api = Cluster::of(&self.connections, prior)?
+            .enter(Instant::now() + READ)
+            .await?;
+        if belongs_to_another(&self.connections, &thing, &api, private).await? {
+            return Ok(());
+        }
+        if is_enabled(&api).await? {
+            api.auth_disable(READ).await?;
+        }
+        Ok(thing.forget(&api).await?)
+    }
+
+    async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
+        let state = known(&request.planned);
+        let thing = Thing::of(KIND, &state);
+        let claim = match Claim::new(&self.connections, thing, request.prior.is_null(), &request.private) {
+            Ok(claim) => claim,
+            Err(diagnostic) => return ApplyResponse::refused(request.prior, request.private, diagnostic.into()),
+        };
+        let work =
+            async |cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| self.switch_on(cluster, api, claim).await;
+        let cluster = Cluster::of(&self.connections, &state);
+        let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
+        let state = if outcome.is_ok() { state } else { request.prior };
+        changed(
+            "Access control",
+            state,
+            private,
+            outcome.map_err(|error| (AUTH.cluster().to_path(), error)),
+        )
+    }
+}
+
+fn needs_tls(block: &Value) -> Diagnostics {
+    if block.known(AUTH.cluster().tls().enabled()) != Some(false) {
+        return Diagnostics::new();
+    }
+    let detail = "Without TLS, clients have no certificates. Every client would need a password, sent unencrypted, and so would this provider. \
+                  Access control is for clusters with TLS.";
+    Diagnostic::error("Access control needs TLS", detail)
+        .at(AUTH.cluster())
+        .into()
+}
+
+#[async_trait]
+impl Resource for AuthResource {
+    fn name(&self) -> &'static str {
+        "etcd_auth"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "Switches access control of a cluster on while this resource exists. A client may then do only what the roles of its user \
+                          allow.",
+            attributes: remember_cluster(AUTH.attributes()),
+        }
+    }
+
+    fn identity(&self) -> Vec<Attribute> {
+        import::identity(None)
+    }
+
+    fn identity_of(&self, state: &Value) -> Value {
+        import::identity_of(state, false)
+    }
+
+    async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
+        import::take_over(&self.connections, self.name(), &request, None).await
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        needs_tls(config)
+    }
+
+    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+        let needs_tls = needs_tls(&request.planned);
+        let mut response = plan(&self.connections, KIND, request);
+        response.diagnostics.append(needs_tls);
+        response
+    }
+
+    async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        plan_destroy(&self.connections, KIND, prior, &private)
+    }
+
+    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+        let found = self.look(&request).await;
+        looked(&self.connections, "Access control", request, found).await
+    }
+
+    async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.apply(request).await
+    }
+
+    async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.apply(request).await
+    }
+
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let outcome = self.switch_off(&request.prior, &request.private).await;
+        deleted("Access control", request.prior, &request.private, outcome)
+    }
+}

@@ -1,0 +1,362 @@
+//! The certificate authorities of a cluster, and how others take their place without cutting a link: first every member trusts
+//! both, then every certificate is issued by the new one, then the old one is forgotten. Each is a step of its own, planned when
+//! every server was seen to have done the one before.
+
+use time::OffsetDateTime;
+
+use super::warnings::Warning;
+use crate::ambient::clock;
+use crate::config::model::authority_checks::{self, KINDS};
+use crate::config::model::cluster::Authority;
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
+use crate::core::topology::ClusterName;
+use crate::etcd::certificates::{Ca, CaPurpose, count, have_ended, parse};
+use crate::input::tidy;
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::field::Field;
+use crate::plugin::value::{Value, from_value, to_value};
+
+/// Members are being restarted to trust both.
+pub(super) const TRUSTING: &str = "trusting";
+/// All of them do.
+pub(super) const TRUSTED: &str = "trusted";
+/// Certificates are being issued by the new authority.
+pub(super) const ISSUING: &str = "issuing";
+/// All of them are.
+pub(super) const ISSUED: &str = "issued";
+
+/// Plans the authorities: none without TLS, the user's own, or those that the apply makes; and the next step of a rotation.
+pub(super) fn refine(prior: &Value, planned: &mut Value, diagnostics: &mut Diagnostics) {
+    let tls = planned.get(CLUSTER.tls()).clone();
+    if tls.known(TLS.enabled()) == Some(false) {
+        planned.set(CLUSTER.certificate_authorities(), Value::Null);
+        planned.set(CLUSTER.rotation(), Value::Null);
+        return;
+    }
+    let now = clock::now();
+    diagnostics.append(authority_checks::check(prior, planned, now));
+    let mut prior = prior.clone();
+    repair(&mut prior);
+    let before = prior.get(CLUSTER.certificate_authorities());
+    if before.is_null() {
+        let first = |given: &Value| match given {
+            Value::String(certificate) => steady(tidy(certificate).into(), Value::Null),
+            _ => Value::Unknown,
+        };
+        let authorities = KINDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
+        planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
+        planned.set(CLUSTER.rotation(), Value::Null);
+        return;
+    }
+    let ended = |kind| has_ended(before.get(kind), now);
+    let rotation = match prior.known(CLUSTER.rotation()) {
+        // Members reject its certificates already, so there is nothing to wait for.
+        Some(TRUSTING) if { KINDS.iter() }.any(|(kind, _)| ended(*kind) && !is_steady(before.get(kind))) => {
+            Some(TRUSTED)
+        }
+        rotation => rotation,
+    };
+    let asked = tls.get(TLS.ca_rotation()) != prior.get(CLUSTER.tls().ca_rotation());
+    let authorities = KINDS.map(|(kind, attribute)| {
+        let before = before.get(kind);
+        let after = match rotation {
+            None => {
+                let after = begin(
+                    before,
+                    prior.get(CLUSTER.tls()).get(attribute),
+                    tls.get(attribute),
+                    asked,
+                );
+                if ended(kind) { at_once(after) } else { after }
+            }
+            Some(TRUSTED) => issue(before),
+            Some(ISSUED) => steady(
+                before.get(AUTHORITY.certificate()).clone(),
+                before.get(AUTHORITY.private_key()).clone(),
+            ),
+            Some(_) => before.clone(),
+        };
+        (kind, after)
+    });
+    let begins = || { authorities.iter() }.any(|(_, after)| !is_steady(after));
+    let restarts_all = { authorities.iter() }.any(|(kind, after)| ended(*kind) && after != before.get(kind));
+    let given = KINDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
+    let rotation = match rotation {
+        None if given => Value::Unknown,
+        None if begins() => TRUSTING.into(),
+        None | Some(ISSUED) => Value::Null,
+        Some(TRUSTED) => ISSUING.into(),
+        Some(other) => other.into(),
+    };
+    if restarts_all {
+        diagnostics.push(Warning::AllRestarted.into());
+    }
+    if let Some(step) = rotation.as_str() {
+        let issuing = step == ISSUING;
+        diagnostics.push(Warning::AuthoritiesReplaced { issuing }.into());
+    }
+    planned.set(CLUSTER.certificate_authorities(), Value::of_fields(authorities));
+    planned.set(CLUSTER.rotation(), rotation);
+}
+
+/// A state may have U+FFFD where the files of its authorities had carriage returns. No member can read such a certificate, so a rotation to it has
+/// not reached its second step.
+pub(super) fn repair(state: &mut Value) {
+    for (kind, _) in KINDS {
+        let mut all = state.get(CLUSTER.certificate_authorities()).clone();
+        let mut authority = all.get(kind).clone();
+        for text in [
+            AUTHORITY.certificate(),
+            AUTHORITY.trusted(),
+            AUTHORITY.next_certificate(),
+        ] {
+            let damaged = authority
+                .known(text)
+                .filter(|pem| pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-"));
+            if let Some(repaired) = damaged.map(tidy) {
+                authority.set(text, repaired);
+            }
+        }
+        if authority != *all.get(kind) {
+            all.set(kind, authority);
+            state.set(CLUSTER.certificate_authorities(), all);
+            if state.known(CLUSTER.rotation()) == Some(TRUSTED) {
+                state.set(CLUSTER.rotation(), TRUSTING);
+            }
+        }
+    }
+}
+
+fn steady(certificate: Value, private_key: Value) -> Value {
+    object!(AUTHORITY {
+        trusted: certificate.clone(),
+        certificate,
+        private_key,
+        next_certificate: Value::Null,
+        next_private_key: Value::Null
+    })
+}
+
+/// The first step, if another authority is wanted than there is.
+fn begin(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Value {
+    let mut after = before.clone();
+    match given {
+        Value::String(certificate) if is_same(before.known(AUTHORITY.certificate()), certificate) => {}
+        Value::String(certificate) => {
+            let certificate = &tidy(certificate);
+            after.set(AUTHORITY.next_certificate(), certificate.as_str());
+            after.set(
+                AUTHORITY.trusted(),
+                both(before.known(AUTHORITY.certificate()).unwrap_or_default(), certificate),
+            );
+        }
+        // Made by the cluster and kept; also where an import found the certificate alone.
+        Value::Null if given_before.is_null() && !asked => {}
+        // Made by the apply.
+        _ => {
+            after.set(AUTHORITY.next_certificate(), Value::Unknown);
+            after.set(AUTHORITY.next_private_key(), Value::Unknown);
+            after.set(AUTHORITY.trusted(), Value::Unknown);
+        }
+    }
+    after
+}
+
+/// Whether no other authority takes its place.
+fn is_steady(authority: &Value) -> bool {
+    authority.get(AUTHORITY.next_certificate()).is_null()
+}
+
+fn has_ended(authority: &Value, now: OffsetDateTime) -> bool {
+    { authority.known(AUTHORITY.certificate()) }.is_some_and(|certificate| have_ended(certificate, now))
+}
+
+/// All steps in one, for an authority that has ended.
+fn at_once(after: Value) -> Value {
+    match after.get(AUTHORITY.next_certificate()) {
+        Value::Null => after,
+        Value::Unknown => Value::Unknown,
+        next => steady(next.clone(), after.get(AUTHORITY.next_private_key()).clone()),
+    }
+}
+
+/// Whether it is the same certificate, even if the text differs: a file may have comments or another end.
+fn is_same(before: Option<&str>, given: &str) -> bool {
+    let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
+    let one = count(given) < 2;
+    before.is_some_and(|before| {
+        tidy(before) == tidy(given) || (one && fingerprint(before).is_some_and(|of| Some(of) == fingerprint(given)))
+    })
+}
+
+/// The second step.
+fn issue(before: &Value) -> Value {
+    let mut after = before.clone();
+    if !before.get(AUTHORITY.next_certificate()).is_null() {
+        after.set(
+            AUTHORITY.certificate(),
+            before.get(AUTHORITY.next_certificate()).clone(),
+        );
+        after.set(
+            AUTHORITY.private_key(),
+            before.get(AUTHORITY.next_private_key()).clone(),
+        );
+        after.set(AUTHORITY.next_certificate(), Value::Null);
+        after.set(AUTHORITY.next_private_key(), Value::Null);
+    }
+    after
+}
+
+/// The text stays the same from the first step to the last one: etcd would have to be restarted for another.
+fn both(before: &str, after: &str) -> String {
+    format!("{}\n{}\n", before.trim_end(), after.trim_end())
+}
+
+/// Makes what only the apply can make.
+///
+/// # Errors
+/// If there is no randomness, or a certificate can't be read.
+pub(super) fn complete(planned: &mut Value, name: &ClusterName) -> Result<(), String> {
+    if planned.get(CLUSTER.certificate_authorities()).is_null() {
+        return Ok(());
+    }
+    let peer = completed(planned, KINDS[0], CaPurpose::Peers, name)?;
+    let client = completed(planned, KINDS[1], CaPurpose::Clients, name)?;
+    let rotates = peer.next_certificate.is_some() || client.next_certificate.is_some();
+    let value = |authority: &Authority| to_value(authority).map_err(|error| error.to_string());
+    let authorities = object!(AUTHORITIES {
+        peer: value(&peer)?,
+        client: value(&client)?
+    });
+    planned.set(CLUSTER.certificate_authorities(), authorities);
+    if planned.get(CLUSTER.rotation()).is_unknown() {
+        planned.set(CLUSTER.rotation(), rotates.then_some(TRUSTING));
+    }
+    Ok(())
+}
+
+fn completed(
+    planned: &Value,
+    (kind, attribute): (Field<Authority>, Field<String>),
+    purpose: CaPurpose,
+    name: &ClusterName,
+) -> Result<Authority, String> {
+    let value = planned.get(CLUSTER.certificate_authorities()).get(kind);
+    let made = || match planned.get(CLUSTER.tls()).known(attribute) {
+        Some(given) => Ok((tidy(given), None)),
+        None => Ca::generate(name, purpose, clock::now())
+            .map(|ca| (ca.cert_pem().to_owned(), Some(ca.key_pem().expose().to_owned())))
+            .map_err(|error| error.to_string()),
+    };
+    if value.is_unknown() {
+        let (certificate, private_key) = made()?;
+        return Ok(Authority {
+            trusted: Some(certificate.clone()),
+            certificate,
+            private_key,
+            ..Authority::default()
+        });
+    }
+    let known: Authority = from_value(&value.unknown_as_null()).map_err(|error| error.to_string())?;
+    if !value.get(AUTHORITY.next_certificate()).is_unknown() {
+        return Ok(known);
+    }
+    let (next, next_private_key) = made()?;
+    if next == known.certificate {
+        let trusted = Some(next);
+        return Ok(Authority { trusted, ..known });
+    }
+    Ok(Authority {
+        trusted: Some(both(&known.certificate, &next)),
+        next_certificate: Some(next),
+        next_private_key,
+        ..known
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn made(name: &str) -> Value {
+        steady(format!("{name} certificate").into(), format!("{name} key").into())
+    }
+
+    fn state(rotation: Value, trigger: &str) -> Value {
+        Value::object([
+            ("tls", Value::object([("ca_rotation", trigger.into())])),
+            (
+                "certificate_authorities",
+                Value::object([("peer", made("p")), ("client", made("c"))]),
+            ),
+            ("rotation", rotation),
+        ])
+    }
+
+    fn plan(prior: &Value, trigger: &str) -> Value {
+        let mut planned = prior.clone();
+        planned.set("tls", Value::object([("ca_rotation", trigger.into())]));
+        refine(prior, &mut planned, &mut Diagnostics::new());
+        planned
+    }
+
+    #[test]
+    fn three_steps_and_nothing_more() {
+        let name = ClusterName::parse("main").unwrap();
+        let before = state(Value::Null, "1");
+        assert_eq!(plan(&before, "1"), before, "nothing without being asked");
+        let mut first = plan(&before, "2");
+        assert_eq!(first.get("rotation").as_str(), Some(TRUSTING));
+        complete(&mut first, &name).unwrap();
+        let peer = ["certificate_authorities", "peer"];
+        assert_eq!(first.at(&peer).get("certificate").as_str(), Some("p certificate"));
+        let next = first.at(&peer).get("next_certificate").as_str().unwrap().to_owned();
+        let trusted = first.at(&peer).get("trusted").as_str().unwrap().to_owned();
+        assert!(trusted.starts_with("p certificate") && trusted.contains(next.trim()));
+        assert_eq!(plan(&first, "2"), first, "not before every server trusts both");
+
+        first.set("rotation", TRUSTED);
+        let mut second = plan(&first, "2");
+        assert_eq!(second.get("rotation").as_str(), Some(ISSUING));
+        assert_eq!(second.at(&peer).get("certificate").as_str(), Some(next.as_str()));
+        assert_eq!(
+            second.at(&peer).get("trusted").as_str(),
+            Some(trusted.as_str()),
+            "no restart"
+        );
+        assert!(
+            second
+                .at(&peer)
+                .get("private_key")
+                .as_str()
+                .unwrap()
+                .contains("PRIVATE KEY")
+        );
+
+        second.set("rotation", ISSUED);
+        let third = plan(&second, "2");
+        assert!(third.get("rotation").is_null());
+        assert_eq!(third.at(&peer).get("trusted").as_str(), Some(next.as_str()));
+        assert_eq!(plan(&third, "2"), third);
+    }
+
+    #[test]
+    fn an_authority_of_the_users_own_is_replaced_alone() {
+        let before = state(Value::Null, "1");
+        let mut planned = before.clone();
+        planned.set(
+            "tls",
+            Value::object([("ca_rotation", "1".into()), ("client_ca_certificate", "mine".into())]),
+        );
+        refine(&before, &mut planned, &mut Diagnostics::new());
+        assert_eq!(planned.get("rotation").as_str(), Some(TRUSTING));
+        let authorities = planned.get("certificate_authorities");
+        assert_eq!(authorities.at(&["client", "next_certificate"]).as_str(), Some("mine"));
+        assert_eq!(
+            authorities.at(&["client", "trusted"]).as_str(),
+            Some("c certificate\nmine\n")
+        );
+        assert_eq!(authorities.get("peer"), before.at(&["certificate_authorities", "peer"]));
+    }
+}

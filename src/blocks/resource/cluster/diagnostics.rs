@@ -1,0 +1,253 @@
+//! The errors and warnings from creating, changing or deleting a cluster.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use super::preflight;
+use super::refusals::ClusterRefusal;
+use super::restoring::unusable;
+use super::warnings::Warning;
+use crate::backend::etcd::cluster::clearing::Before;
+use crate::backend::etcd::cluster::establishing::Establishing;
+use crate::backend::etcd::cluster::restoring::Restoring;
+use crate::blocks::ownership::previous::{how_to_keep, set_aside};
+use crate::config::kind::Kind;
+use crate::config::model::server::ServerModel;
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::server::SERVER;
+use crate::core::membership::whereabouts::Misplaced;
+use crate::core::membership::{founding, vacating};
+use crate::core::reconcile::clear::{Cause, Cleared, Failure, Left, Untouched};
+use crate::core::reconcile::establish::{Established, Obstacle};
+use crate::core::topology::{ClusterName, Topology};
+use crate::etcd::layout::Layout;
+use crate::etcd::put_away;
+use crate::fleet::servers::{mounted, whereabouts};
+use crate::host::by_hand;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+
+/// The diagnostics of a change. For the servers that leave, see [`left`].
+pub(super) fn established(change: &Establishing<'_>, done: &Established<Restoring>) -> Diagnostics {
+    let cluster = &change.cluster.name;
+    let mut diagnostics: Diagnostics = set_aside(Kind::Etcd, cluster, &done.aside).into_iter().collect();
+    match &done.obstacle {
+        None | Some(Obstacle::Preflight) => {}
+        Some(Obstacle::Snapshot(why)) => diagnostics.push(unusable(why)),
+        Some(Obstacle::Misplaced(wrong)) => diagnostics.push(match of_other_clusters(wrong) {
+            Some(tokens) => left_by_previous_cluster(change.topology.cluster(), &tokens),
+            None => whereabouts::refusal(cluster, wrong, &change.cluster.servers),
+        }),
+        Some(Obstacle::Founding(reasons)) => {
+            diagnostics.append(refusals(change.topology.cluster(), &change.cluster.servers, reasons));
+        }
+        Some(Obstacle::Vacating(refused)) => {
+            let refusal = change
+                .before()
+                .and_then(|before| vacating(before, change.topology, refused));
+            diagnostics.append(refusal.into_iter().collect());
+        }
+    }
+    if let Some(obstacle) = &done.obstacle {
+        diagnostics = diagnostics.coded(obstacle.into());
+    }
+    diagnostics.append(preflight::diagnostics(cluster, &done.verdict));
+    for (name, why) in &done.not_brought {
+        let text = format!("The snapshot could not be copied to it: {why}. The cluster was not founded.");
+        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
+    }
+    diagnostics.append(
+        done.unwritten
+            .iter()
+            .map(|(name, failure)| unwritten(name, failure))
+            .collect(),
+    );
+    for (name, Failure { why, .. }) in &done.failed {
+        let text = format!("The addresses of its peers could not be written there: {why}");
+        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
+    }
+    diagnostics
+}
+
+fn at(server: &str) -> Path {
+    CLUSTER.servers().entry(server)
+}
+
+fn unwritten(name: &str, Failure { cause, why }: &Failure) -> Diagnostic {
+    // A script that was sent before the connection was lost has run, or it has not.
+    let in_doubt = matches!(cause, Cause::CutOff);
+    Warning::ServerNotWritten { name, in_doubt, why }.into()
+}
+
+/// The tokens of the clusters that servers belong to, if nothing else is wrong with any of them.
+fn of_other_clusters(wrong: &BTreeMap<String, Vec<Misplaced>>) -> Option<Vec<(&str, &str)>> {
+    let each = wrong.iter().map(|(name, wrong)| match wrong.as_slice() {
+        [Misplaced::OtherCluster(token)] => Some((name.as_str(), token.as_str())),
+        _ => None,
+    });
+    each.collect()
+}
+
+/// One error for machines that are to come into a cluster, and have what another one of its name has left there.
+fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> Diagnostic {
+    let mut detail = String::from("Nothing was changed on any server.\n\n");
+    for (server, token) in tokens {
+        let _ = writeln!(
+            detail,
+            "Server {server} has a member of another cluster of this name, whose token is {token:?}."
+        );
+    }
+    let command = Layout::new(cluster, None).map(|layout| put_away::command(&layout));
+    let _ = write!(
+        detail,
+        "\nThat can be this cluster as it was before its `recovery`. If that member is still in use, give the server another machine's addresses. \
+         If it is not, run on its server as root:\n\n  {}\n\nThen apply again. The member's data is set aside there, and not deleted.",
+        command.unwrap_or_default()
+    );
+    let summary = format!("Servers belong to another cluster that is called {cluster}");
+    Diagnostic::error(summary, detail).at(CLUSTER.servers())
+}
+
+/// One error for the whole decision, with all servers that prevent it.
+fn refusals(
+    cluster: &ClusterName,
+    servers: &BTreeMap<String, ServerModel>,
+    reasons: &BTreeMap<String, Vec<founding::FoundingRefusal>>,
+) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let is_there = |reason: &founding::FoundingRefusal| {
+        matches!(
+            reason,
+            founding::FoundingRefusal::OtherCluster(_) | founding::FoundingRefusal::HoldsData(_)
+        )
+    };
+    let mut is_there = reasons.values().flatten().any(is_there);
+    for (server, reasons) in reasons {
+        let mut detail = String::new();
+        for reason in reasons {
+            let _ = writeln!(detail, "Server {server} {reason}.");
+        }
+        detail.push_str("A cluster is founded on all of its servers or on none: nothing was changed on any server.");
+        if std::mem::take(&mut is_there) {
+            detail.push_str(&how_to_keep(Kind::Etcd, cluster.as_str(), servers));
+        }
+        let at = CLUSTER.servers().entry(server);
+        let at = match reasons.first() {
+            Some(founding::FoundingRefusal::PortTaken(..)) => at.join(SERVER.peer_port()),
+            _ => at,
+        };
+        let error = Diagnostic::error(format!("Cluster {cluster} can't be founded"), detail).at(at);
+        diagnostics.push(error.coded(reasons.first().map(Into::into)));
+    }
+    diagnostics
+}
+
+/// One error for all servers that may not leave the map.
+fn vacating(
+    before: &Before,
+    now: &Topology,
+    refused: &BTreeMap<String, vacating::VacatingRefusal>,
+) -> Option<Diagnostic> {
+    let (first, reason) = refused.first_key_value()?;
+    let cluster = &before.cluster.name;
+    let mut detail = String::from("Nothing was changed on any server.\n\n");
+    for (name, refusal) in refused {
+        let _ = writeln!(detail, "Server {name} can't leave: {refusal}.");
+    }
+    let _ = write!(
+        detail,
+        "\nA member leaves before its server does. If the members have `create_before_destroy`, remove the member in one apply, and its server in \
+         the next. If no state has the member any more, there are two ways.\n\
+         1. Put server {first} back into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove \
+         both, and apply."
+    );
+    let listed = refused.iter().find_map(|(name, refusal)| match refusal {
+        vacating::VacatingRefusal::Listed(id) => Some((name, id)),
+        _ => None,
+    });
+    let other = now
+        .servers()
+        .iter()
+        .find(|(name, _)| before.cluster.servers.contains_key(name.as_str()));
+    if let (Some((name, id)), Some((other, place))) = (listed, other) {
+        let endpoint = SocketAddr::new(place.loopback(), place.client_port);
+        let scheme = now.scheme();
+        let certificates = if before.cluster.tls_enabled() {
+            format!(
+                " --cacert=/etc/etcd/{cluster}/pki/client-ca.crt --cert=/etc/etcd/{cluster}/pki/operator.crt \
+                 --key=/etc/etcd/{cluster}/pki/operator.key"
+            )
+        } else {
+            String::new()
+        };
+        let program = by_hand::arguments_after("run", &format!("etcd-{cluster}.service"));
+        let _ = write!(
+            detail,
+            "\n2. Remove the member of {name} by hand. Run as root on {other}:\n  \
+             $(dirname $({program}))/etcdctl --endpoints={scheme}://{endpoint}{certificates} \
+             member remove {id:x}\nThen apply again: what is left of the member on {name} is stopped, and its data is kept there."
+        );
+    } else {
+        let _ = write!(
+            detail,
+            "\n2. Bring the quorum of cluster {cluster} back, and apply again: then the member list says which members have a vote."
+        );
+    }
+    let summary = match refused.len() {
+        1 => format!("The member of server {first} has not left the cluster"),
+        _ => "Members must leave the cluster before their servers are removed".to_owned(),
+    };
+    let error = Diagnostic::error(summary, detail).at(CLUSTER.servers());
+    Some(error.coded(Some(reason.into())))
+}
+
+/// The diagnostics for the servers that were to leave the cluster named `cluster`.
+pub(super) fn left(cluster: &str, left: &[(String, Left)]) -> Diagnostics {
+    let said = left.iter().map(|(name, left)| match left {
+        Left::Cleared(found) => cleared(name, found),
+        Left::Behind(why) => Diagnostic::from(Warning::ServerNotCleared { cluster, name, why }).into(),
+        Left::Failed(why) => {
+            let summary = format!("Server {name} could not be cleared");
+            Diagnostic::error(summary, why.as_str()).at(at(name)).into()
+        }
+        Left::Untouched(why) => untouched(name, why).into(),
+    });
+    let mut diagnostics = Diagnostics::new();
+    said.for_each(|said| diagnostics.append(said));
+    diagnostics
+}
+
+fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let mounted = mounted::refusal(name, &cleared.mounted, "Nothing was changed there.");
+    if cleared.runs {
+        diagnostics.push(ClusterRefusal::ServerStillInUse { name }.into());
+    } else if let Some(directory) = &cleared.holds {
+        diagnostics.push(ClusterRefusal::ServerStillHoldsData { name, directory }.into());
+    } else if let Some(detail) = mounted {
+        let error = Diagnostic::error(format!("Server {name} could not be cleared"), detail);
+        diagnostics.push(mounted::coded(error.at(at(name))));
+    } else if let Some(point) = &cleared.unmounted {
+        diagnostics.push(mounted::missing(name, point).at(at(name)));
+    }
+    if let Some(token) = &cleared.other {
+        diagnostics.push(Warning::ServerOfAnotherCluster { name, token }.into());
+    }
+    if let Some(member) = &cleared.anothers {
+        diagnostics.push(Warning::ServerOfAnotherMember { name, member }.into());
+    }
+    if let Some(directory) = &cleared.data_left_at {
+        diagnostics.push(Warning::DataKept { name, directory }.into());
+    }
+    diagnostics
+}
+
+fn untouched(name: &str, why: &Untouched) -> Diagnostic {
+    let detail = format!(
+        "The remains of a member there were not touched: {why}. Server {name} stays in the state. Apply again."
+    );
+    Diagnostic::error(format!("Server {name} could not be cleared"), detail)
+        .at(CLUSTER.servers())
+        .coded(Some(why.into()))
+}

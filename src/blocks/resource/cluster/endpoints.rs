@@ -1,0 +1,104 @@
+//! The attribute `endpoints`: where clients reach the members.
+
+use std::collections::BTreeMap;
+
+use crate::config::schema::cluster::ENDPOINTS;
+use crate::core::topology::{Address, Endpoint, NetworkName, Server, Topology};
+use crate::plugin::declare::object;
+use crate::plugin::value::Value;
+
+/// The servers that a client in this network reaches, or one outside of all, each with its address.
+fn reached<'t>(topology: &'t Topology, network: Option<&NetworkName>) -> Vec<(&'t Server, Address)> {
+    let address = |server: &'t Server| match network == Some(&server.network) {
+        true => Some((server, server.private_address.into())),
+        false => Some((server, server.public_address.clone().filter(|_| !server.outbound_only)?)),
+    };
+    topology.servers().values().filter_map(address).collect()
+}
+
+fn urls(topology: &Topology, network: Option<&NetworkName>) -> Value {
+    let url = |(server, address): (&Server, Address)| {
+        let port = server.client_port;
+        format!("{}://{}", topology.scheme(), Endpoint { address, port }).into()
+    };
+    Value::List(reached(topology, network).into_iter().map(url).collect())
+}
+
+/// A hosts file has no place for an address that is a name.
+fn hosts(topology: &Topology, network: Option<&NetworkName>) -> Value {
+    let line = |(server, address): (&Server, Address)| {
+        Some(format!(
+            "{} {}\n",
+            address.ip()?,
+            topology.domain().stable_name(&server.name)
+        ))
+    };
+    reached(topology, network)
+        .into_iter()
+        .filter_map(line)
+        .collect::<String>()
+        .into()
+}
+
+pub(super) fn value(topology: &Topology) -> Value {
+    let by_network = |of: fn(&Topology, Option<&NetworkName>) -> Value| -> BTreeMap<String, Value> {
+        let networks = topology.servers().values().map(|server| &server.network);
+        networks
+            .map(|network| (network.to_string(), of(topology, Some(network))))
+            .collect()
+    };
+    object!(ENDPOINTS {
+        public: urls(topology, None),
+        by_network: by_network(urls),
+        hosts: hosts(topology, None),
+        hosts_by_network: by_network(hosts)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::model::cluster::topology;
+    use crate::plugin::diagnostics::Diagnostics;
+    use crate::plugin::path::Path;
+
+    #[test]
+    fn a_client_gets_private_addresses_for_its_own_network_only() {
+        let server = |name: &str, private: &str, public: &str| {
+            let attributes = [
+                ("name", name),
+                ("network", &name[..1]),
+                ("private_address", private),
+                ("public_address", public),
+            ];
+            Value::object(attributes.map(|(name, value)| (name, value.into())))
+        };
+        let servers = [
+            ("a1", server("a1", "10.0.0.1", "2001:db8::1")),
+            ("b1", server("b1", "10.0.0.2", "home.example.com")),
+        ];
+        let cluster = Value::object([("name", "main".into()), ("servers", Value::object(servers))]);
+        let mut said = Diagnostics::new();
+        let endpoints = value(&topology(&cluster, &Path::root(), &mut said).unwrap_or_else(|| panic!("{said:?}")));
+        let texts = |list: &Value| {
+            list.as_list()
+                .unwrap()
+                .iter()
+                .map(|url| url.as_str().unwrap())
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        assert_eq!(
+            texts(endpoints.get("public")),
+            "https://[2001:db8::1]:2379 https://home.example.com:2379"
+        );
+        assert_eq!(
+            texts(endpoints.at(&["by_network", "b"])),
+            "https://[2001:db8::1]:2379 https://10.0.0.2:2379"
+        );
+        assert_eq!(
+            endpoints.get("hosts").as_str(),
+            Some("2001:db8::1 a1.main.etcd.internal\n")
+        );
+    }
+}

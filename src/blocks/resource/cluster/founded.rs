@@ -1,0 +1,74 @@
+//! Whether a cluster was founded. Its state may be from before: a create ends before its members start.
+
+use super::refusals::ClusterRefusal;
+use super::{ClusterResource, to_model};
+use crate::backend::etcd::cluster::clearing::Before;
+use crate::blocks::ownership::founded::{is_lost, seen_founded};
+use crate::config::model::cluster as model;
+use crate::config::model::founding::phase;
+use crate::config::schema::cluster::CLUSTER;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::path::Path;
+use crate::plugin::value::{Value, from_value};
+
+impl ClusterResource {
+    /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
+    pub(super) async fn founded_for(&self, prior: &Value, planned: &Value) -> Option<bool> {
+        match seen_founded(&self.connections, prior, CLUSTER.token()) {
+            None if is_at_stake(prior, planned) => {
+                let before = Before {
+                    cluster: to_model(prior).ok()?,
+                    topology: model::topology(prior, &Path::root(), &mut Diagnostics::new())?,
+                    phase: phase(prior),
+                };
+                before.ask_founded(&self.connections).await
+            }
+            seen => seen,
+        }
+    }
+
+    /// Refuses a new cluster with the token of a lost one. It would have the same IDs, and neither clients nor old members could tell them apart.
+    pub(super) fn refuse_token_of_lost(&self, prior: &Value, planned: &Value) -> Diagnostics {
+        match prior.is_null() && is_lost(&self.connections, planned, CLUSTER.token()) {
+            true => Diagnostic::from(ClusterRefusal::ClusterTokenReused).into(),
+            false => Diagnostics::new(),
+        }
+    }
+}
+
+/// Whether a plan changes anything that hangs on whether the cluster is founded.
+pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
+    let changed = |name: &Field| prior.get(name) != planned.get(name);
+    [
+        CLUSTER.name().any(),
+        CLUSTER.token().any(),
+        CLUSTER.domain().any(),
+        CLUSTER.tls().any(),
+        CLUSTER.servers().any(),
+        CLUSTER.restore().any(),
+    ]
+    .iter()
+    .any(changed)
+}
+
+/// Reads the state. `None` if there is none.
+///
+/// # Errors
+/// If the state can't be read. A cluster that is in it is never taken for a new one.
+pub(super) fn before(prior: &Value) -> Result<Option<Before>, Diagnostics> {
+    if prior.is_null() {
+        return Ok(None);
+    }
+    let mut diagnostics = Diagnostics::new();
+    let topology = model::topology(prior, &Path::root(), &mut diagnostics);
+    match (from_value(&prior.unknown_as_null()), topology) {
+        (Ok(cluster), Some(topology)) => Ok(Some(Before {
+            cluster,
+            topology,
+            phase: phase(prior),
+        })),
+        (Err(error), _) => Err(Diagnostic::error("The state of the cluster can't be read", error.to_string()).into()),
+        (_, None) => Err(diagnostics),
+    }
+}

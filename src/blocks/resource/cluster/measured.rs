@@ -1,0 +1,271 @@
+//! The preflight's measurements between servers, and the values derived from them: etcd's timing, and addresses that the configuration lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::warnings::Warning;
+use crate::config::model::preflight::{PreflightModel, fresh};
+use crate::config::schema::cluster::{CLUSTER, MEASURED, MEASURED_PAIR};
+use crate::config::schema::server::SERVER;
+use crate::core::membership::preflight::{Findings, Outcome, percent};
+use crate::core::topology::{Timing, Topology, timing};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::field::Field;
+use crate::plugin::value::{Number, Value};
+
+const TIMING: [Field<i64>; 2] = [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()];
+
+/// Plans `measured`, `source_addresses` and the timing: unknown as far as a preflight will tell.
+pub(super) fn refine(
+    prior: &Value,
+    planned: &mut Value,
+    config: &Value,
+    topology: Option<&Topology>,
+    diagnostics: &mut Diagnostics,
+) {
+    let checks = PreflightModel::of(planned);
+    let fresh = fresh(prior, planned);
+    let alone = planned
+        .known(CLUSTER.servers())
+        .is_some_and(|servers| servers.len() < 2);
+    let dials = checks.dials() && !alone && fresh.as_ref().is_none_or(|fresh| !fresh.is_empty());
+    match topology {
+        Some(topology) if !dials => {
+            let pairs = pairs(prior, topology);
+            let before = prior.known(CLUSTER.measured().links()).unwrap_or_default();
+            if pairs == before {
+                // As it is, to the last digit; but an address may have been given meanwhile.
+                let sources = if pairs.is_empty() {
+                    Value::Null
+                } else {
+                    source_addresses(&pairs, topology)
+                };
+                planned.set(CLUSTER.source_addresses(), sources);
+                planned.set(CLUSTER.measured(), prior.get(CLUSTER.measured()).clone());
+            } else {
+                put(planned, pairs, topology);
+            }
+        }
+        _ => {
+            planned.set(CLUSTER.measured(), Value::Unknown);
+            planned.set(CLUSTER.source_addresses(), Value::Unknown);
+        }
+    }
+    let new_networks = new_networks(prior, planned);
+    let before = before(prior);
+    let measures =
+        dials && checks.times() && (before.is_none() || new_networks.as_ref().is_none_or(|new| !new.is_empty()));
+    let open = TIMING.map(|name| config.get(name).is_null());
+    if measures && before.is_some() && open.contains(&true) {
+        let new = new_networks.map(|new| new.into_iter().collect::<Vec<_>>().join(", "));
+        diagnostics.push(Warning::TimingMayChange { new }.into());
+    }
+    for (name, open) in TIMING.into_iter().zip(open) {
+        if open && measures {
+            planned.set(name, Value::Unknown);
+        }
+    }
+    if !measures {
+        set_timing(planned, before.unwrap_or(timing::DEFAULT), config);
+    }
+}
+
+fn before(prior: &Value) -> Option<Timing> {
+    let number = |name: Field<i64>| u32::try_from(prior.known(name)?).ok();
+    Some(Timing {
+        heartbeat_ms: number(CLUSTER.heartbeat_interval())?,
+        election_ms: number(CLUSTER.election_timeout())?,
+    })
+}
+
+/// Sets what the configuration leaves open.
+fn set_timing(planned: &mut Value, computed: Timing, config: &Value) {
+    let values = TIMING.map(|name| config.get(name));
+    if values.iter().any(|value| value.is_unknown()) {
+        for (name, value) in TIMING.into_iter().zip(values) {
+            if value.is_null() {
+                planned.set(name, Value::Unknown);
+            }
+        }
+        return;
+    }
+    let [heartbeat, election] = values.map(|value| value.as_i64().and_then(|ms| u32::try_from(ms).ok()));
+    let timing = computed.with(heartbeat, election);
+    planned.set(CLUSTER.heartbeat_interval(), i64::from(timing.heartbeat_ms));
+    planned.set(CLUSTER.election_timeout(), i64::from(timing.election_ms));
+}
+
+/// The networks that the state doesn't have; `None` while they are not known.
+fn new_networks(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
+    let networks = |block: &Value| -> Option<BTreeSet<String>> {
+        let servers = block.known(CLUSTER.servers())?.values();
+        servers
+            .map(|server| server.known(SERVER.network()).map(str::to_owned))
+            .collect()
+    };
+    let before = networks(prior).unwrap_or_default();
+    Some(networks(planned)?.difference(&before).cloned().collect())
+}
+
+/// The measured pairs of the state that are as they were.
+fn pairs(prior: &Value, topology: &Topology) -> Vec<Value> {
+    let pairs = prior.known(CLUSTER.measured().links()).unwrap_or_default();
+    let is_unchanged = |pair: &&Value| {
+        let (from, to) = (pair.known(MEASURED_PAIR.from()), pair.known(MEASURED_PAIR.to()));
+        let dials = from.zip(to).and_then(|(from, to)| topology.dials(from, to).ok());
+        dials.is_some_and(|address| pair.known(MEASURED_PAIR.address()) == Some(address.to_string().as_str()))
+    };
+    pairs.iter().filter(is_unchanged).cloned().collect()
+}
+
+fn put(block: &mut Value, pairs: Vec<Value>, topology: &Topology) {
+    if pairs.is_empty() {
+        block.set(CLUSTER.measured(), Value::Null);
+        block.set(CLUSTER.source_addresses(), Value::Null);
+        return;
+    }
+    block.set(CLUSTER.source_addresses(), source_addresses(&pairs, topology));
+    let longest_round_trip_ms = longest(&pairs);
+    block.set(
+        CLUSTER.measured(),
+        object!(MEASURED {
+            longest_round_trip_ms,
+            links: pairs
+        }),
+    );
+}
+
+/// The longest round trip between two servers, as the state has it.
+pub(super) fn longest_round_trip(state: &Value) -> Option<Duration> {
+    let ms = longest(state.known(CLUSTER.measured().links())?)?;
+    Duration::try_from_secs_f64(ms / 1000.0).ok()
+}
+
+fn longest(pairs: &[Value]) -> Option<f64> {
+    pairs.iter().filter_map(round_trip).max_by(f64::total_cmp)
+}
+
+fn round_trip(pair: &Value) -> Option<f64> {
+    match pair.get(MEASURED_PAIR.round_trip_ms()) {
+        Value::Number(Number::Float(ms)) => Some(*ms),
+        Value::Number(Number::Decimal(digits)) => digits.parse().ok(),
+        integer => integer.as_i64().and_then(|ms| i32::try_from(ms).ok()).map(f64::from),
+    }
+}
+
+/// Has other blocks know what a state, or a plan, says of the round trips. A plan that does not know them yet changes nothing.
+pub(super) fn remember(connections: &Connections, state: &Value) {
+    let Some(pairs) = state.known(CLUSTER.measured().links()) else {
+        return;
+    };
+    let each = pairs.iter().filter_map(|pair| {
+        let end = |name: Field<String>| pair.known(name).map(str::to_owned);
+        Some((
+            (end(MEASURED_PAIR.from())?, end(MEASURED_PAIR.to())?),
+            round_trip(pair)?,
+        ))
+    });
+    if let Some(token) = state.known(CLUSTER.token()) {
+        connections.session(token).measured.note_pairs(each.collect());
+    }
+}
+
+fn source_addresses(pairs: &[Value], topology: &Topology) -> Value {
+    let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for pair in pairs {
+        let (Some(from), Some(source)) = (
+            pair.known(MEASURED_PAIR.from()),
+            pair.known(MEASURED_PAIR.source_address()),
+        ) else {
+            continue;
+        };
+        let known = topology.find(from).is_ok_and(|(_, server)| {
+            let mut own = server.egress_addresses.clone();
+            own.push(server.private_address);
+            own.extend(server.public_ip());
+            // The address behind a name changes, so no list has it.
+            server.public_name().is_some() || own.iter().any(|address| address.to_canonical().to_string() == source)
+        });
+        if !known {
+            all.entry(from.to_owned()).or_default().insert(source.to_owned());
+        }
+    }
+    let all = all
+        .into_iter()
+        .map(|(server, sources)| (server, Value::List(sources.into_iter().map(Value::from).collect())));
+    Value::Map(all.collect())
+}
+
+/// Puts what was found into the state, and the timing that follows where the plan left it open.
+pub(super) fn complete(
+    state: &mut Value,
+    prior: &Value,
+    findings: &Findings,
+    topology: &Topology,
+    config: &Value,
+) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let mut all = pairs(prior, topology);
+    let found: Vec<Value> = findings.pairs.iter().filter_map(pair).collect();
+    let same = |one: &Value, other: &Value| {
+        [MEASURED_PAIR.from(), MEASURED_PAIR.to()]
+            .iter()
+            .all(|end| one.get(end) == other.get(end))
+    };
+    all.retain(|one| !found.iter().any(|other| same(one, other)));
+    all.extend(found);
+    all.sort_by_key(|pair| {
+        let text = |name: Field<String>| pair.known(name).unwrap_or_default().to_owned();
+        (text(MEASURED_PAIR.from()), text(MEASURED_PAIR.to()))
+    });
+    let longest = longest(&all);
+    if [CLUSTER.measured().any(), CLUSTER.source_addresses().any()]
+        .iter()
+        .any(|name| !state.get(name).is_wholly_known())
+    {
+        put(state, all, topology);
+    }
+    let rule = Timing::for_round_trip(longest.unwrap_or(0.0));
+    let before = before(prior);
+    if TIMING.iter().any(|name| state.get(name).is_unknown()) {
+        set_timing(state, before.map_or(rule, |before| before.or_longer(rule)), config);
+    }
+    let chosen = config.known(CLUSTER.election_timeout());
+    if let (Some(chosen), Some(longest)) = (chosen, longest)
+        && chosen < i64::from(rule.election_ms)
+        && longest * 10.0 > 1000.0
+        && !findings.pairs.is_empty()
+    {
+        let advised = rule.election_ms;
+        diagnostics.push(
+            Warning::ElectionTimeoutShort {
+                longest,
+                chosen,
+                advised,
+            }
+            .into(),
+        );
+    }
+    diagnostics
+}
+
+fn pair(pair: &crate::core::membership::preflight::Pair) -> Option<Value> {
+    let Outcome::Open(trip) = &pair.outcome else {
+        return None;
+    };
+    let number = |number: f64| Value::from((number * 10.0).round() / 10.0);
+    let loss = trip.packets.and_then(|(sent, lost)| percent(lost, sent));
+    Some(object!(MEASURED_PAIR {
+        from: pair.from.as_str(),
+        to: pair.to.as_str(),
+        address: pair.address.to_string(),
+        source_address: trip.source.map(|source| source.to_string()),
+        round_trip_ms: trip.round_trip_ms.map(number),
+        loss_percent: loss.map(number)
+    }))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,426 @@
+//! `etcd_cluster`: the settings that the servers of a cluster share. Writes every server's view into its hosts file and, when it is new, leaves a
+//! founding permit on each.
+
+mod authorities;
+mod diagnostics;
+mod endpoints;
+mod failure_domains;
+mod founded;
+mod import;
+mod measured;
+pub mod plan;
+mod preflight;
+mod recovering;
+mod refresh;
+pub(crate) mod refusals;
+pub mod renaming;
+mod restoring;
+mod revoked;
+mod rotation;
+mod schema;
+#[cfg(test)]
+mod tests;
+pub(crate) mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use crate::backend::etcd::cluster::READ;
+use crate::backend::etcd::cluster::clearing::{Before, Previous, observed};
+use crate::backend::etcd::cluster::establishing::Establishing;
+use crate::backend::etcd::cluster::servers::seen;
+use crate::backend::etcd::cluster::survivor::Recovering;
+use crate::blocks::ownership::founded::{as_known, is_lost, note_refresh};
+use crate::blocks::ownership::refounding;
+use crate::blocks::ownership::replacing::{self, Holds};
+use crate::config::kind::Kind;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED, phase};
+use crate::config::model::mocked::without_mocked_ports;
+use crate::config::model::preflight::{at_another_port, fresh};
+use crate::config::model::private_state::ClusterPrivateState;
+use crate::config::model::random::random_text;
+use crate::config::model::{authority_checks, cluster as model, unfinished};
+use crate::config::schema::cluster::{AUTHORITIES, CLUSTER, VIEW};
+use crate::config::schema::timeouts;
+use crate::core::reconcile::clear::{clear_all, remaining};
+use crate::core::reconcile::establish::establish;
+use crate::core::topology::{ClusterName, Topology};
+use crate::fleet::links;
+use crate::fleet::servers::blind::{self, Unseen};
+use crate::fleet::servers::connections::{AuthorityKeys, Connections};
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
+    ReadResponse, Resource,
+};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::value::{FormError, Value, from_value};
+use founded::before;
+
+const CREATE: Duration = Duration::from_secs(60);
+
+pub struct ClusterResource {
+    connections: Arc<Connections>,
+}
+
+impl ClusterResource {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn recover(&self, prior: &Value, recovery: &recovering::Planned, within: Duration) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        let topology = model::topology(prior, &Path::root(), &mut diagnostics);
+        // The authorities are there still, and the members let in whom they let in before.
+        let before = from_value::<ClusterModel>(&prior.unknown_as_null());
+        match (before, topology) {
+            (Ok(before), Some(topology)) => {
+                let recovering = Recovering {
+                    connections: &self.connections,
+                    before: &before,
+                    topology: &topology,
+                    within,
+                };
+                recovering::run(&recovering, recovery).await
+            }
+            (Err(error), _) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
+            (_, None) => diagnostics,
+        }
+    }
+
+    /// A create or an update. Refused before anything was written, it leaves the state as it was.
+    async fn carry_out(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
+        let ApplyRequest {
+            prior,
+            planned,
+            config,
+            private,
+        } = request;
+        let refused = |diagnostics| ApplyResponse {
+            state: prior.clone(),
+            private: private.clone(),
+            diagnostics,
+        };
+        let mut diagnostics = Diagnostics::new();
+        let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
+        let (Ok(mut cluster), Some(topology)) = (to_model(&planned), topology) else {
+            let text = "Something in it is not known.";
+            diagnostics.push(Diagnostic::error("The plan of the cluster can't be read", text));
+            return refused(diagnostics);
+        };
+        let recovery = recovering::of(&prior, &planned);
+        let mut state = match complete(planned, &mut cluster) {
+            Ok(state) => state,
+            Err(diagnostic) => {
+                diagnostics.push(diagnostic);
+                return refused(diagnostics);
+            }
+        };
+        diagnostics.append(revoked::in_use(&self.connections, &cluster).await);
+        if diagnostics.has_errors() {
+            return refused(diagnostics);
+        }
+        state.set(CLUSTER.members(), plan::members(&topology));
+        state.set(CLUSTER.endpoints(), endpoints::value(&topology));
+        state.set(CLUSTER.failure_domains(), failure_domains::value(&topology));
+        state.set(CLUSTER.links(), links::value(&topology));
+        let fresh = fresh(&prior, &state).unwrap_or_default();
+        let before = match before(&prior) {
+            Ok(before) => before,
+            Err(unreadable) => {
+                diagnostics.append(unreadable);
+                return refused(diagnostics);
+            }
+        };
+        let moved = at_another_port(&prior, &state);
+        let establishing = || {
+            let previous = before.as_ref().map(|before| Previous {
+                connections: &self.connections,
+                before,
+                within,
+            });
+            let tried = (fresh.clone(), moved.clone());
+            random_text().map(|nonce| {
+                Establishing::new(&self.connections, (&cluster, &topology), previous, tried, within, nonce)
+            })
+        };
+        let (backend, trial) = match (establishing(), establishing()) {
+            (Ok(backend), Ok(trial)) => (backend, trial),
+            (Err(diagnostic), _) | (_, Err(diagnostic)) => {
+                diagnostics.push(diagnostic);
+                return refused(diagnostics);
+            }
+        };
+        if let Some(recovery) = &recovery {
+            // There is no way back from a recovery. So servers that come with it are tried out first.
+            if !fresh.is_empty() {
+                let verdict = trial.try_out().await;
+                if verdict.refuses() {
+                    diagnostics.append(preflight::diagnostics(&cluster.name, &verdict));
+                }
+            }
+            if !diagnostics.has_errors() {
+                diagnostics.append(self.recover(&prior, recovery, within).await);
+            }
+            if diagnostics.has_errors() {
+                return refused(diagnostics);
+            }
+        }
+        let session = self.connections.session(cluster.token());
+        let established = establish(&backend, &session, &backend.change(recovery.is_some()), within).await;
+        diagnostics.append(diagnostics::established(&backend, &established));
+        for name in established.unwritten.keys() {
+            session.once.claim_message(&model::not_written(name));
+        }
+        if !established.wrote {
+            if let Some(recovery) = &recovery {
+                diagnostics.push(recovering::is_made(&cluster.name, recovery));
+            }
+            return refused(diagnostics);
+        }
+        backend.end_links(&remaining(&established.left)).await;
+        let found = &established.findings;
+        diagnostics.append(measured::complete(&mut state, &prior, found, &topology, &config));
+        measured::remember(&self.connections, &state);
+        if let Some(longest) = measured::longest_round_trip(&state) {
+            session.measured.note_round_trip(longest);
+        }
+        if state.get(CLUSTER.restored()).is_unknown() {
+            let restored = established.restored.as_ref();
+            let restored = restored.map_or(Value::Null, |snapshot| restoring::value(snapshot.facts()));
+            state.set(CLUSTER.restored(), restored);
+        }
+        if state.get(CLUSTER.founders()).is_unknown() {
+            let founders = match &established.founders {
+                Some(founders) => Value::List(founders.iter().map(|name| name.as_str().into()).collect()),
+                None => prior.get(CLUSTER.founders()).clone(),
+            };
+            state.set(CLUSTER.founders(), founders);
+        }
+        if established.stranded {
+            state.set(CLUSTER.founding(), STRANDED);
+        } else if state.get(CLUSTER.founding()).is_unknown() {
+            let founded = established.founded;
+            state.set(CLUSTER.founding(), if founded { FOUNDED } else { PREPARED });
+        }
+        diagnostics.append(diagnostics::left(&cluster.name, &established.left));
+        if !prior.is_null() {
+            let failed = established.failed.keys().cloned().collect();
+            unfinished::put_back(
+                &mut state,
+                &prior,
+                &[CLUSTER.members()],
+                &failed,
+                &remaining(&established.left),
+            );
+        }
+        ApplyResponse {
+            state,
+            private: ClusterPrivateState::of(established.unwritten.into_keys().collect()).write(),
+            diagnostics,
+        }
+    }
+}
+
+/// The plan with everything that only the create can know.
+fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Diagnostic> {
+    if cluster.token.is_none() {
+        cluster.token = Some(random_text()?);
+    }
+    planned.set(CLUSTER.token(), cluster.token());
+    restoring::complete(&mut planned);
+    let failed = |error: &dyn std::fmt::Display| {
+        Diagnostic::error("The certificate authorities could not be made", error.to_string())
+    };
+    let name = ClusterName::parse(&cluster.name).map_err(|error| failed(&error))?;
+    authorities::complete(&mut planned, &name).map_err(|error| failed(&error))?;
+    Ok(planned)
+}
+
+/// The cluster without its authorities: nothing on the servers depends on them here.
+fn to_model(block: &Value) -> Result<ClusterModel, FormError> {
+    let mut block = block.unknown_as_null();
+    block.set(CLUSTER.certificate_authorities(), Value::Null);
+    from_value(&block)
+}
+
+#[async_trait]
+impl Resource for ClusterResource {
+    fn name(&self) -> &'static str {
+        "etcd_cluster"
+    }
+
+    fn schema(&self) -> Schema {
+        schema::schema()
+    }
+
+    fn upgrade(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+        Ok(plan::upgrade(state))
+    }
+
+    fn identity(&self) -> Vec<Attribute> {
+        import::identity()
+    }
+
+    fn identity_of(&self, state: &Value) -> Value {
+        import::identity_of(state)
+    }
+
+    async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
+        self.take_over(&request).await
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        model::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics);
+        diagnostics.append(plan::timing(config).into_iter().collect());
+
+        diagnostics.append(recovering::validate(config).into_iter().collect());
+        diagnostics.append(revoked::validate(config));
+        diagnostics
+    }
+
+    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+        let founded = self.founded_for(&request.prior, &request.planned).await;
+        let known = as_known(&request.prior, founded);
+        let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned, &request.config, founded);
+        // If in doubt, treat the cluster as founded.
+        if founded != Some(false) {
+            let lost = is_lost(&self.connections, &request.prior, CLUSTER.token());
+            diagnostics.append(plan::refuse_refounding(&request.prior, &planned, lost));
+            let session = self
+                .connections
+                .session(request.prior.known(CLUSTER.token()).unwrap_or_default());
+            diagnostics.append(replacing::judge_plan(&session, &request.prior, &planned));
+        }
+        diagnostics.append(self.refuse_token_of_lost(&request.prior, &planned));
+        let starts_over = restoring::refine(&self.connections, &known, &mut planned, &mut diagnostics).await;
+        if let Some(name) = planned.known(CLUSTER.name()) {
+            let AuthorityKeys {
+                peer_private_key: peer,
+                client_private_key: client,
+            } = self.connections.authority_keys(name);
+            for (kind, keys) in [(AUTHORITIES.peer(), peer), (AUTHORITIES.client(), client)] {
+                diagnostics.append(
+                    authority_checks::key(&planned, kind, keys.as_deref(), None)
+                        .into_iter()
+                        .collect(),
+                );
+            }
+        }
+        let (before, after) = (blind::servers_of(&request.prior), blind::servers_of(&planned));
+        diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));
+        diagnostics.append(links::check_plan(&self.connections, &request.prior, &planned));
+        let (recovery, refused) = recovering::refine(&request.prior, &mut planned, &request.config);
+        diagnostics.append(refused);
+        if let Some(recovery) = &recovery {
+            self.connections.session(recovery.before()).plans.keep_cluster();
+            self.connections
+                .session(recovery.before())
+                .plans
+                .note_lost(recovery.lost());
+        }
+        diagnostics.append(refounding::comes_or_stays(
+            &self.connections,
+            refounding::ETCD,
+            &known,
+            &planned,
+        ));
+        // Before the members of a plan that shifts names are deleted.
+        diagnostics.append(
+            renaming::refuse(&self.connections, &known, &planned)
+                .await
+                .into_iter()
+                .collect(),
+        );
+        // The plans of its members come after this one, and a member that is to leave is told of it.
+        if let (Some(before), Some(after)) = (request.prior.known(CLUSTER.token()), planned.known(CLUSTER.token()))
+            && before == after
+        {
+            self.connections.session(after).plans.keep_cluster();
+        }
+        measured::remember(&self.connections, &planned);
+        if recovery.is_none() {
+            plan::note_founded(&request.prior, &mut planned, founded);
+        }
+        let mut requires_replace = plan::another_cluster(&request.prior, &planned, &request.config, recovery.is_some());
+        requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
+        PlanResponse {
+            requires_replace,
+            planned,
+            private: request.private,
+            diagnostics,
+        }
+    }
+
+    async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        (private, refounding::goes(&self.connections, refounding::ETCD, prior))
+    }
+
+    async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
+        authorities::repair(&mut request.state);
+        let mut diagnostics = Diagnostics::new();
+        let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);
+        let unwritten = ClusterPrivateState::read(&request.private).unwritten;
+        let state = match (to_model(&request.state), topology) {
+            (Ok(cluster), Some(topology)) => {
+                let (state, warnings) = self.refresh(&cluster, &topology, request.state, &unwritten).await;
+                diagnostics.append(warnings);
+                state
+            }
+            (Err(error), _) => {
+                diagnostics.push(Diagnostic::error(
+                    "The state of the cluster can't be read",
+                    error.to_string(),
+                ));
+                request.state
+            }
+            (_, None) => request.state,
+        };
+        ReadResponse {
+            state,
+            private: request.private,
+            diagnostics,
+        }
+    }
+
+    async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.planned, CLUSTER.timeouts().create(), CREATE);
+        refounding::done(refounding::ETCD, &request.planned);
+        self.carry_out(request, within).await
+    }
+
+    async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.planned, CLUSTER.timeouts().update(), CREATE);
+        self.carry_out(request, within).await
+    }
+
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.prior, CLUSTER.timeouts().delete(), READ);
+        refounding::done(refounding::ETCD, &request.prior);
+        let mut diagnostics = Diagnostics::new();
+        let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);
+        if let (Ok(cluster), Some(topology)) = (to_model(&request.prior), topology) {
+            let before = Before {
+                cluster,
+                topology,
+                phase: phase(&request.prior),
+            };
+            let previous = Previous {
+                connections: &self.connections,
+                before: &before,
+                within,
+            };
+            let servers = before.cluster.servers.keys().cloned().collect();
+            let left = clear_all(&previous, &servers).await;
+            diagnostics.append(diagnostics::left(&before.cluster.name, &left));
+        }
+        ApplyResponse::deleted(request.prior, request.private, diagnostics)
+    }
+}

@@ -1,0 +1,334 @@
+//! Plans a cluster: every server's view, as far as addresses are known.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::Value as Json;
+
+use super::refusals::ClusterRefusal;
+use super::warnings::Warning;
+use super::{authorities, failure_domains, measured, recovering};
+use crate::config::model::cluster as model;
+use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED};
+use crate::config::model::renamed::renames;
+use crate::config::schema::cluster::{CLUSTER, VIEW};
+use crate::config::warnings::of_failure_domains;
+use crate::core::topology::{ClusterName, Domain, ServerName, Topology, timing};
+use crate::fleet::links;
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+
+/// The computed `members` for a topology: each server's view.
+pub fn members(topology: &Topology) -> Value {
+    let members = topology
+        .servers()
+        .keys()
+        .map(|server| (server.to_string(), member(topology, server)));
+    Value::Map(members.collect())
+}
+
+fn member(topology: &Topology, server: &ServerName) -> Value {
+    let view = topology.view(server).ok();
+    let addresses = view.iter().flat_map(|view| &view.addresses);
+    object!(VIEW {
+        peer_url: topology.peer_url(server).ok(),
+        client_url: topology.client_url(server).ok(),
+        addresses: { addresses.clone() }
+            .map(|(name, address)| (name.to_string(), address.to_string().into()))
+            .collect::<BTreeMap<String, Value>>(),
+        peers: peers(addresses),
+        initial_cluster: view.map(|view| view.initial_cluster)
+    })
+}
+
+/// The addresses that a server uses for others, in one line: a plan has as many lines as the cluster has servers.
+pub fn peers(addresses: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>) -> String {
+    let each = addresses.into_iter().map(|(name, address)| format!("{name} {address}"));
+    each.collect::<Vec<_>>().join(", ")
+}
+
+/// State of schema version 0 has only `addresses`, and no `peers`.
+pub fn upgrade(mut state: Json) -> Json {
+    let members = state.get_mut("members").and_then(Json::as_object_mut);
+    for member in members.into_iter().flat_map(|members| members.values_mut()) {
+        let Some(addresses) = member.get("addresses").and_then(Json::as_object) else {
+            continue;
+        };
+        let sorted: BTreeMap<&str, &str> = { addresses.iter() }
+            .map(|(name, address)| (name.as_str(), address.as_str().unwrap_or_default()))
+            .collect();
+        member["peers"] = peers(sorted).into();
+    }
+    state
+}
+
+/// Refines the plan of a cluster. `founded` is whether it is known to be founded.
+pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option<bool>) -> (Value, Diagnostics) {
+    let mut diagnostics = Diagnostics::new();
+    if planned.get(CLUSTER.domain()).is_unknown() {
+        let name = planned
+            .known(CLUSTER.name())
+            .and_then(|name| ClusterName::parse(name).ok());
+        if let Some(name) = name {
+            planned.set(CLUSTER.domain(), Domain::of_cluster(&name).as_str());
+        }
+    }
+    let name = planned.get(CLUSTER.name()).clone();
+    planned.set(CLUSTER.id(), name);
+    let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
+    planned.set(CLUSTER.members(), topology.as_ref().map_or(Value::Unknown, members));
+    planned.set(
+        CLUSTER.endpoints(),
+        topology.as_ref().map_or(Value::Unknown, super::endpoints::value),
+    );
+    let domains = topology.as_ref().map_or(Value::Unknown, failure_domains::value);
+    planned.set(CLUSTER.failure_domains(), domains);
+    planned.set(CLUSTER.links(), topology.as_ref().map_or(Value::Unknown, links::value));
+    if let Some(topology) = &topology {
+        for warning in topology.failure_domains().warnings {
+            diagnostics.push(of_failure_domains(&warning).at(CLUSTER.servers()));
+        }
+    }
+    if planned.known(CLUSTER.tls().enabled()) == Some(false) {
+        diagnostics.push(Warning::WithoutTls.into());
+    }
+    authorities::refine(prior, &mut planned, &mut diagnostics);
+    founding(prior, &mut planned, founded, &mut diagnostics);
+    measured::refine(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
+    if let Some(diagnostic) = timing(config) {
+        diagnostics.push(diagnostic);
+    }
+    (planned, diagnostics)
+}
+
+fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnostics: &mut Diagnostics) {
+    let servers = planned.known(CLUSTER.servers());
+    let names = servers.map(|servers| {
+        servers
+            .keys()
+            .map(|name| Value::from(name.as_str()))
+            .collect::<Vec<_>>()
+    });
+    let names = names.map_or(Value::Unknown, Value::List);
+    planned.set(CLUSTER.adopted_from(), prior.get(CLUSTER.adopted_from()).clone());
+    if prior.is_null() {
+        planned.set(CLUSTER.founders(), names);
+        planned.set(CLUSTER.founding(), PREPARED);
+        return;
+    }
+    let before = prior
+        .known(CLUSTER.servers())
+        .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
+    let after = planned
+        .known(CLUSTER.servers())
+        .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
+    // If in doubt, treat the cluster as founded.
+    if founded != Some(false) {
+        // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
+        if let (Some(before), Some(after)) = (&before, &after)
+            && !before.iter().any(|name| after.contains(name))
+        {
+            let renames = renames(prior, planned);
+            diagnostics.push(ClusterRefusal::ClusterAllServersChanged { before, renames }.into());
+        }
+    }
+    if founded != Some(true) && before != after {
+        // Whether it was founded by now, and permits are issued for others, only its servers know.
+        planned.set(CLUSTER.founders(), Value::Unknown);
+        planned.set(CLUSTER.founding(), Value::Unknown);
+    } else {
+        planned.set(CLUSTER.founders(), prior.get(CLUSTER.founders()).clone());
+        let state = prior.known(CLUSTER.founding());
+        planned.set(
+            CLUSTER.founding(),
+            if state == Some(STRANDED) {
+                PREPARED
+            } else {
+                state.unwrap_or(PREPARED)
+            },
+        );
+    }
+}
+
+/// A change of the cluster's identity may record that it is founded. Terraform plans again at apply, in a process that has not refreshed. So values
+/// that this process may not see stay unknown.
+pub fn note_founded(prior: &Value, planned: &mut Value, founded: Option<bool>) {
+    let before = prior.known(CLUSTER.founding());
+    if founded == Some(true)
+        && before.is_some_and(|before| before != FOUNDED)
+        && super::founded::is_at_stake(prior, planned)
+    {
+        planned.set(CLUSTER.founding(), Value::Unknown);
+    }
+}
+
+/// Refuses to change the cluster's identity. That would found a new cluster on servers with the old one's data. One that is `lost` may get
+/// another token.
+pub(super) fn refuse_refounding(prior: &Value, planned: &Value, lost: bool) -> Diagnostics {
+    let tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
+    let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
+    let changed = |name: Field<String>| text(planned, name).is_some() && text(planned, name) != text(prior, name);
+    // A recovery takes another token.
+    let recovers = recovering::of(prior, planned).is_some();
+    let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
+        .into_iter()
+        .filter(|name| changed(*name) && !((recovers || lost) && *name == CLUSTER.token()))
+        .map(Field::any)
+        .collect();
+    if tls(prior) != tls(planned) {
+        attributes.push(CLUSTER.tls().enabled().any());
+    }
+    let refuse = |path: Field| {
+        let before = prior.get(path).as_str();
+        Diagnostic::from(ClusterRefusal::ClusterIdentityChanged { path, before })
+    };
+    attributes.into_iter().map(refuse).collect()
+}
+
+/// etcd refuses to start with an election timeout below five heartbeats or above 50 s (etcd `embed/config.go`).
+pub fn timing(config: &Value) -> Option<Diagnostic> {
+    let longest = i64::from(timing::LONGEST_ELECTION_MS);
+    let beats = i64::from(timing::HEARTBEATS_IN_ELECTION);
+    // Where one is left open it follows the other, as far as etcd starts with it.
+    let (heartbeat, election) = match (
+        config.get(CLUSTER.heartbeat_interval()),
+        config.get(CLUSTER.election_timeout()),
+    ) {
+        (Value::Null, Value::Null) => return None,
+        // Terraform's numbers may be fractions, or larger than any that is counted here.
+        (Value::Number(_), _) if config.known(CLUSTER.heartbeat_interval()).is_none() => {
+            return Some(invalid_milliseconds(CLUSTER.heartbeat_interval(), longest / beats));
+        }
+        (_, Value::Number(_)) if config.known(CLUSTER.election_timeout()).is_none() => {
+            return Some(invalid_milliseconds(CLUSTER.election_timeout(), longest));
+        }
+        (Value::Null, election) => ((election.as_i64()? / beats).max(1), election.as_i64()?),
+        (heartbeat, Value::Null) => (heartbeat.as_i64()?, longest),
+        (heartbeat, election) => (heartbeat.as_i64()?, election.as_i64()?),
+    };
+    let problem = if heartbeat < 1 {
+        (
+            CLUSTER.heartbeat_interval(),
+            format!("{heartbeat} ms is too short: it has to be 1 at least."),
+        )
+    } else if heartbeat > longest / beats {
+        let text = format!("{heartbeat} ms is too long: it has to be {} at most.", longest / beats);
+        (CLUSTER.heartbeat_interval(), text)
+    } else if election < beats * heartbeat {
+        let least = beats * heartbeat;
+        let text = format!(
+            "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd wants {least} at least. A good value is ten times the \
+             longest round trip between members."
+        );
+        (CLUSTER.election_timeout(), text)
+    } else if election > longest {
+        (
+            CLUSTER.election_timeout(),
+            format!("{election} ms is too long: etcd accepts {longest} at most."),
+        )
+    } else {
+        return None;
+    };
+    Some(Diagnostic::error(format!("Invalid {}", problem.0), problem.1).at(problem.0))
+}
+
+fn invalid_milliseconds(attribute: Field<i64>, longest: i64) -> Diagnostic {
+    let text = format!("It has to be a whole number of ms, {longest} at most.");
+    Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute)
+}
+
+/// The changed attributes that need a new cluster. Peer URLs carry the scheme and are the members' identity, so TLS can't be switched on one that exists.
+/// Another token is a recovery's to give.
+pub(super) fn another_cluster(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
+    let enabled = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
+    let mut paths = Vec::new();
+    if prior.is_null() {
+        return paths;
+    }
+    if enabled(prior) != enabled(config) {
+        paths.push(CLUSTER.tls().enabled().to_path());
+    }
+    if prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()) && !recovers {
+        paths.push(CLUSTER.token().to_path());
+    }
+    paths
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_servers_at_once_are_refused() {
+        let cluster = |servers: &[&str]| {
+            let servers = servers.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
+            Value::object([("servers", Value::Map(servers)), ("founding", FOUNDED.into())])
+        };
+        let refused = |before: &[&str], after: &[&str]| {
+            let mut diagnostics = Diagnostics::new();
+            founding(&cluster(before), &mut cluster(after), Some(true), &mut diagnostics);
+            diagnostics.has_errors()
+        };
+        assert!(refused(&["a"], &["b"]));
+        assert!(refused(&["a", "b", "c"], &["d", "e", "f"]));
+        assert!(!refused(&["a", "b", "c"], &["c", "d", "e"]));
+        assert!(!refused(&["a"], &["a", "b"]));
+    }
+
+    #[test]
+    fn a_state_from_before_the_founding_is_left_as_it_is() {
+        let cluster = |name: &str, servers: &[&str]| {
+            let servers = servers.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
+            Value::object([
+                ("name", name.into()),
+                ("servers", Value::Map(servers)),
+                ("founding", PREPARED.into()),
+                ("founders", Value::List(vec!["a".into(), "b".into()])),
+                ("adopted_from", Value::Null),
+            ])
+        };
+        let planned = |after: Value, founded| {
+            let (before, mut after) = (cluster("main", &["a", "b"]), after);
+            let mut diagnostics = Diagnostics::new();
+            founding(&before, &mut after, founded, &mut diagnostics);
+            note_founded(&before, &mut after, founded);
+            (after.get("founding").clone(), diagnostics.has_errors())
+        };
+        let same = || cluster("main", &["a", "b"]);
+        let grown = || cluster("main", &["a", "b", "c"]);
+        for founded in [Some(true), Some(false), None] {
+            assert_eq!(planned(same(), founded), (PREPARED.into(), false), "nothing changes");
+        }
+        assert_eq!(planned(grown(), Some(true)), (Value::Unknown, false));
+        assert_eq!(planned(grown(), Some(false)), (Value::Unknown, false));
+        assert_eq!(planned(grown(), None), (Value::Unknown, false));
+    }
+
+    #[test]
+    fn a_lost_cluster_may_get_another_token_and_nothing_else() {
+        let cluster = |name: &str, token: &str| Value::object([("name", name.into()), ("token", token.into())]);
+        let refused = |after: Value, lost| refuse_refounding(&cluster("main", "t"), &after, lost).has_errors();
+        assert!(refused(cluster("main", "other"), false) && !refused(cluster("main", "other"), true));
+        assert!(refused(cluster("other", "t"), false) && refused(cluster("other", "t"), true));
+    }
+
+    #[test]
+    fn timings_that_etcd_refuses_are_named() {
+        let config = |heartbeat: i64, election: i64| {
+            Value::object([
+                ("heartbeat_interval", heartbeat.into()),
+                ("election_timeout", election.into()),
+            ])
+        };
+        assert!(timing(&config(100, 1000)).is_none());
+        assert_eq!(
+            timing(&config(300, 1000)).unwrap().path,
+            Some(Path::of("election_timeout"))
+        );
+        assert!(timing(&config(100, 60_000)).unwrap().detail.contains("50000 at most"));
+        assert!(timing(&config(0, 1000)).unwrap().detail.contains("too short"));
+    }
+}

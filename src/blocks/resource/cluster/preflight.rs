@@ -1,0 +1,88 @@
+//! The error and the warning of a preflight.
+
+use std::fmt::Write as _;
+
+use super::warnings::Warning;
+use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::preflight::{Severity, Verdict, table};
+use crate::core::reconcile::establish::Obstacle;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+/// Renders the obstacles as one error, and the tolerable findings as one warning.
+pub(super) fn diagnostics(cluster: &str, verdict: &Verdict) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    if verdict.refuses() {
+        let summary = format!("The servers of cluster {cluster} are not ready");
+        let error = Diagnostic::error(summary, explain(verdict)).at(CLUSTER.servers());
+        diagnostics.push(error.coded(Some(Obstacle::Preflight.into())));
+    }
+    let lines: Vec<String> = verdict
+        .texts(Severity::Warning)
+        .map(|warning| format!("{warning}."))
+        .collect();
+    if !lines.is_empty() {
+        // One for all: Terraform shows only the first of several with the same summary.
+        let codes = codes(verdict, Severity::Warning);
+        diagnostics.push(Warning::Preflight { cluster, lines, codes }.into());
+    }
+    diagnostics
+}
+
+fn explain(verdict: &Verdict) -> String {
+    let mut text = String::from("Nothing was changed on any server.\n");
+    let pairs = table(verdict);
+    if !pairs.is_empty() {
+        let _ = write!(
+            text,
+            "\nThese servers do not reach each other's peer port, though something listened there:\n\n{pairs}\n\
+             Open it in the firewall or security group of the server in column \"to\". If that server is behind NAT, forward the port to its private \
+             address. Servers connect to the private_address within their network, and to the public_address from other networks.\n"
+        );
+    }
+    for firewall in &verdict.filtered {
+        let _ = write!(text, "\n{firewall}");
+    }
+    for refusal in verdict.texts(Severity::Error) {
+        let _ = write!(text, "\nServer {refusal}.\n");
+    }
+    let _ = write!(text, "\n{}\n", codes(verdict, Severity::Error));
+    text.push_str(
+        "\nA check that is wrong about your servers can be switched off: see the cluster's attribute preflight.",
+    );
+    text
+}
+
+fn codes(verdict: &Verdict, severity: Severity) -> String {
+    format!("Codes: {}.", Vec::from_iter(verdict.codes(severity)).join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::membership::preflight::{Findings, Outcome, Pair, Server, judge};
+
+    #[test]
+    fn the_error_is_a_table_and_words() {
+        let pair = Pair {
+            from: "a1".to_owned(),
+            to: "b1".to_owned(),
+            address: "203.0.113.21:2380".to_owned(),
+            port: 2380,
+            linked: false,
+            may_be_apart: false,
+            expected_sources: vec!["203.0.113.11".parse().unwrap()],
+            outcome: Outcome::Closed("no answer within 5 s".to_owned()),
+        };
+        let ahead = Server {
+            new: true,
+            clock: Some((20_000, 0)),
+            ..Server::default()
+        };
+        let findings = Findings {
+            servers: [("c1".to_owned(), ahead)].into(),
+            pairs: vec![pair],
+            ..Findings::default()
+        };
+        insta::assert_snapshot!(explain(&judge(&findings)));
+    }
+}

@@ -1,0 +1,342 @@
+//! Recovers a cluster without a quorum from one member's data, as a new cluster with its own token. No old member can rejoin it, and no data is
+//! deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use sha2::{Digest as _, Sha256};
+
+use super::refusals::ClusterRefusal;
+use super::warnings::Warning;
+use crate::backend::etcd::cluster::survivor::Recovering;
+use crate::config::model::founding::FOUNDED;
+use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
+use crate::core::membership::recovery::{RecoveryRefusal, Wanted, acknowledgement};
+use crate::core::reconcile::recover::{Obstacle, recover};
+use crate::core::topology::ClusterName;
+use crate::etcd::layout::Layout;
+use crate::etcd::put_away;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::value::{Value, from_value};
+
+fn at() -> Path {
+    CLUSTER.recovery().to_path()
+}
+
+fn model_of(block: &Value) -> Option<RecoveryModel> {
+    let recovery = block.get(CLUSTER.recovery());
+    if recovery.is_null() || !recovery.is_wholly_known() {
+        return None;
+    }
+    from_value(recovery).ok()
+}
+
+pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
+    let lost = CLUSTER.recovery().lost();
+    if config.known(lost).is_some_and(|names| names.iter().any(Value::is_null)) {
+        return Some(
+            Diagnostic::error(
+                "This can't be recovered",
+                "`lost` has a null. List only names of servers.",
+            )
+            .at(lost),
+        );
+    }
+    let model = model_of(config)?;
+    let cluster = config.known(CLUSTER.name())?;
+    let survivor = model.survivor.as_str();
+    if let Some(servers) = config.known(CLUSTER.servers()) {
+        if !servers.contains_key(survivor) {
+            return Some(ClusterRefusal::RecoverySurvivorMissing { survivor }.into());
+        }
+        if let Some(name) = model.lost.iter().find(|name| servers.contains_key(*name)) {
+            return Some(ClusterRefusal::RecoveryLostServerStays { name }.into());
+        }
+    }
+    let phrase = &acknowledgement(cluster, &model.survivor, &model.lost);
+    (model.accept_data_loss != *phrase).then(|| ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase }.into())
+}
+
+pub(super) struct Planned {
+    wanted: Wanted,
+}
+
+impl Planned {
+    /// The servers that are gone for good.
+    pub(super) fn lost(&self) -> &BTreeSet<String> {
+        &self.wanted.lost
+    }
+
+    /// The token of the cluster that lost its quorum.
+    pub(super) fn before(&self) -> &str {
+        &self.wanted.before
+    }
+}
+
+/// A warning for an apply that failed after the recovery.
+pub(super) fn is_made(cluster: &str, recovery: &Planned) -> Diagnostic {
+    let lost: Vec<&str> = recovery.lost().iter().map(String::as_str).collect();
+    let survivor = &recovery.wanted.survivor;
+    Warning::Recovered {
+        cluster,
+        survivor,
+        lost,
+    }
+    .into()
+}
+
+/// The recovery to plan or apply, if any. A recovery that is already in the state is done.
+pub(super) fn of(prior: &Value, planned: &Value) -> Option<Planned> {
+    if prior.is_null() || prior.get(CLUSTER.recovery()) == planned.get(CLUSTER.recovery()) {
+        return None;
+    }
+    let model = model_of(planned)?;
+    let before = prior.known(CLUSTER.token())?.to_owned();
+    let after = match planned.known(CLUSTER.token()) {
+        // The user's own, or that of the plan.
+        Some(token) if token != before => token.to_owned(),
+        _ => next_token(&before, &model),
+    };
+    let wanted = Wanted {
+        before,
+        after,
+        survivor: model.survivor,
+        lost: model.lost,
+    };
+    Some(Planned { wanted })
+}
+
+/// The same for the same survivor: a recovery that was cut off is found again by it, if another server was lost meanwhile too.
+fn next_token(before: &str, model: &RecoveryModel) -> String {
+    let digest = Sha256::digest(format!("{before}\n{}", model.survivor));
+    data_encoding::HEXLOWER.encode(&digest[..16])
+}
+
+/// Refines the plan of a recovery: another token, and one founder.
+pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Option<Planned>, Diagnostics) {
+    let mut diagnostics = Diagnostics::new();
+    if prior.is_null() && !planned.get(CLUSTER.recovery()).is_null() {
+        diagnostics.push(ClusterRefusal::RecoveryNoCluster.into());
+    }
+    let Some(recovery) = of(prior, planned) else {
+        return (None, diagnostics);
+    };
+    let names = |block: &Value| {
+        block
+            .known(CLUSTER.servers())
+            .map(|servers| servers.keys().cloned().collect::<BTreeSet<String>>())
+    };
+    if !prior.get(CLUSTER.adopted_from()).is_null() {
+        diagnostics.push(ClusterRefusal::RecoveryAdoptedCluster.into());
+    }
+    if let (Some(before), Some(after)) = (names(prior), names(planned)) {
+        let wanted = &recovery.wanted;
+        if wanted.lost.len() >= crate::core::membership::quorum(before.len()) {
+            let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
+            let lost = wanted.lost.iter().map(String::as_str).collect();
+            diagnostics.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
+        }
+        if !before.contains(&wanted.survivor) {
+            let (name, at) = (wanted.survivor.as_str(), CLUSTER.recovery().survivor().to_path());
+            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name, at }.into());
+        }
+        if let Some(name) = wanted.lost.difference(&before).next() {
+            let at = CLUSTER.recovery().lost().to_path();
+            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { name, at }.into());
+        }
+        if let Some(name) = before.difference(&after).find(|name| !wanted.lost.contains(*name)) {
+            diagnostics.push(ClusterRefusal::RecoveryLeavingServerUnnamed { name }.into());
+        }
+    }
+    let own = config.known(CLUSTER.token());
+    if own.is_some_and(|token| token == recovery.wanted.before) {
+        diagnostics.push(ClusterRefusal::RecoverySameToken.into());
+    } else {
+        planned.set(CLUSTER.token(), recovery.wanted.after.as_str());
+    }
+    let founders = vec![Value::from(recovery.wanted.survivor.as_str())];
+    planned.set(CLUSTER.founders(), Value::List(founders));
+    // The state may be from before its members came. Whether the survivor has data to go on from its server says.
+    planned.set(CLUSTER.founding(), FOUNDED);
+    (Some(recovery), diagnostics)
+}
+
+/// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
+pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned) -> Diagnostics {
+    let Err(obstacle) = recover(recovering, &planned.wanted).await else {
+        return Diagnostics::new();
+    };
+    let errors: Diagnostics = match &obstacle {
+        Obstacle::Refused(reasons) => refusals(&recovering.before.name, reasons),
+        Obstacle::NotFenced(failed) => failed
+            .iter()
+            .map(|(name, failure)| not_ready(name, &failure.why))
+            .collect(),
+        Obstacle::Survivor(why) => failed(recovering, &planned.wanted, why),
+    };
+    errors.coded(obstacle.into())
+}
+
+/// The error for a step that failed on the survivor.
+fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) -> Diagnostics {
+    let (cluster, name) = (&recovering.before.name, &wanted.survivor);
+    let text = format!("{why}. Its data was not deleted, and the next apply continues from here.");
+    let summary = format!("The cluster {cluster} is not recovered from server {name} yet");
+    Diagnostic::error(summary, text)
+        .at(CLUSTER.recovery().survivor())
+        .into()
+}
+
+fn not_ready(name: &str, why: &str) -> Diagnostic {
+    let text = format!(
+        "Its member could not be stopped: {why}. The survivor was not touched. The next apply continues from here."
+    );
+    Diagnostic::error(format!("Server {name} is not ready"), text).at(CLUSTER.servers().entry(name))
+}
+
+fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> Diagnostics {
+    let refused = reasons.iter().map(|(server, reasons)| {
+        let mut text = String::new();
+        for reason in reasons {
+            let _ = writeln!(text, "Server {server} {reason}.");
+        }
+        text.push_str("Nothing was changed on any server.");
+        if let Some(way) = reasons.iter().find_map(|reason| of_another(cluster, server, reason)) {
+            text.push_str(&way);
+        }
+        let attribute = match reasons.first() {
+            Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_)) => RECOVERY.lost().any(),
+            _ => RECOVERY.survivor().any(),
+        };
+        Diagnostic::error(format!("Cluster {cluster} can't be recovered"), text)
+            .at(at().join(attribute))
+            .coded(reasons.first().map(Into::into))
+    });
+    refused.collect()
+}
+
+/// The next step for a server that holds data of another cluster, or data without a token.
+fn of_another(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<String> {
+    let RecoveryRefusal::OtherCluster(token) = reason else {
+        return None;
+    };
+    let layout = ClusterName::parse(cluster)
+        .ok()
+        .and_then(|name| Layout::new(&name, None).ok())?;
+    let ours = match token {
+        Some(_) => String::new(),
+        None => format!(
+            "If the data is this cluster's, write the cluster's `token` into /etc/etcd/{cluster}/token there, and apply. `terraform state show` \
+             of the etcd_cluster prints it. "
+        ),
+    };
+    Some(format!(
+        "\n\n{ours}If the data on {server} is not needed, run there as root:\n\n  {}\n\nThen apply again. The data is set aside there, and not \
+         deleted.",
+        put_away::command(&layout)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::plan;
+    use super::*;
+
+    fn block(survivor: &str, lost: &[&str], phrase: &str, servers: &[&str]) -> Value {
+        let servers = servers
+            .iter()
+            .map(|name| ((*name).to_owned(), Value::from(*name)))
+            .collect();
+        let lost = lost.iter().map(|name| Value::from(*name)).collect();
+        Value::object([
+            ("name", "main".into()),
+            ("token", "t".into()),
+            ("founding", FOUNDED.into()),
+            ("servers", Value::Map(servers)),
+            (
+                "recovery",
+                Value::object([
+                    ("survivor", survivor.into()),
+                    ("lost", Value::List(lost)),
+                    ("accept_data_loss", phrase.into()),
+                ]),
+            ),
+        ])
+    }
+
+    const PHRASE: &str = "main goes on from a, and what only b, c had is lost";
+
+    #[test]
+    fn it_is_done_only_with_the_right_phrase() {
+        let wrong = |survivor, lost: &[&str], phrase, servers: &[&str]| {
+            validate(&block(survivor, lost, phrase, servers)).map(|diagnostic| diagnostic.path)
+        };
+        assert_eq!(wrong("a", &["c", "b"], PHRASE, &["a", "d"]), None);
+        let at = |name| Some(Some(at().attribute(name)));
+        assert_eq!(wrong("a", &["b", "c"], "yes", &["a"]), at("accept_data_loss"));
+        assert_eq!(wrong("a", &["b"], PHRASE, &["a"]), at("accept_data_loss"));
+        assert_eq!(wrong("a", &["b", "c"], PHRASE, &["a", "b"]), at("lost"));
+        assert_eq!(wrong("a", &["b", "c"], PHRASE, &["d"]), at("survivor"));
+    }
+
+    #[test]
+    fn a_null_among_the_lost_servers_is_refused() {
+        let mut config = block("a", &["b", "c"], PHRASE, &["a"]);
+        config.set(CLUSTER.recovery().lost(), vec![Value::Null]);
+        assert!(validate(&config).is_some());
+    }
+
+    #[test]
+    fn the_same_recovery_has_the_same_token_and_happens_once() {
+        let mut prior = block("a", &[], "", &["a", "b", "c"]);
+        prior.set("recovery", Value::Null);
+        let planned = || {
+            let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);
+            let (recovery, diagnostics) = refine(&prior, &mut planned, &Value::object([("token", Value::Null)]));
+            assert!(!diagnostics.has_errors() && recovery.is_some(), "{diagnostics:?}");
+            planned
+        };
+        let first = planned();
+        assert_eq!(first, planned());
+        assert_ne!(first.get("token"), prior.get("token"));
+        assert_eq!(first.get("founders"), &Value::List(vec!["a".into()]));
+        assert_eq!(
+            of(&prior, &first).unwrap().wanted.after,
+            first.get("token").as_str().unwrap()
+        );
+        assert!(of(&first, &first).is_none(), "it has been made");
+        let mut removed = first.clone();
+        removed.set("recovery", Value::Null);
+        assert!(of(&first, &removed).is_none());
+    }
+
+    #[test]
+    fn a_token_of_the_users_own_is_another_one_afterwards() {
+        let mut prior = block("a", &[], "", &["a", "b", "c"]);
+        prior.set("recovery", Value::Null);
+        for (token, complaints) in [("t", 1), ("u", 0)] {
+            let mut planned = block("a", &["b", "c"], PHRASE, &["a"]);
+            planned.set("token", token);
+            let config = planned.clone();
+            let refounding = plan::refuse_refounding(&prior, &planned, false);
+            let (_, diagnostics) = refine(&prior, &mut planned, &config);
+            assert!(diagnostics.iter().any(|one| one.code == Some("recovery-leaves-quorum")));
+            assert_eq!(
+                refounding.iter().chain(diagnostics.iter()).count(),
+                complaints + 1,
+                "{token}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_leaving_server_has_to_be_named() {
+        let mut prior = block("a", &[], "", &["a", "b", "c", "e"]);
+        prior.set("recovery", Value::Null);
+        let mut planned = block("a", &["b", "c"], PHRASE, &["a", "d"]);
+        let (_, diagnostics) = refine(&prior, &mut planned, &Value::Null);
+        let refusal = diagnostics.iter().find(|one| one.detail.contains("\"e\" is to leave"));
+        assert_eq!(refusal.unwrap().code, Some("recovery-leaving-server-unnamed"));
+    }
+}

@@ -1,0 +1,82 @@
+//! Reads a cluster back from its servers.
+
+use super::*;
+
+impl ClusterResource {
+    /// The view that every server really has, and the state of the founding.
+    pub(super) async fn refresh(
+        &self,
+        cluster: &ClusterModel,
+        topology: &Topology,
+        mut state: Value,
+        unwritten: &BTreeSet<String>,
+    ) -> (Value, Diagnostics) {
+        let observed = observed(&self.connections, cluster, topology).await;
+        let mut diagnostics = Diagnostics::new();
+        let mut unreached = BTreeMap::new();
+        let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();
+        for (name, outcome) in &observed {
+            match outcome {
+                Ok(observation) => {
+                    let mut peers = plan::peers(&observation.addresses);
+                    for warning in links::drift(name, &observation.stopped, observation.keys_due) {
+                        diagnostics.push(warning);
+                        peers.clear();
+                    }
+                    if let Some(member) = members.get_mut(name) {
+                        member.set(VIEW.peers(), peers);
+                    }
+                }
+                Err(error) => {
+                    let taken = if unwritten.contains(name) {
+                        // Nothing else would make the next plan show that this server is still to be written to.
+                        if let Some(member) = members.get_mut(name) {
+                            member.set(VIEW.peers(), "");
+                        }
+                        "It has not got its view yet."
+                    } else {
+                        "Keeping the last known state."
+                    };
+                    let unseen = Unseen {
+                        connections: &self.connections,
+                        name,
+                        server: cluster.servers.get(name),
+                        what: taken.to_owned(),
+                    };
+                    diagnostics.append(unseen.note(error, &mut unreached));
+                }
+            }
+        }
+        if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
+            return (state, error.into());
+        }
+        let wanted = plan::members(topology);
+        for (name, member) in &mut members {
+            member.set(VIEW.addresses(), wanted.entry(name).get(VIEW.addresses()).clone());
+        }
+        state.set(CLUSTER.members(), members);
+        state.set(CLUSTER.endpoints(), endpoints::value(topology));
+        state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
+        state.set(CLUSTER.links(), links::value(topology));
+        measured::remember(&self.connections, &state);
+        let refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
+        let session = self.connections.session(cluster.token());
+        diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));
+        session.seen.note_no_data(
+            observed
+                .values()
+                .all(|seen| seen.as_ref().is_ok_and(|seen| seen.holding.data.is_none())),
+        );
+        let machines = observed.iter().map(|(name, seen)| {
+            let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
+                holding if holding.data.is_some() => Holds::Data,
+                holding if holding.token.is_some() || !seen.addresses.is_empty() => Holds::Files,
+                _ => Holds::Nothing,
+            });
+            (name.as_str(), holds)
+        });
+        diagnostics.append(replacing::note_machines(&session, &state, unwritten, machines));
+        rotation::refresh(&self.connections, cluster, &mut state).await;
+        (state, diagnostics)
+    }
+}

@@ -1,0 +1,57 @@
+//! Names that change machines in a plan. Members are deleted before the cluster's update could refuse, so this is asked while the plan is made:
+//! a name that is given to the machine of another member is refused there. A new name for the machine of a name that leaves is done: the
+//! old member leaves, and the new one joins.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+
+use crate::backend::etcd::cluster::clearing::Before;
+use crate::backend::etcd::cluster::servers::observe;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::founding::FOUNDED;
+use crate::config::model::renamed::{models, shifted};
+use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::whereabouts::Misplaced;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::whereabouts;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+/// How long a plan waits for a machine that may hold another name's member.
+const QUESTION: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// Asks the machines at those places, by the keys that are pinned for them, whether they hold the members of their previous names.
+pub async fn refuse(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let shifted = shifted(prior, planned);
+    if shifted.is_empty() {
+        return None;
+    }
+    if prior.known(CLUSTER.founding()) != Some(FOUNDED) {
+        return None;
+    }
+    let before = super::founded::before(prior).ok()??;
+    let asked = shifted.into_iter().map(|(name, other)| {
+        let before = &before;
+        async move {
+            let member = holds(connections, &before.cluster, before, &other).await?;
+            (member == other).then(|| (name, vec![Misplaced::OtherMember(other)]))
+        }
+    });
+    let wrong: BTreeMap<String, Vec<Misplaced>> = join_all(asked).await.into_iter().flatten().collect();
+    if wrong.is_empty() {
+        return None;
+    }
+    Some(whereabouts::refusal(&before.cluster.name, &wrong, &models(planned)))
+}
+
+/// The member that the machine of a server holds, as the state has that server.
+async fn holds(connections: &Connections, cluster: &ClusterModel, before: &Before, name: &str) -> Option<String> {
+    let host = connections
+        .connect(cluster.servers.get(name)?, QUESTION, false)
+        .await
+        .ok()?;
+    let mut seen = observe(&host, &before.topology, name, None).await.ok()?.observed();
+    seen.compare_token(cluster.token());
+    seen.machine.member
+}

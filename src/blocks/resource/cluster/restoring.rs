@@ -1,0 +1,153 @@
+//! Plans the attributes `restore` and `restored`.
+
+use time::format_description::well_known::Rfc3339;
+
+use super::refusals::ClusterRefusal;
+use super::warnings::Warning;
+use crate::ambient::clock;
+use crate::blocks::snapshot::planned::note_restore;
+use crate::config::model::cluster::RestoreModel;
+use crate::config::model::founding::FOUNDED;
+use crate::config::schema::cluster::{CLUSTER, RESTORED};
+use crate::core::reconcile::establish::Obstacle;
+use crate::core::reconcile::session::Restore;
+use crate::etcd::snapshot::Facts;
+use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::{Value, from_value};
+use crate::store::stores::Stores;
+
+/// A snapshot as `restored` has it.
+pub(super) fn value(facts: &Facts) -> Value {
+    object!(RESTORED {
+        sha256: facts.sha256.as_str(),
+        revision: facts.revision,
+        size: i64::try_from(facts.size).unwrap_or(i64::MAX)
+    })
+}
+
+/// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no effect. Returns whether the
+/// cluster has to be replaced, since no server has data yet and it is to be founded from something else.
+pub(super) async fn refine(
+    connections: &Connections,
+    prior: &Value,
+    planned: &mut Value,
+    diagnostics: &mut Diagnostics,
+) -> bool {
+    let (restore, replaced) = match prior.is_null() {
+        true => (of_new(&connections.stores(), planned, diagnostics).await, false),
+        false => of_existing(connections, prior, planned, diagnostics),
+    };
+    note_restore(connections, planned, restore);
+    replaced
+}
+
+async fn of_new(stores: &Stores, planned: &mut Value, diagnostics: &mut Diagnostics) -> Option<Restore> {
+    let restore = planned.get(CLUSTER.restore()).clone();
+    let unknown_if = |is_open: bool| if is_open { Value::Unknown } else { Value::Null };
+    planned.set(
+        CLUSTER.founded_empty_at(),
+        unknown_if(restore.is_null() || restore.is_unknown()),
+    );
+    planned.set(CLUSTER.restored(), unknown_if(!restore.is_null()));
+    let model = from_value::<RestoreModel>(&restore).ok()?;
+    if !restore.is_wholly_known() || !stores.can_fetch(&model.snapshot_file) || is_told_to_destroy() {
+        return None;
+    }
+    let fetched = stores.fetch(&model.snapshot_file).await;
+    let facts = fetched
+        .map_err(|why| diagnostics.push(unusable(&why.to_string())))
+        .ok()?
+        .facts;
+    planned.set(CLUSTER.restored(), value(&facts));
+    Some(Restore {
+        size: facts.size,
+        needs_minor: facts.needs_minor(),
+    })
+}
+
+fn of_existing(
+    connections: &Connections,
+    prior: &Value,
+    planned: &mut Value,
+    diagnostics: &mut Diagnostics,
+) -> (Option<Restore>, bool) {
+    for kept in [CLUSTER.restored().any(), CLUSTER.founded_empty_at().any()] {
+        planned.set(kept, prior.get(kept).clone());
+    }
+    let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
+    if prior.known(CLUSTER.founding()) == Some(FOUNDED) {
+        if before != after && !after.is_null() {
+            diagnostics.push(Warning::NothingRestored.into());
+        }
+        return (None, false);
+    }
+    if before == after {
+        // Each server has the version that its snapshot needs, and checks that.
+        let size = prior
+            .known(CLUSTER.restored().size())
+            .and_then(|size| u64::try_from(size).ok());
+        return (
+            size.map(|size| Restore {
+                size,
+                needs_minor: None,
+            }),
+            false,
+        );
+    }
+    let has_no_data = connections
+        .session(prior.known(CLUSTER.token()).unwrap_or_default())
+        .seen
+        .has_no_data();
+    if !has_no_data && !is_told_to_destroy() {
+        diagnostics.push(ClusterRefusal::ClusterRestoreChanged.into());
+    }
+    (None, has_no_data)
+}
+
+/// Records the time of a founding without a snapshot.
+pub(super) fn complete(state: &mut Value) {
+    if state.get(CLUSTER.founded_empty_at()).is_unknown() {
+        let now = clock::now()
+            .replace_nanosecond(0)
+            .ok()
+            .and_then(|now| now.format(&Rfc3339).ok());
+        let is_empty = state.get(CLUSTER.restore()).is_null();
+        state.set(CLUSTER.founded_empty_at(), now.filter(|_| is_empty));
+    }
+}
+
+/// Says why a snapshot can't be used.
+pub(super) fn unusable(why: &str) -> Diagnostic {
+    let text = format!("{why}. Nothing was changed on any server.");
+    let code: &'static str = Obstacle::Snapshot(why.to_owned()).into();
+    Diagnostic::error("This snapshot can't be restored", text)
+        .at(CLUSTER.restore().snapshot_file())
+        .coded(Some(code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_is_there_is_not_founded_from_something_else() {
+        let block = |founding: &str, file: Option<&str>| {
+            let restore = file.map_or(Value::Null, |file| Value::object([("snapshot_file", file.into())]));
+            Value::object([("founding", founding.into()), ("restore", restore)])
+        };
+        let said = |founding, before, after| {
+            let (prior, mut said) = (block(founding, before), Diagnostics::new());
+            of_existing(&Connections::default(), &prior, &mut block(founding, after), &mut said);
+            (!said.is_empty()).then(|| said.has_errors())
+        };
+        assert_eq!(said("founded", Some("a.db"), Some("b.db")), Some(false));
+        assert_eq!(said("founded", None, Some("b.db")), Some(false));
+        assert_eq!(said("founded", Some("a.db"), None), None);
+        assert_eq!(said("prepared", None, Some("b.db")), Some(true));
+        assert_eq!(said("prepared", Some("a.db"), None), Some(true));
+        assert_eq!(said("stranded", Some("a.db"), Some("a.db")), None);
+    }
+}

@@ -1,0 +1,53 @@
+//! Certificates that no member accepts any more.
+
+use super::refusals::ClusterRefusal;
+use crate::backend::etcd::cluster::certificates;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::schema::cluster::{CLUSTER, TLS};
+use crate::etcd::certificates::Serial;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+pub(super) fn validate(config: &Value) -> Diagnostics {
+    let tls = config.get(CLUSTER.tls());
+    let at = CLUSTER.tls().revoked().to_path();
+    let listed = tls.known(TLS.revoked()).unwrap_or_default();
+    if !listed.is_empty() && tls.known(TLS.enabled()) == Some(false) {
+        let text = "Without TLS there are no certificates, and none can be refused.";
+        return Diagnostic::error("Nothing to revoke", text).at(at).into();
+    }
+    let texts = listed.iter().filter_map(Value::as_str);
+    let wrong = texts.filter_map(|text| Some((text, Serial::read(text).err()?)));
+    wrong
+        .map(|(text, why)| {
+            let shown: String = text.chars().take(60).collect();
+            Diagnostic::error("This certificate can't be revoked", format!("{shown:?}: {why}.")).at(at.clone())
+        })
+        .collect()
+}
+
+/// Refuses to revoke what a server of the cluster uses still: the other members would be cut off from it.
+pub(super) async fn in_use(connections: &Connections, cluster: &ClusterModel) -> Diagnostics {
+    let revoked = cluster.revoked();
+    if revoked.is_empty() {
+        return Diagnostics::new();
+    }
+    let seen = certificates::observe(connections, cluster).await;
+    let mut diagnostics = Diagnostics::new();
+    for (server, certificates) in &seen {
+        let Ok(certificates) = certificates else { continue };
+        for (file, serial) in certificates.serials() {
+            if revoked.contains(&serial) {
+                let refusal = ClusterRefusal::CertificateInUse {
+                    cluster: &cluster.name,
+                    server,
+                    file,
+                    serial,
+                };
+                diagnostics.push(refusal.into());
+            }
+        }
+    }
+    diagnostics
+}

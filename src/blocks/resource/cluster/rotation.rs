@@ -1,0 +1,27 @@
+//! How far the servers have come in replacing their authorities.
+
+use super::authorities::{ISSUED, ISSUING, TRUSTED, TRUSTING};
+use crate::backend::etcd::cluster::certificates::{self, Certificates};
+use crate::config::model::cluster::{Authorities, ClusterModel};
+use crate::config::schema::cluster::CLUSTER;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::value::{Value, from_value};
+
+/// Moves `rotation` on, if every server has done the step that the state records.
+pub(super) async fn refresh(connections: &Connections, cluster: &ClusterModel, state: &mut Value) {
+    let Some(step) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
+        return;
+    };
+    let Ok(authorities) = from_value::<Authorities>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null())
+    else {
+        return;
+    };
+    let seen = certificates::observe(connections, cluster).await;
+    let all = |done: &dyn Fn(&Certificates) -> bool| seen.values().all(|one| one.as_ref().is_ok_and(done));
+    let next = match step.as_str() {
+        TRUSTING if all(&|one| one.trusts(&authorities)) => TRUSTED,
+        ISSUING if all(&|one| one.is_issued(&authorities)) => ISSUED,
+        _ => return,
+    };
+    state.set(CLUSTER.rotation(), next);
+}

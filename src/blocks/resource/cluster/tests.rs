@@ -1,0 +1,301 @@
+//! The plans of certificate authorities, with their checks.
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use time::{Duration, OffsetDateTime};
+
+use super::authorities::{ISSUING, TRUSTING, refine};
+use crate::config::model::authority_checks::{check, key};
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
+use crate::config::schema::member::MEMBER;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+
+/// An authority, what it is signed by, and when it ends.
+struct Made {
+    pem: String,
+    key: KeyPair,
+    params: CertificateParams,
+}
+
+fn made(name: &str, by: Option<&Made>, ca: bool, days: i64) -> Made {
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    if ca {
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    }
+    params.not_before = OffsetDateTime::now_utc() - Duration::days(400);
+    params.not_after = OffsetDateTime::now_utc() + Duration::days(days);
+    let signed = match by {
+        None => params.self_signed(&key),
+        Some(by) => params.signed_by(&key, &Issuer::from_params(&by.params, &by.key)),
+    };
+    Made {
+        pem: signed.unwrap().pem(),
+        key,
+        params,
+    }
+}
+
+fn root(name: &str) -> Made {
+    made(name, None, true, 3650)
+}
+
+fn given(peer: &str, client: &str) -> Value {
+    let tls = [
+        ("peer_ca_certificate", peer.into()),
+        ("client_ca_certificate", client.into()),
+    ];
+    Value::object([("tls", Value::object(tls))])
+}
+
+/// The summaries, and whether one is an error.
+fn said(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
+    let diagnostics = check(prior, planned, OffsetDateTime::now_utc());
+    let texts = diagnostics
+        .iter()
+        .map(|one| format!("{}: {}", one.summary, one.detail))
+        .collect();
+    (texts, diagnostics.has_errors())
+}
+
+#[test]
+fn two_authorities_with_nothing_in_common_are_good() {
+    let (one, other) = (root("one"), root("other"));
+    assert_eq!(said(&Value::Null, &given(&one.pem, &other.pem)), (vec![], false));
+    // Two intermediate ones of one root, without the root: each is trusted as it is, and no more.
+    let (peers, clients) = (
+        made("peers", Some(&one), true, 900),
+        made("clients", Some(&one), true, 900),
+    );
+    assert_eq!(said(&Value::Null, &given(&peers.pem, &clients.pem)), (vec![], false));
+}
+
+#[test]
+fn an_authority_that_both_lead_to_is_refused() {
+    let one = root("one");
+    let (peers, clients) = (
+        made("peers", Some(&one), true, 900),
+        made("clients", Some(&one), true, 900),
+    );
+    let chain = |first: &Made| format!("{}{}", first.pem, one.pem);
+    for (peer, client, word) in [
+        (one.pem.clone(), one.pem.clone(), "CN=one is in both"),
+        (
+            chain(&peers),
+            chain(&clients),
+            "CN=one, which clients would trust, signed CN=peers",
+        ),
+        (chain(&peers), clients.pem.clone(), "signed CN=clients"),
+        (one.pem.clone(), clients.pem.clone(), "signed CN=clients"),
+        (
+            peers.pem.clone(),
+            one.pem.clone(),
+            "CN=one, which clients would trust, signed CN=peers",
+        ),
+    ] {
+        let planned = given(&peer, &client);
+        let (texts, refused) = said(&Value::Null, &planned);
+        assert!(
+            refused && texts.len() == 1 && texts[0].contains(word),
+            "{word}: {texts:?}"
+        );
+        // A cluster that has them already is not kept from everything else.
+        let (texts, refused) = said(&planned, &planned);
+        assert!(!refused && texts[0].contains(word), "{word}: {texts:?}");
+    }
+}
+
+#[test]
+fn an_issuer_that_the_plan_does_not_see_is_named() {
+    let (one, other) = (root("one"), root("other"));
+    let between = made("between", Some(&one), true, 900);
+    let clients = made("clients", Some(&between), true, 900);
+    let (texts, refused) = said(&Value::Null, &given(&one.pem, &clients.pem));
+    assert!(!refused && texts.len() == 1, "{texts:?}");
+    assert!(texts[0].contains("CN=between signed CN=clients"), "{texts:?}");
+    // Its whole chain leads to another root.
+    let chain = format!("{}{}{}", clients.pem, between.pem, one.pem);
+    assert_eq!(said(&Value::Null, &given(&other.pem, &chain)), (vec![], false));
+    // An authority for peers that can sign no others.
+    let mut last = root("last");
+    last.params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    let last = last.params.self_signed(&last.key).unwrap().pem();
+    assert_eq!(said(&Value::Null, &given(&last, &clients.pem)), (vec![], false));
+}
+
+#[test]
+fn an_invalid_or_expiring_authority_is_reported() {
+    let good = root("good");
+    for (pem, word, refused) in [
+        (made("leaf", None, false, 900).pem, "no certificate authority", true),
+        ("-----BEGIN X-----".to_owned(), "not a certificate in PEM form", true),
+        (String::new(), "not a certificate in PEM form", true),
+        (made("old", None, true, -1).pem, "ended at", true),
+        (made("soon", None, true, 20).pem, "ends at", false),
+    ] {
+        for planned in [given(&pem, &good.pem), given(&good.pem, &pem)] {
+            let (texts, is_refused) = said(&Value::Null, &planned);
+            assert!(texts.len() == 1 && texts[0].contains(word), "{word}: {texts:?}");
+            assert_eq!(is_refused, refused, "{word}");
+        }
+    }
+    // One that the cluster made.
+    let made_by_cluster = |days| {
+        let kind = |name| Value::object([("certificate", made(name, None, true, days).pem.as_str().into())]);
+        Value::object([(
+            "certificate_authorities",
+            Value::object([("peer", kind("p")), ("client", kind("c"))]),
+        )])
+    };
+    let (texts, refused) = said(&made_by_cluster(20), &Value::object([("tls", Value::Null)]));
+    assert!(
+        texts.len() == 2 && texts[0].contains("ca_rotation") && !refused,
+        "{texts:?}"
+    );
+    assert_eq!(
+        said(&made_by_cluster(100), &Value::object([("tls", Value::Null)]))
+            .0
+            .len(),
+        0
+    );
+}
+
+#[test]
+fn an_authority_that_has_ended_is_replaced_in_one_step() {
+    let (old, good, next) = (made("old", None, true, -1), root("good"), root("next"));
+    let kind = |now: &Made, next: Value| {
+        let pem = || now.pem.as_str().into();
+        Value::object([("certificate", pem()), ("trusted", pem()), ("next_certificate", next)])
+    };
+    let state = |given: Value, peer: Value, rotation: Value| {
+        let authorities = Value::object([("peer", peer), ("client", kind(&good, Value::Null))]);
+        let tls = given.get("tls").clone();
+        Value::object([
+            ("tls", tls),
+            ("certificate_authorities", authorities),
+            ("rotation", rotation),
+        ])
+    };
+    let plan = |prior: &Value, tls: Value| {
+        let (mut planned, mut said) = (prior.clone(), Diagnostics::new());
+        planned.set("tls", tls);
+        refine(prior, &mut planned, &mut said);
+        assert!(!said.has_errors());
+        assert!(
+            said.iter()
+                .any(|one| one.summary == "All members are restarted at once")
+        );
+        planned
+    };
+    let peer = |planned: &Value, name: &str| planned.at(&["certificate_authorities", "peer", name]).clone();
+
+    let mine = state(given(&old.pem, &good.pem), kind(&old, Value::Null), Value::Null);
+    let planned = plan(&mine, given(&next.pem, &good.pem).get("tls").clone());
+    assert_eq!(peer(&planned, "trusted"), next.pem.as_str().into());
+    assert!(planned.get("rotation").is_null());
+
+    // Made by the apply.
+    let made = state(Value::Null, kind(&old, Value::Null), Value::Null);
+    let planned = plan(&made, Value::object([("ca_rotation", "2".into())]));
+    assert!(planned.at(&["certificate_authorities", "peer"]).is_unknown());
+
+    // It ended while members were restarted to trust both.
+    let midway = state(Value::Null, kind(&old, next.pem.as_str().into()), TRUSTING.into());
+    let planned = plan(&midway, Value::Null);
+    assert_eq!(peer(&planned, "certificate"), next.pem.as_str().into());
+    assert_eq!(planned.get("rotation").as_str(), Some(ISSUING));
+}
+
+#[test]
+fn a_key_that_does_not_fit_is_refused() {
+    let (one, other) = (root("one"), root("other"));
+    let cluster = |next: Value| {
+        let peer = [("certificate", one.pem.as_str().into()), ("next_certificate", next)];
+        let authorities = Value::object([("peer", Value::object(peer))]);
+        Value::object([("name", "main".into()), ("certificate_authorities", authorities)])
+    };
+    let steady = cluster(Value::Null);
+    let (right, wrong) = (one.key.serialize_pem(), other.key.serialize_pem());
+    let refused =
+        |planned: &Value, keys: &str| key(planned, AUTHORITIES.peer(), Some(keys), None).map(|one| one.detail);
+    assert_eq!(refused(&steady, &right), None);
+    assert_eq!(refused(&steady, &format!("{wrong}{right}")), None);
+    assert!(
+        refused(&steady, &wrong)
+            .unwrap()
+            .contains("certificate_authorities.main.peer_private_key")
+    );
+    assert!(refused(&steady, "secret").unwrap().contains("not in PEM form"));
+    let given = "peer_ca_private_key_wo";
+    let of_member = key(
+        &steady,
+        AUTHORITIES.peer(),
+        Some(&wrong),
+        Some(MEMBER.peer_ca_private_key_wo()),
+    )
+    .unwrap();
+    assert!(of_member.detail.starts_with(given), "{}", of_member.detail);
+    // While one takes the place of the other both are needed.
+    let rotating = cluster(other.pem.as_str().into());
+    assert_eq!(refused(&rotating, &format!("{wrong}{right}")), None);
+    assert!(refused(&rotating, &right).is_some());
+    assert!(
+        key(&steady, AUTHORITIES.peer(), None, None).is_none()
+            && key(&steady, AUTHORITIES.client(), Some(&wrong), None).is_none()
+    );
+}
+
+#[test]
+fn an_authority_for_clients_does_not_sign_for_peers() {
+    let (peers, clients, new) = (root("peers"), root("clients"), root("new"));
+    let mut prior = given(&peers.pem, &clients.pem);
+    let authority = |made: &Made| Value::object([("certificate", made.pem.as_str().into())]);
+    prior.set(
+        "certificate_authorities",
+        Value::object([("peer", authority(&peers)), ("client", authority(&clients))]),
+    );
+    let (texts, refused) = said(&prior, &given(&clients.pem, &new.pem));
+    assert!(
+        refused && texts[0].contains("CN=clients is an authority of this cluster already"),
+        "{texts:?}"
+    );
+    assert!(said(&prior, &given(&new.pem, &peers.pem)).1);
+    assert_eq!(said(&prior, &given(&new.pem, &clients.pem)), (vec![], false));
+}
+
+fn stored(planned: &Value) -> Value {
+    let mut state = planned.clone();
+    crate::plugin::text::clean_computed(&super::schema::schema().attributes, &mut state);
+    state
+}
+
+#[test]
+fn authorities_as_people_save_them_give_the_same_state() {
+    let (peers, clients) = (root("peers"), root("clients"));
+    let plan = |prior: &Value, peer: &str| {
+        let (mut planned, mut said) = (given(peer, &clients.pem), Diagnostics::new());
+        refine(prior, &mut planned, &mut said);
+        assert!(said.is_empty(), "{said:?}");
+        stored(&planned)
+    };
+    let authorities = |state: &Value| state.get("certificate_authorities").clone();
+    let clean = plan(&Value::Null, &peers.pem);
+    let keys = crate::input::as_people_save(&peers.key.serialize_pem());
+    for ((way, saved), (_, its_key)) in crate::input::as_people_save(&peers.pem).into_iter().zip(keys) {
+        let mut first = plan(&Value::Null, &saved);
+        assert!(authorities(&first) == authorities(&clean), "{way}");
+        assert!(authorities(&plan(&clean, &saved)) == authorities(&clean), "{way}");
+        first.set("name", "main");
+        assert_eq!(key(&first, AUTHORITIES.peer(), Some(&its_key), None), None, "{way}");
+    }
+    let mut damaged = clean.clone();
+    for text in [AUTHORITY.certificate(), AUTHORITY.trusted()] {
+        let mut all = authorities(&damaged);
+        let mut peer = all.get("peer").clone();
+        peer.set(text, peers.pem.replace('\n', "\u{fffd}\n"));
+        all.set("peer", peer);
+        damaged.set("certificate_authorities", all);
+    }
+    assert!(authorities(&plan(&damaged, &peers.pem.replace('\n', "\r\n"))) == authorities(&clean));
+}

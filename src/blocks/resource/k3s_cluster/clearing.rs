@@ -1,0 +1,149 @@
+//! The refusals and warnings about servers that leave the map, or change their names.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use super::decoded;
+use super::refusals::K3sClusterRefusal;
+use super::warnings::Warning;
+use crate::backend::k3s::cluster::clearing::{Before, places};
+use crate::backend::k3s::observe::observe;
+use crate::backend::k3s::unit;
+use crate::blocks::ownership::founded::is_founded;
+use crate::config::model::k3s::{DATA, K3sClusterModel};
+use crate::config::model::renamed;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::core::membership::vacating::VacatingRefusal;
+use crate::core::membership::whereabouts::Misplaced;
+use crate::core::reconcile::clear::{Cleared, Left, Untouched};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::on_each;
+use crate::fleet::servers::{mounted, whereabouts};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// How long a plan waits for a machine that may hold another name's k3s.
+const QUESTION: Duration = Duration::from_secs(10);
+
+/// Reads the state. `None` if there is none.
+pub(super) fn before(prior: &Value) -> Option<Before> {
+    if prior.is_null() {
+        return None;
+    }
+    Some(Before {
+        decoded: decoded(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
+        founded: is_founded(prior),
+    })
+}
+
+/// Refuses a plan that gives a name to the machine that holds another name's k3s: that one would be deleted before the update could refuse.
+pub(super) async fn refuse_shifted(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let shifted = renamed::shifted(prior, planned);
+    if shifted.is_empty() {
+        return None;
+    }
+    let before = before(prior).filter(|before| before.founded)?;
+    let cluster = &before.decoded.cluster;
+    let mut asked = cluster.servers.clone();
+    asked.retain(|name, _| shifted.values().any(|other| other == name));
+    let observed = on_each(connections, &asked, QUESTION, false, |_, host| async move {
+        observe(&host, cluster).await
+    })
+    .await;
+    let there = places(&before.decoded, Some(&before), &observed);
+    let wrong = shifted.into_iter().filter(|(_, other)| {
+        let machine = there.get(other).and_then(|server| server.machine.as_ref());
+        machine.is_some_and(|machine| machine.member.as_ref() == Some(other))
+    });
+    let wrong: BTreeMap<_, _> = wrong
+        .map(|(name, other)| (name, vec![Misplaced::OtherMember(other)]))
+        .collect();
+    (!wrong.is_empty()).then(|| whereabouts::refusal(&cluster.name, &wrong, &renamed::models(planned)))
+}
+
+/// One error for all servers that may not leave the map.
+pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, VacatingRefusal>) -> Option<Diagnostic> {
+    let refused: Vec<(&String, &VacatingRefusal)> = refused.iter().collect();
+    let &(first, reason) = refused.first()?;
+    let mut detail = String::from("Nothing was changed on any server.\n\n");
+    for (name, refusal) in &refused {
+        let _ = writeln!(detail, "Server {name} can't leave: {refusal}.");
+    }
+    let _ = write!(
+        detail,
+        "\nk3s leaves before its server does. If its etcd_k3s_server has `create_before_destroy`, remove that in one apply, and the server in the \
+         next. If no state has the etcd_k3s_server any more, put server {first} back into `servers`. Add an etcd_k3s_server for it, and apply. That \
+         takes over the k3s that runs there. Then remove both, and apply."
+    );
+    let listed = refused.iter().find_map(|(name, refusal)| match refusal {
+        VacatingRefusal::Listed(id) => Some((name, id)),
+        _ => None,
+    });
+    if let Some((name, id)) = listed {
+        let tls = format!("{DATA}/server/tls/etcd");
+        let other = cluster.servers.keys().next().map_or("another server", String::as_str);
+        let _ = write!(
+            detail,
+            "\nOr remove the member of {name} by hand. Run as root on {other}:\n  etcdctl --endpoints=https://127.0.0.1:2379 \
+             --cacert={tls}/server-ca.crt --cert={tls}/client.crt --key={tls}/client.key member remove {id:x}\nThen apply again: what is \
+             left of k3s on {name} is stopped, and its data is kept there."
+        );
+    }
+    let summary = match refused.as_slice() {
+        [(name, _)] => format!("The cluster is still in use on server {name}"),
+        _ => "The cluster is still in use on servers that are to go".to_owned(),
+    };
+    let error = Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers());
+    Some(error.coded(Some(reason.into())))
+}
+
+/// The errors and warnings about servers that were to be cleared.
+pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Diagnostics {
+    let all = left.iter().flat_map(|(name, left)| match left {
+        Left::Cleared(cleared) => of_cleared(name, cleared),
+        Left::Behind(why) => vec![not_cleared(cluster, name, why)],
+        Left::Failed(why) => vec![error(name, format!("Server {name} could not be cleared"), why.clone())],
+        Left::Untouched(why) => vec![remains_of(name, why)],
+    });
+    all.collect()
+}
+
+fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
+    let mut all = Vec::new();
+    if cleared.runs {
+        all.push(K3sClusterRefusal::ServerStillInUse { name }.into());
+    }
+    if let Some(detail) = mounted::refusal(name, &cleared.mounted, "k3s is stopped there.") {
+        let summary = format!("Server {name} could not be cleared");
+        all.push(mounted::coded(error(name, summary, detail)));
+    }
+    all.extend(cleared.unmounted.as_ref().map(|point| mounted::missing(name, point)));
+    if cleared.holds.is_some() {
+        all.push(K3sClusterRefusal::ServerStillHoldsData { name }.into());
+    }
+    if let Some(path) = &cleared.data_left_at {
+        all.push(Warning::DataKept { name, path }.into());
+    }
+    if let Some(other) = &cleared.other {
+        all.push(Warning::ServerOfAnotherCluster { name, other }.into());
+    }
+    all
+}
+
+fn error(server: &str, summary: String, detail: String) -> Diagnostic {
+    Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(server))
+}
+
+fn remains_of(name: &str, why: &Untouched) -> Diagnostic {
+    let detail =
+        format!("The rest of k3s there was not touched: {why}. Server {name} stays in the state. Apply again.");
+    Diagnostic::error(format!("Server {name} could not be cleared"), detail)
+        .at(K3S_CLUSTER.servers())
+        .coded(Some(why.into()))
+}
+
+fn not_cleared(cluster: &K3sClusterModel, name: &str, why: &str) -> Diagnostic {
+    let command = unit::put_away(&cluster.name);
+    Warning::ServerNotCleared { name, command, why }.into()
+}

@@ -1,0 +1,98 @@
+//! The errors and warnings about a k3s cluster's servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::clearing;
+use super::refusals::K3sClusterRefusal;
+use super::warnings::Warning;
+use crate::backend::k3s::cluster::clearing::InUse;
+use crate::backend::k3s::cluster::establishing::FailedCheck;
+use crate::blocks::ownership::previous;
+use crate::config::kind::Kind;
+use crate::config::model::k3s::K3sClusterModel;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::core::membership::founding::FoundingRefusal;
+use crate::core::membership::k3s::K3sRefusal;
+use crate::core::reconcile::establish::{Established, Obstacle};
+use crate::fleet::links::Down;
+use crate::fleet::servers::whereabouts;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+/// The errors of a change that was refused before anything was written. `checks` is the last check that failed.
+pub(super) fn refusal(cluster: &K3sClusterModel, obstacle: &Obstacle, checks: Option<FailedCheck>) -> Diagnostics {
+    let errors: Diagnostics = match obstacle {
+        Obstacle::Misplaced(wrong) => whereabouts::refusal(&cluster.name, wrong, &cluster.servers).into(),
+        Obstacle::Founding(refusals) => refusals_of(cluster, refusals),
+        Obstacle::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
+        Obstacle::Preflight | Obstacle::Snapshot(_) => match checks {
+            Some(FailedCheck::InUse(service)) => in_use(service).into(),
+            Some(FailedCheck::LinksDown(down)) => links_down(&down).into_iter().collect(),
+            None => Diagnostic::error("The change was refused", "Nothing was changed on any server.").into(),
+        },
+    };
+    errors.coded(obstacle.into())
+}
+
+/// The errors and warnings about single servers, after a change.
+pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) -> Diagnostics {
+    let at = |name: &str| K3S_CLUSTER.servers().entry(name);
+    let mut all: Diagnostics = previous::set_aside(Kind::K3s, &cluster.name, &done.aside)
+        .into_iter()
+        .collect();
+    for (name, failure) in &done.unwritten {
+        let why = &failure.why;
+        all.push(Warning::ServerNotWritten { name, why }.into());
+    }
+    for (name, failure) in &done.failed {
+        let detail = format!("Its address translation could not be set up: {}", failure.why);
+        all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
+    }
+    all.append(clearing::explain(cluster, &done.left));
+    all
+}
+
+/// One error for each server that is in the way.
+fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<FoundingRefusal>>) -> Diagnostics {
+    let name = &cluster.name;
+    let is_there = |refusal: &FoundingRefusal| matches!(refusal, FoundingRefusal::K3s(K3sRefusal::OtherCluster { name: of, .. }) if of == name);
+    let mut is_there = refusals.values().flatten().any(is_there);
+    let all = refusals
+        .iter()
+        .flat_map(|(server, all)| all.iter().map(move |one| (server, one)));
+    let all = all.map(|(server, refusal)| {
+        let mut detail = format!("Server {server} {refusal}.\nNothing was changed on any server.");
+        if std::mem::take(&mut is_there) {
+            detail.push_str(&previous::how_to_keep(Kind::K3s, name, &cluster.servers));
+        }
+        let code: &'static str = match refusal {
+            FoundingRefusal::K3s(refusal) => refusal.into(),
+            other => other.into(),
+        };
+        Diagnostic::error(format!("k3s cluster {name} can't be on these servers"), detail)
+            .at(K3S_CLUSTER.servers().entry(server))
+            .coded(Some(code))
+    });
+    all.collect()
+}
+
+pub(super) fn in_use(InUse { service, running }: InUse) -> Diagnostic {
+    let service = &service;
+    K3sClusterRefusal::ServiceRunning { service, running }.into()
+}
+
+fn links_down(down: &[Down]) -> Option<Diagnostic> {
+    let first = down.first()?;
+    let causes: BTreeSet<String> = { down.iter() }
+        .map(|one| {
+            if !one.may_be_blocked {
+                return format!("From {} to {}: {}.\n", one.keeper, one.relay, one.why);
+            }
+            format!(
+                "Allow TCP from {} to {} port {} ({}).\n",
+                one.keeper, one.relay, one.at.port, one.why
+            )
+        })
+        .collect();
+    let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
+    Some(Diagnostic::error("Links did not come up", detail).at(K3S_CLUSTER.servers().entry(&first.keeper)))
+}

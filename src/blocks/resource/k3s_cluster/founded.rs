@@ -1,0 +1,31 @@
+//! Whether a k3s cluster was founded. Its state may be from before: a create ends before its servers start.
+
+use super::{K3sClusterResource, to_model};
+use crate::backend::k3s::cluster::clearing::ask_founded;
+use crate::blocks::ownership::founded::seen_founded;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+impl K3sClusterResource {
+    /// Whether the cluster was founded, for a plan. The servers are asked if it may hang on that. `None` if they don't say.
+    pub(super) async fn founded_for(&self, prior: &Value, planned: &Value) -> Option<bool> {
+        match seen_founded(&self.connections, prior, K3S_CLUSTER.id()) {
+            None if is_at_stake(prior, planned) => ask_founded(&self.connections, &to_model(prior).ok()?).await,
+            seen => seen,
+        }
+    }
+}
+
+/// Whether a plan changes anything that hangs on whether the cluster is founded.
+pub(super) fn is_at_stake(prior: &Value, planned: &Value) -> bool {
+    let changed = |name: &Field| prior.get(name) != planned.get(name);
+    [
+        K3S_CLUSTER.name().any(),
+        K3S_CLUSTER.token().any(),
+        K3S_CLUSTER.datastore().any(),
+        K3S_CLUSTER.servers().any(),
+    ]
+    .iter()
+    .any(changed)
+}

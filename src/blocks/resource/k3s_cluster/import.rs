@@ -1,0 +1,43 @@
+//! Import of a k3s cluster that this provider made and that no state knows of any more.
+
+use super::{K3sClusterResource, decoded, fill};
+use crate::blocks::import::given;
+use crate::blocks::import::k3s::find;
+use crate::config::schema::identity::IDENTITY;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::schema::Attribute;
+use crate::plugin::value::Value;
+
+pub(super) fn identity() -> Vec<Attribute> {
+    vec![IDENTITY.name().attribute(), IDENTITY.servers().attribute()]
+}
+
+/// The identity of a state. The servers are for the import only: they come and go.
+pub(super) fn identity_of(state: &Value) -> Value {
+    object!(IDENTITY {
+        name: state.get(K3S_CLUSTER.name()).clone(),
+        servers: Value::Null
+    })
+}
+
+impl K3sClusterResource {
+    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+        self.found_on_servers(request).await.into()
+    }
+
+    async fn found_on_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
+        let given = given::cluster(request, "etcd_k3s_cluster")?;
+        let mut state = find(&self.connections, &given).await?.cluster;
+        let mut diagnostics = Diagnostics::new();
+        let addresses = state.get(K3S_CLUSTER.addresses()).clone();
+        let Some(decoded) = decoded(&state, &addresses, &mut diagnostics) else {
+            return Err(diagnostics);
+        };
+        // The read that follows looks at the rules that are in force, and whether the cluster was founded.
+        fill(&mut state, &decoded);
+        Ok((state, diagnostics))
+    }
+}

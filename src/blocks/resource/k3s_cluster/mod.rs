@@ -1,0 +1,400 @@
+//! `etcd_k3s_cluster`: the shared token and member addresses of a k3s cluster. It installs the address translation on every server. When it is new it
+//! leaves the permit to found it on one server.
+
+mod clearing;
+mod diagnostics;
+mod founded;
+mod import;
+mod refresh;
+pub(crate) mod refusals;
+mod rules;
+mod schema;
+pub(crate) mod warnings;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use crate::backend::k3s::cluster::clearing::{Clearing, in_use};
+use crate::backend::k3s::cluster::establishing::Establishing;
+use crate::backend::k3s::cluster::{Decoded, READ};
+use crate::backend::k3s::peers::peers;
+use crate::blocks::ownership::founded::{as_known, by_state};
+use crate::blocks::ownership::{refounding, replacing};
+use crate::config::model::cluster::not_written;
+use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED};
+use crate::config::model::k3s::{self, API_PORT, K3sClusterModel};
+use crate::config::model::mocked::without_mocked_ports;
+use crate::config::model::preflight::fresh;
+use crate::config::model::private_state::ClusterPrivateState;
+use crate::config::model::random::random_text;
+use crate::config::model::unfinished;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::config::schema::timeouts;
+use crate::config::warnings::of_failure_domains;
+use crate::core::membership::k3s::tokens;
+use crate::core::reconcile::clear::{Left, clear_all, remaining};
+use crate::core::reconcile::establish::establish;
+use crate::core::topology::{FailureDomainWarning, ServerName, Translation};
+use crate::fleet::links;
+use crate::fleet::servers::blind;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
+    ReadResponse, Resource,
+};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::value::{FormError, Value, from_value};
+use founded::is_at_stake;
+use refusals::K3sClusterRefusal;
+use warnings::Warning;
+
+const CREATE: Duration = Duration::from_secs(60);
+
+pub struct K3sClusterResource {
+    connections: Arc<Connections>,
+}
+
+impl K3sClusterResource {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn carry_out(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
+        let ApplyRequest {
+            prior,
+            mut planned,
+            private,
+            ..
+        } = request;
+        let refused = |diagnostics| ApplyResponse {
+            state: prior.clone(),
+            private: private.clone(),
+            diagnostics,
+        };
+        for name in [K3S_CLUSTER.id(), K3S_CLUSTER.token()] {
+            if planned.get(name).is_unknown() {
+                match random_text() {
+                    Ok(text) => planned.set(name, text),
+                    Err(diagnostic) => return refused(diagnostic.into()),
+                }
+            }
+        }
+        let mut diagnostics = Diagnostics::new();
+        let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
+            return refused(diagnostics);
+        };
+        fill(&mut planned, &decoded);
+        let before = clearing::before(&prior);
+        let previous = before.as_ref().map(|before| &before.decoded);
+        let backend = Establishing {
+            previous: Clearing {
+                connections: &self.connections,
+                founded: by_state(&prior),
+                cluster: &previous.unwrap_or(&decoded).cluster,
+                within,
+            },
+            before: before.as_ref(),
+            decoded: &decoded,
+            moved: fresh(&prior, &planned).filter(|_| !prior.is_null()),
+            refused: OnceLock::new(),
+        };
+        let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
+        let session = self.connections.session(decoded.cluster.id());
+        let done = establish(&backend, &session, &change, within).await;
+        if let Some(obstacle) = &done.obstacle {
+            return refused(diagnostics::refusal(
+                &decoded.cluster,
+                obstacle,
+                backend.refused.into_inner(),
+            ));
+        }
+        backend
+            .end_links(&crate::core::reconcile::clear::remaining(&done.left))
+            .await;
+        diagnostics.append(diagnostics::of_servers(&decoded.cluster, &done));
+        for name in done.unwritten.keys() {
+            session.once.claim_message(&not_written(name));
+        }
+        if done.stranded {
+            planned.set(K3S_CLUSTER.founding(), STRANDED);
+        } else if planned.get(K3S_CLUSTER.founding()).is_unknown() {
+            planned.set(K3S_CLUSTER.founding(), if done.founded { FOUNDED } else { PREPARED });
+        }
+        if let Some(previous) = previous {
+            let is_cleared = |name: &str| {
+                done.left
+                    .iter()
+                    .any(|(one, left)| one == name && matches!(left, Left::Cleared(cleared) if cleared.is_gone()))
+            };
+            previous.unlink(&self.connections, within, is_cleared).await;
+        }
+        let (failed, remaining) = (done.failed.into_keys().collect(), remaining(&done.left));
+        if !prior.is_null() {
+            unfinished::put_back(&mut planned, &prior, &[K3S_CLUSTER.rules()], &failed, &remaining);
+            unfinished::put_back(
+                &mut planned,
+                &prior,
+                &[K3S_CLUSTER.addresses(), K3S_CLUSTER.urls()],
+                &BTreeSet::new(),
+                &remaining,
+            );
+        }
+        ApplyResponse {
+            state: planned,
+            private: ClusterPrivateState::of(done.unwritten.into_keys().collect()).write(),
+            diagnostics,
+        }
+    }
+}
+
+fn to_model(block: &Value) -> Result<K3sClusterModel, FormError> {
+    from_value(&block.unknown_as_null())
+}
+
+fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
+    let topology = k3s::topology(block, &Path::root(), diagnostics)?;
+    let translation = match k3s::has_etcd(block)? {
+        true => Some(k3s::translation(
+            block,
+            &topology,
+            assigned,
+            &Path::root(),
+            diagnostics,
+        )?),
+        false => None,
+    };
+    match to_model(block) {
+        Ok(cluster) => Some(Decoded {
+            etcd: cluster.as_etcd(),
+            cluster,
+            topology,
+            translation,
+        }),
+        Err(error) => {
+            diagnostics.push(Diagnostic::error("The cluster can't be read", error.to_string()));
+            None
+        }
+    }
+}
+
+/// Sets the attributes that are computed from the servers.
+fn fill(block: &mut Value, decoded: &Decoded) {
+    let map = |of: &dyn Fn(&Translation, &ServerName) -> String| {
+        let all = decoded.translation.iter().flat_map(|all| {
+            let names = decoded.topology.servers().keys();
+            names.map(move |name| (name.to_string(), Value::from(of(all, name))))
+        });
+        Value::Map(all.collect())
+    };
+    block.set(
+        K3S_CLUSTER.addresses(),
+        map(&|all, name| all.members().get(name).map_or_else(String::new, ToString::to_string)),
+    );
+    block.set(K3S_CLUSTER.rules(), map(&|all, name| rules::digest(&all.nft(name))));
+    block.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
+    let urls = { decoded.topology.servers().iter() }
+        .filter(|(_, server)| !server.outbound_only)
+        .map(|(name, server)| {
+            let address = server.public_ip().unwrap_or(server.private_address);
+            (
+                name.to_string(),
+                Value::from(format!("https://{}", std::net::SocketAddr::new(address, API_PORT))),
+            )
+        });
+    block.set(K3S_CLUSTER.urls(), Value::Map(urls.collect()));
+}
+
+#[async_trait]
+impl Resource for K3sClusterResource {
+    fn name(&self) -> &'static str {
+        "etcd_k3s_cluster"
+    }
+
+    fn schema(&self) -> Schema {
+        schema::schema()
+    }
+
+    fn upgrade(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+        Ok(rules::upgrade(state))
+    }
+
+    fn identity(&self) -> Vec<Attribute> {
+        import::identity()
+    }
+
+    fn identity_of(&self, state: &Value) -> Value {
+        import::identity_of(state)
+    }
+
+    async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
+        self.take_over(&request).await
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        if let Some(topology) = k3s::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics)
+            && k3s::has_etcd(config) == Some(true)
+        {
+            k3s::translation(config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
+        }
+        if !config.get(K3S_CLUSTER.token()).is_null() && !config.get(K3S_CLUSTER.token_wo()).is_null() {
+            let detail = "Only one of token and token_wo can be given.";
+            diagnostics.push(Diagnostic::error("Two tokens", detail).at(K3S_CLUSTER.token_wo()));
+        }
+        diagnostics
+    }
+
+    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+        let PlanRequest {
+            prior,
+            mut planned,
+            config,
+            private,
+        } = request;
+        let mut diagnostics = Diagnostics::new();
+        if !config.get(K3S_CLUSTER.token_wo()).is_null() {
+            planned.set(K3S_CLUSTER.token(), Value::Null);
+        }
+        for name in [
+            K3S_CLUSTER.addresses(),
+            K3S_CLUSTER.links(),
+            K3S_CLUSTER.rules(),
+            K3S_CLUSTER.urls(),
+        ] {
+            planned.set(name, Value::Unknown);
+        }
+        diagnostics.append(crate::fleet::links::check_plan(&self.connections, &prior, &planned));
+        if let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
+            fill(&mut planned, &decoded);
+            for warning in decoded.topology.failure_domains().warnings {
+                if let FailureDomainWarning::FewRelays { .. } = warning {
+                    diagnostics.push(of_failure_domains(&warning).at(K3S_CLUSTER.servers()));
+                }
+            }
+            let voters = decoded.cluster.servers.len();
+            if decoded.translation.is_some() && voters % 2 == 0 {
+                diagnostics.push(Warning::EvenServers { voters }.into());
+            }
+        }
+        let founding = prior.known(K3S_CLUSTER.founding());
+        let now = self.founded_for(&prior, &planned).await;
+        let known = as_known(&prior, now);
+        // If in doubt, treat the cluster as founded.
+        let founded = now != Some(false);
+        planned.set(
+            K3S_CLUSTER.founding(),
+            match founding {
+                None | Some(STRANDED) => Value::Unknown,
+                Some(known) => known.into(),
+            },
+        );
+        let mut requires_replace = Vec::new();
+        for name in [K3S_CLUSTER.name().any(), K3S_CLUSTER.datastore().any()] {
+            let (before, after) = (prior.get(name), planned.get(name));
+            if prior.is_null()
+                || before == after
+                || (name == K3S_CLUSTER.datastore() && k3s::is_same_datastore(before, after))
+            {
+                continue;
+            }
+            requires_replace.push(name.to_path());
+            if founded && after.is_wholly_known() {
+                diagnostics.push(K3sClusterRefusal::ClusterIdentityChanged { name }.into());
+            }
+        }
+        let (before, after) = (prior.known(K3S_CLUSTER.token()), planned.known(K3S_CLUSTER.token()));
+        if let (true, Some(token), Ok(cluster)) =
+            (founded && before.is_some() && before != after, after, to_model(&prior))
+            && !tokens::is_stored(token, &peers(&self.connections, &cluster).await)
+        {
+            diagnostics.push(refusals::of_token(&tokens::Mismatch::NotRotated));
+        }
+        let (before, after) = (blind::servers_of(&prior), blind::servers_of(&planned));
+        diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));
+        diagnostics.append(refounding::comes_or_stays(
+            &self.connections,
+            refounding::K3S,
+            &known,
+            &planned,
+        ));
+        diagnostics.append(
+            clearing::refuse_shifted(&self.connections, &known, &planned)
+                .await
+                .into_iter()
+                .collect(),
+        );
+        if let Some(id) = prior.known(K3S_CLUSTER.id()) {
+            let session = self.connections.session(id);
+            session.plans.keep_cluster();
+            if founded && k3s::has_etcd(&prior) == Some(true) {
+                diagnostics.append(replacing::judge_plan(&session, &prior, &planned));
+            }
+        }
+        // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.
+        if now == Some(true) && founding != Some(FOUNDED) && is_at_stake(&prior, &planned) {
+            planned.set(K3S_CLUSTER.founding(), Value::Unknown);
+        }
+        PlanResponse {
+            planned,
+            requires_replace,
+            private,
+            diagnostics,
+        }
+    }
+
+    async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        (private, refounding::goes(&self.connections, refounding::K3S, prior))
+    }
+
+    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+        let unwritten = ClusterPrivateState::read(&request.private).unwritten;
+        let (state, diagnostics) = self.refresh(request.state, &unwritten).await;
+        ReadResponse {
+            state,
+            private: request.private,
+            diagnostics,
+        }
+    }
+
+    async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.planned, K3S_CLUSTER.timeouts().create(), CREATE);
+        refounding::done(refounding::K3S, &request.planned);
+        self.carry_out(request, within).await
+    }
+
+    async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.planned, K3S_CLUSTER.timeouts().update(), CREATE);
+        self.carry_out(request, within).await
+    }
+
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.prior, K3S_CLUSTER.timeouts().delete(), READ);
+        refounding::done(refounding::K3S, &request.prior);
+        let diagnostics = match to_model(&request.prior) {
+            Ok(cluster) => match in_use(&self.connections, &cluster, within).await {
+                Some(service) => diagnostics::in_use(service).into(),
+                None => {
+                    let backend = Clearing {
+                        connections: &self.connections,
+                        founded: by_state(&request.prior),
+                        cluster: &cluster,
+                        within,
+                    };
+                    let left = clear_all(&backend, &cluster.servers.keys().cloned().collect()).await;
+                    clearing::explain(&cluster, &left)
+                }
+            },
+            Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
+        };
+        if let Some(before) = clearing::before(&request.prior).filter(|_| !diagnostics.has_errors()) {
+            before.decoded.unlink(&self.connections, within, |_| true).await;
+        }
+        ApplyResponse::deleted(request.prior, request.private, diagnostics)
+    }
+}

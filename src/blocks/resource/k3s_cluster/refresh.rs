@@ -1,0 +1,85 @@
+//! The refresh of a k3s cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{K3sClusterResource, READ, decoded, rules};
+use crate::backend::k3s::observe;
+use crate::blocks::ownership::founded::note_refresh;
+use crate::blocks::ownership::replacing::{self, Holds};
+use crate::config::kind::Kind;
+use crate::config::model::founding::phase;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::core::membership::k3s::Data;
+use crate::fleet::links;
+use crate::fleet::servers::blind::{self, Unseen};
+use crate::fleet::servers::each::on_each;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+
+impl K3sClusterResource {
+    pub(super) async fn refresh(&self, mut state: Value, unwritten: &BTreeSet<String>) -> (Value, Diagnostics) {
+        let mut diagnostics = Diagnostics::new();
+        let assigned = state.get(K3S_CLUSTER.addresses()).clone();
+        let Some(decoded) = decoded(&state, &assigned, &mut diagnostics) else {
+            return (state, diagnostics);
+        };
+        let (cluster, decoded) = (&decoded.cluster, &decoded);
+        let observed = on_each(
+            &self.connections,
+            &cluster.servers,
+            READ,
+            false,
+            |name, host| async move { decoded.observe(&host, name).await },
+        )
+        .await;
+        let mut rules = state.known(K3S_CLUSTER.rules()).cloned().unwrap_or_default();
+        let mut unreached = BTreeMap::new();
+        for (name, outcome) in &observed {
+            match outcome {
+                Ok(seen) if decoded.translation.is_some() => {
+                    let drift = links::drift(name, &seen.stopped, seen.keys_due);
+                    // Without rules in the state, the plan has an update.
+                    let active = seen.rules.as_deref().filter(|_| drift.is_empty()).unwrap_or_default();
+                    diagnostics.append(drift.into_iter().collect());
+                    rules.insert(name.clone(), rules::digest(active).into());
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    if unwritten.contains(name) {
+                        rules.insert(name.clone(), "".into());
+                    }
+                    let what = "Keeping the last known state.".to_owned();
+                    let unseen = Unseen {
+                        connections: &self.connections,
+                        name,
+                        server: cluster.servers.get(name),
+                        what,
+                    };
+                    diagnostics.append(unseen.note(error, &mut unreached));
+                }
+            }
+        }
+        if let Some(error) = blind::refuse(&self.connections, &cluster.name, &cluster.servers, &unreached) {
+            return (state, error.into());
+        }
+        state.set(K3S_CLUSTER.rules(), rules);
+        state.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
+        let mut refreshed = phase(&state).refresh_k3s(cluster.id(), &observe::seen(&observed));
+        // With a `datastore` no server has data.
+        refreshed.lost &= decoded.translation.is_some();
+        let session = self.connections.session(cluster.id());
+        diagnostics.append(note_refresh(&session, Kind::K3s, &mut state, refreshed));
+        let machines = observed.iter().map(|(name, seen)| {
+            let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {
+                holding if holding.data == Data::Etcd => Holds::Data,
+                holding if holding.id.is_some() => Holds::Files,
+                _ => Holds::Nothing,
+            });
+            (name.as_str(), holds)
+        });
+        if decoded.translation.is_some() {
+            diagnostics.append(replacing::note_machines(&session, &state, unwritten, machines));
+        }
+        (state, diagnostics)
+    }
+}

@@ -1,0 +1,13 @@
+//! The schema of `etcd_k3s_cluster`.
+
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::plugin::schema::Schema;
+
+pub(super) fn schema() -> Schema {
+    Schema {
+        version: 1,
+        description: "A k3s cluster whose embedded etcd spans networks. It has the token, an address for every member, and on each server a \
+         translation of these addresses.",
+        attributes: K3S_CLUSTER.attributes(),
+    }
+}

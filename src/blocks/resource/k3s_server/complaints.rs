@@ -1,0 +1,116 @@
+//! The warnings of a k3s server's refresh.
+
+use super::warnings::Warning;
+use super::{ANSWER, Decoded, K3sServerResource};
+use crate::backend::k3s::etcd_client::certificate;
+use crate::backend::k3s::server::damage::of_cluster;
+use crate::backend::k3s::server::install::Installed;
+use crate::backend::k3s::server::model::K3sServerModel;
+use crate::config::model::service_state::ServiceState;
+use crate::config::schema::k3s::K3S_SERVER;
+use crate::core::membership::damage::{Damage, copied};
+use crate::core::membership::k3s::versions::no_way_back;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::survey::survey_as;
+use crate::host::Host;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+impl K3sServerResource {
+    /// Asks the server's etcd how it is, and the others if it does not say. Sets `service` where that tells more.
+    pub(super) async fn complaints(
+        &self,
+        state: &mut Value,
+        decoded: &Decoded,
+        host: &Host,
+        seen: &Installed,
+    ) -> Diagnostics {
+        let mut diagnostics: Diagnostics = of_program(decoded, seen).into_iter().collect();
+        let Some(all) = &decoded.translation else {
+            return diagnostics;
+        };
+        let Some(tls) = certificate(host).await else {
+            return diagnostics;
+        };
+        let etcd_client =
+            EtcdClient::new(&self.connections, &decoded.etcd, &decoded.topology, Some(tls)).by_address(all);
+        let of_cluster = of_cluster(
+            &self.connections,
+            (&decoded.etcd, &decoded.server.cluster.name),
+            &etcd_client,
+        );
+        let server = &decoded.server.server;
+        if seen.ends_again {
+            diagnostics.push(of_cluster.of_end(host, server).await);
+        }
+        if seen.runs() && !seen.ended.is_empty() {
+            // Whether there is a quorum no client can tell.
+            if ServiceState::Running.is_in(state) {
+                ServiceState::Expired.set(state);
+            }
+            diagnostics.append(of_cluster.of_ended(server, &seen.ended).into_iter().collect());
+            return diagnostics;
+        }
+        let answered = async {
+            let api = etcd_client.to(server, ANSWER).await.ok()?;
+            let (status, members) = tokio::join!(api.status(ANSWER), api.members(ANSWER));
+            Some((api, status.ok()?, members.unwrap_or_default()))
+        };
+        let answered = match seen.runs() {
+            true => answered.await,
+            false => None,
+        };
+        let mut damage = None;
+        match answered {
+            Some((api, status, members)) => {
+                damage = copied(server, status.member_id, &etcd_client.names_of(&members));
+                if status.is_learner && ServiceState::Running.is_in(state) {
+                    ServiceState::Learner.set(state);
+                }
+                diagnostics.append(of_cluster.of_status(&api, &status).await);
+                diagnostics.append(of_cluster.of_split(&api, &members).await.into_iter().collect());
+            }
+            None => {
+                if !seen.runs() && seen.data_id.is_some() {
+                    let survey = survey_as(&etcd_client, server, None, &decoded.topology).await;
+                    damage = survey.and_then(|survey| survey.damage((server, false), seen.data_id));
+                }
+                diagnostics.append(of_cluster.quorum().await.into_iter().collect());
+            }
+        }
+        if let Some(damage) = damage {
+            if matches!(damage, Damage::Copied { .. }) {
+                ServiceState::Copied.set(state);
+            }
+            let advice = of_cluster.replacing(server, &damage).await;
+            diagnostics.push(Warning::MemberNotItself { server, advice }.into());
+        }
+        diagnostics
+    }
+}
+
+/// A warning if another user can have root run something else than k3s.
+fn of_program(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
+    let loose = seen.loose.as_ref()?;
+    let server = &decoded.server.server;
+    Some(Warning::ProgramWritable { server, loose }.into())
+}
+
+/// A warning that the program was replaced by other means.
+pub(super) fn of_other_program(server: &K3sServerModel) -> Diagnostic {
+    let (name, binary) = (&server.server, server.binary.as_deref().unwrap_or("k3s"));
+    let from_host = server.install.host_path.is_some();
+    Warning::ProgramReplaced {
+        name,
+        binary,
+        from_host,
+    }
+    .into()
+}
+
+/// A warning before k3s goes to another minor version.
+pub(super) fn of_no_way_back(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
+    let (before, after) = no_way_back(from, to)?;
+    let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();
+    Some(Warning::NoWayBack { cluster, before, after }.into())
+}

@@ -1,0 +1,43 @@
+//! The errors and warnings of a k3s server's create, update and delete.
+
+use super::shared_options::place;
+use super::warnings::Warning;
+use crate::backend::k3s::server::errors::BringUpError;
+use crate::backend::k3s::server::model::K3sServerModel;
+use crate::backend::k3s::unit;
+use crate::config::kind::Kind;
+use crate::config::schema::k3s::K3S_SERVER;
+use crate::fleet::members::leaving::{Departed, failed};
+use crate::fleet::servers::mounted;
+use crate::plugin::diagnostics::Diagnostic;
+
+pub(super) fn not_up(server: &K3sServerModel, error: &BringUpError) -> Diagnostic {
+    let at = match error {
+        BringUpError::Binary { .. } | BringUpError::Version { .. } | BringUpError::Skew { .. } => {
+            K3S_SERVER.install().to_path()
+        }
+        BringUpError::Differs { differences, .. } => {
+            place(server.config.as_ref(), differences.first().map_or("", |one| one.option))
+        }
+        _ => K3S_SERVER.server().to_path(),
+    };
+    Diagnostic::error(format!("k3s on server {} is not up", server.server), error.to_string())
+        .at(at)
+        .coded(Some(error.code()))
+}
+
+pub(super) fn of_departed(model: &K3sServerModel, departed: Departed) -> Option<Diagnostic> {
+    let (server, cluster) = (&model.server, &model.cluster);
+    match departed {
+        Departed::Gone | Departed::Runs | Departed::Rests => None,
+        Departed::Unreached { error, .. } => {
+            let command = unit::put_away(&cluster.name);
+            Some(Warning::ServerLeftBehind { server, command, error }.into())
+        }
+        Departed::Mounted(mounts) => {
+            let state = "k3s is stopped there, and has left its cluster. All its files are still there.";
+            let detail = mounted::refusal(server, &mounts, state)?;
+            Some(mounted::coded(failed(Kind::K3s, server, detail)))
+        }
+    }
+}

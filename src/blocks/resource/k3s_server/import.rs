@@ -1,0 +1,62 @@
+//! Import of a k3s server that this provider made and that no state knows of any more.
+
+use super::{K3sServerResource, decoded, refine};
+use crate::backend::k3s::server::model;
+use crate::blocks::import::k3s::find;
+use crate::blocks::import::{given, hindered, response};
+use crate::config::refusals::Code;
+use crate::config::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
+use crate::core::membership::incarnation::Incarnation;
+use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+
+impl K3sServerResource {
+    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+        response(self.found_on_server(request).await)
+    }
+
+    async fn found_on_server(&self, request: &ImportRequest) -> Result<(Value, Option<Incarnation>), Diagnostics> {
+        let given = given::member(request, "etcd_k3s_server")?;
+        let mut found = find(&self.connections, &given).await?;
+        let server = found.servers.remove(&given.server).unwrap_or_default();
+        let (Some(options), Some(binary)) = (server.options, server.binary) else {
+            let what = format!("k3s on server {}", given.server);
+            return Err(hindered(
+                Code::ImportMemberUnusable,
+                &what,
+                "The server lacks the options or the program of k3s. `terraform apply` installs them, without an import.",
+            ));
+        };
+        let mut cluster = found.cluster;
+        cluster.set(K3S_CLUSTER.token(), Value::Null);
+        let mut state = object!(K3S_SERVER {
+            cluster,
+            server: given.server.as_str(),
+            install: object!(INSTALL { host_path: binary }),
+            on_destroy: "keep_data"
+        });
+        let mut diagnostics = Diagnostics::new();
+        let Some(plain) = decoded(&state, &mut diagnostics) else {
+            return Err(diagnostics);
+        };
+        let further = model::further_options(&options, &plain.configuration);
+        if !further.is_empty() {
+            let further = further.into_iter().map(|(option, value)| (option, value.into()));
+            state.set(K3S_SERVER.config(), Value::Map(further.collect()));
+        }
+        // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
+        let (state, diagnostics) = refine(&Value::Null, state);
+        if diagnostics.has_errors() {
+            return Err(diagnostics);
+        }
+        let mut state = state.unknown_as_null();
+        state.set(K3S_SERVER.id(), format!("{}/{}", given.cluster, given.server));
+        state.set(
+            K3S_SERVER.join_token(),
+            server.join_token.map(|token| token.expose().to_owned()),
+        );
+        Ok((state, server.object))
+    }
+}

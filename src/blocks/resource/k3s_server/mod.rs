@@ -1,0 +1,442 @@
+//! `etcd_k3s_server`: k3s on one server, with the etcd in it or with one outside of it.
+
+mod complaints;
+mod diagnostics;
+mod import;
+mod object;
+mod plan;
+pub(crate) mod refusals;
+mod schema;
+mod shared_options;
+mod state;
+pub(crate) mod warnings;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use crate::backend::k3s::peers::peers;
+use crate::backend::k3s::server::bring_up::BringUp;
+use crate::backend::k3s::server::leave::Leave;
+use crate::backend::k3s::server::model::K3sServerModel;
+use crate::backend::k3s::server::{install, model, thing};
+use crate::blocks::import::given;
+use crate::blocks::ownership::objects::Creating;
+use crate::config::kind::Kind;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::k3s::API_PORT;
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::service_state::ServiceState;
+use crate::config::model::{another_server, k3s as cluster_model};
+use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
+use crate::config::schema::{download_password, timeouts};
+use crate::core::membership::incarnation::is_superseded;
+use crate::core::membership::k3s::tokens::{self, Fingerprint};
+use crate::core::membership::k3s::versions::upgrades;
+use crate::core::membership::leaving::Fate;
+use crate::core::topology::{Topology, Translation};
+use crate::fleet::members::claim::{Claim, Owner};
+use crate::fleet::members::leave::Delete;
+use crate::fleet::servers::blind::{self, Unseen};
+use crate::fleet::servers::clock;
+use crate::fleet::servers::connections::Connections;
+use crate::host::Secret;
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
+    ReadResponse, Resource,
+};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::value::{Value, from_value};
+use object::MEMBERS;
+use plan::refine;
+use state::{observed, state_of};
+use warnings::Warning;
+
+const CREATE: Duration = Duration::from_secs(600);
+const DELETE: Duration = Duration::from_secs(120);
+const READ: Duration = Duration::from_secs(20);
+/// How long a refresh waits for an answer of etcd's.
+const ANSWER: Duration = Duration::from_secs(3);
+
+pub struct K3sServerResource {
+    connections: Arc<Connections>,
+}
+
+/// A server with what follows from it.
+struct Decoded {
+    server: K3sServerModel,
+    topology: Topology,
+    translation: Option<Translation>,
+    etcd: ClusterModel,
+    configuration: String,
+    url: String,
+}
+
+impl K3sServerResource {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn carry_out(&self, request: ApplyRequest, within: Duration) -> ApplyResponse {
+        let ApplyRequest {
+            prior,
+            planned,
+            config,
+            private,
+        } = request;
+        let claim = match Claim::new(prior.is_null(), &private) {
+            Ok(claim) => claim,
+            Err(diagnostic) => return ApplyResponse::refused(prior, private, diagnostic.into()),
+        };
+        let keep = |diagnostics| ApplyResponse::refused(prior.clone(), claim.private_state().write(), diagnostics);
+        let mut diagnostics = Diagnostics::new();
+        let Some(mut decoded) = decoded(&planned, &mut diagnostics) else {
+            diagnostics.push(Diagnostic::error(
+                "The server can't be read",
+                "Something in it is not known.",
+            ));
+            return keep(diagnostics);
+        };
+        download_password::add(&mut decoded.server.install.url, config.get(K3S_SERVER.install()));
+        let given = [
+            config.get(K3S_SERVER.token_wo()),
+            config.get(K3S_SERVER.cluster().token()),
+        ];
+        let token = given.iter().find_map(|token| token.as_str()).map(Secret::from);
+        if token.is_none() && prior.is_null() {
+            let detail = "The cluster keeps no token, so this server needs it: give it in token_wo.";
+            return keep(Diagnostic::error("No token", detail).at(K3S_SERVER.token_wo()).into());
+        }
+        let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.known(K3S_SERVER.binary_sha256()));
+        let bring_up = BringUp {
+            connections: &self.connections,
+            server: &decoded.server,
+            topology: &decoded.topology,
+            translation: decoded.translation.as_ref(),
+            etcd: &decoded.etcd,
+            configuration: &decoded.configuration,
+            token: token.as_ref(),
+            deadline: Instant::now() + within,
+            claim: &claim,
+            previous: prior.known(K3S_SERVER.running_version()),
+            left: { planned.known(K3S_SERVER.binary()) }.zip(sum),
+        };
+        let thing = thing(decoded.server.cluster.id(), &decoded.server.server);
+        let creating = prior
+            .is_null()
+            .then(|| Creating::new(&self.connections, thing, claim.object()));
+        let outcome = bring_up.run().await;
+        if let (Some(creating), Ok(_)) = (creating, &outcome) {
+            creating.keep();
+        }
+        match outcome {
+            Ok(up) => ApplyResponse {
+                state: state_of(planned, &decoded, &up),
+                private: claim.private_state().write(),
+                diagnostics: Diagnostics::new(),
+            },
+            // A failed create returns no state on purpose, as that of a member: the next one goes on from what it finds.
+            Err(error) => self
+                .left(&decoded, (&prior, &planned), &error, &claim)
+                .unwrap_or_else(|| keep(diagnostics::not_up(&decoded.server, &error).into())),
+        }
+    }
+
+    async fn refresh(&self, mut state: Value, private: &[u8]) -> (Value, Diagnostics) {
+        let mut diagnostics = Diagnostics::new();
+        let Some(decoded) = decoded(&state, &mut diagnostics) else {
+            return (state, diagnostics);
+        };
+        let name = &decoded.server.server;
+        let unknown = |error: &dyn std::fmt::Display| {
+            let error = error.to_string();
+            Diagnostics::from(Diagnostic::from(Warning::MemberNotObserved { name, error }))
+        };
+        let Some(server) = decoded.server.cluster.servers.get(name) else {
+            return (state, diagnostics);
+        };
+        let host = match self.connections.connect(server, READ, false).await {
+            Ok(host) => host,
+            Err(error) => {
+                let cluster = &decoded.server.cluster;
+                if let Some(blind) = blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
+                {
+                    return (state, blind.into());
+                }
+                let what = "Keeping the last known state.".to_owned();
+                let (connections, server) = (&*self.connections, Some(server));
+                let unseen = Unseen {
+                    connections,
+                    name,
+                    server,
+                    what,
+                };
+                return (state, unseen.explain(&error));
+            }
+        };
+        let binary = decoded.server.binary.clone().unwrap_or_default();
+        let seen = match install::look(&host, &decoded.server, &binary).await {
+            Ok(seen) => seen,
+            Err(error) => return (state, unknown(&error)),
+        };
+        if seen.is_nothing() {
+            return (Value::Null, diagnostics);
+        }
+        observed(&mut state, &decoded, &seen);
+        if seen.runs() && seen.has_another_program(decoded.server.binary_sha256.as_deref()) {
+            ServiceState::RestartPending.set(&mut state);
+            diagnostics.push(complaints::of_other_program(&decoded.server));
+        } else if let Some(sum) = &seen.sum {
+            // The next start takes the program that is there.
+            state.set(K3S_SERVER.binary_sha256(), sum.as_str());
+        }
+        state.set(K3S_SERVER.binary(), seen.binary.clone());
+        state.set(K3S_SERVER.configuration(), seen.configuration.clone());
+        // A damaged program tells no version. The data is still of the one that ran last, which the apply installs again.
+        if let Some(version) = seen.version.as_ref().filter(|version| *version != "unknown") {
+            state.set(K3S_SERVER.running_version(), version.as_str());
+        }
+        let rotated = tokens::differs(name, &peers(&self.connections, &decoded.server.cluster).await);
+        if rotated
+            && self
+                .connections
+                .session(decoded.server.cluster.id())
+                .once
+                .claim_message("rotated token")
+        {
+            diagnostics.push(Warning::TokenRotated.into());
+        }
+        if seen.pending || rotated {
+            ServiceState::RestartPending.set(&mut state);
+        }
+        if seen.removed {
+            ServiceState::Removed.set(&mut state);
+        }
+        if is_superseded(PrivateState::read(private).object.as_ref(), seen.object.as_ref()) {
+            ServiceState::TakenOver.set(&mut state);
+        }
+        diagnostics.append(self.complaints(&mut state, &decoded, &host, &seen).await);
+        let far_off = clock::warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
+        diagnostics.append(far_off.into_iter().collect());
+        (state, diagnostics)
+    }
+}
+
+/// Reads a plan or state. `None` while something is unknown, or where there are errors.
+fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
+    let cluster = block.get(K3S_SERVER.cluster());
+    let at = K3S_SERVER.cluster().to_path();
+    let topology = cluster_model::topology(cluster, &at, diagnostics)?;
+    let translation = match cluster_model::has_etcd(cluster)? {
+        true => {
+            let addresses = cluster.get(K3S_CLUSTER.addresses());
+            if !addresses.is_wholly_known() {
+                return None;
+            }
+            Some(cluster_model::translation(
+                cluster,
+                &topology,
+                addresses,
+                &at,
+                diagnostics,
+            )?)
+        }
+        false => None,
+    };
+    let server: K3sServerModel = match from_value(&block.unknown_as_null()) {
+        Ok(server) => server,
+        Err(error) => {
+            diagnostics.push(Diagnostic::error("The server can't be read", error.to_string()));
+            return None;
+        }
+    };
+    let (_, place) = match topology.find(&server.server) {
+        Ok(found) => found,
+        Err(error) => {
+            diagnostics.push(Diagnostic::error("No such server", error.to_string()).at(K3S_SERVER.server()));
+            return None;
+        }
+    };
+    let address = place.public_ip().unwrap_or(place.private_address);
+    let url = format!("https://{}", std::net::SocketAddr::new(address, API_PORT));
+    let configuration = model::configuration(&server, &topology, translation.as_ref())?;
+    Some(Decoded {
+        etcd: server.cluster.as_etcd(),
+        server,
+        topology,
+        translation,
+        configuration,
+        url,
+    })
+}
+
+#[async_trait]
+impl Resource for K3sServerResource {
+    fn name(&self) -> &'static str {
+        "etcd_k3s_server"
+    }
+
+    fn schema(&self) -> Schema {
+        schema::schema()
+    }
+
+    fn identity(&self) -> Vec<Attribute> {
+        given::on_server_identity()
+    }
+
+    fn identity_of(&self, state: &Value) -> Value {
+        given::on_server_identity_of(state)
+    }
+
+    async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
+        self.take_over(&request).await
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        schema::validate(config)
+    }
+
+    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+        let (mut planned, mut diagnostics) = refine(&request.prior, request.planned);
+        // Servers that are to be there have their cluster stay.
+        if let Some(id) = planned.known(K3S_SERVER.cluster().id()) {
+            self.connections.session(id).plans.keep_cluster();
+        }
+        let (config, cluster) = (&request.config, request.config.get(K3S_SERVER.cluster()));
+        let token_not_stored = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
+        if token_not_stored || !config.get(K3S_SERVER.token_wo()).is_null() {
+            planned.set(K3S_SERVER.join_token(), Value::Null);
+        } else if cluster.known(K3S_CLUSTER.token()).map(Fingerprint::of)
+            != planned.known(K3S_SERVER.join_token()).map(Fingerprint::of)
+        {
+            planned.set(K3S_SERVER.join_token(), Value::Unknown);
+        }
+        let known = |block: &Value| {
+            let needed = [
+                K3S_SERVER.server().any(),
+                K3S_SERVER.install().any(),
+                K3S_SERVER.config().any(),
+            ];
+            let known = needed.iter().all(|name| block.get(name).is_wholly_known());
+            known.then(|| decoded(block, &mut Diagnostics::new())).flatten()
+        };
+        diagnostics.append(another_server::refuse(self.name(), &request.prior, &planned));
+        let version = |block: &Value, name: Field<String>| block.known(name).map(install::version_text);
+        if let (Some(from), Some(to)) = (
+            version(&request.prior, K3S_SERVER.running_version()),
+            version(&planned, K3S_SERVER.version()),
+        ) {
+            if let Err(misstep) = upgrades(&from, &to, cluster.get(K3S_CLUSTER.datastore()).is_null()) {
+                diagnostics.push(refusals::of_version(&from, &to, &misstep));
+            }
+            if let (Some(id), Some(warning)) = (
+                request.prior.known(K3S_SERVER.cluster().id()),
+                complaints::of_no_way_back(&planned, &from, &to),
+            ) && self.connections.session(id).once.claim_message("no way back")
+            {
+                diagnostics.push(warning);
+            }
+        }
+        if let Some(now) = known(&planned) {
+            let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
+            diagnostics.append(shared_options::check(&self.connections, before.as_ref(), &now));
+            let advertises = |text: &str| text.lines().any(|line| line.starts_with("advertise-address:"));
+            let stored = request.prior.known(K3S_SERVER.configuration());
+            if stored.is_some_and(|stored| advertises(stored) != advertises(&now.configuration)) {
+                let server = &now.server.server;
+                diagnostics.push(Warning::Restarts { server }.into());
+            }
+        }
+        let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
+        diagnostics.append(twice);
+        PlanResponse {
+            planned,
+            requires_replace: Vec::new(),
+            private,
+            diagnostics,
+        }
+    }
+
+    async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        let (private, twice) = MEMBERS.goes(&self.connections, prior, &private).await;
+        (private.write(), twice)
+    }
+
+    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+        if let Some(id) = request.state.known(K3S_SERVER.cluster().id()) {
+            self.connections.session(id).plans.note_refresh();
+        }
+        let (state, diagnostics) = self.refresh(request.state, &request.private).await;
+        ReadResponse {
+            state,
+            private: request.private,
+            diagnostics,
+        }
+    }
+
+    async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.planned, K3S_SERVER.timeouts().create(), CREATE);
+        self.carry_out(request, within).await
+    }
+
+    async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.planned, K3S_SERVER.timeouts().update(), CREATE);
+        self.carry_out(request, within).await
+    }
+
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.prior, K3S_SERVER.timeouts().delete(), DELETE);
+        let (plan, private) = PrivateState::read(&request.private).take_cluster();
+        let mut diagnostics = Diagnostics::new();
+        if let Some(decoded) = decoded(&request.prior, &mut diagnostics) {
+            let fate = if private.has(Note::Created) {
+                Fate::Replaced
+            } else {
+                Fate::Gone
+            };
+            let owner = match fate {
+                Fate::Gone => self.owner(&decoded, &private).await,
+                Fate::Replaced => Owner::Itself,
+            };
+            if owner != Owner::Itself {
+                let server = &decoded.server.server;
+                diagnostics.append(owner.remark(Kind::K3s.member(), server).into_iter().collect());
+                tracing::info!(
+                    server,
+                    "k3s there belongs to a newer object of Terraform's: it stays as it is"
+                );
+                return ApplyResponse::deleted(request.prior, Vec::new(), diagnostics);
+            }
+            let steps = Leave {
+                connections: &self.connections,
+                server: &decoded.server,
+                topology: &decoded.topology,
+                translation: decoded.translation.as_ref(),
+                etcd: &decoded.etcd,
+            };
+            let delete = Delete {
+                fate,
+                plan,
+                object: private.object.clone(),
+                within,
+            };
+            let of_departed = |departed| diagnostics::of_departed(&decoded.server, departed);
+            diagnostics.append(delete.run(&steps, of_departed).await);
+        }
+        let mut object = private.object.clone();
+        if private.has(Note::Created)
+            && object.is_none()
+            && diagnostics.has_errors()
+            && let Some(decoded) = decoded(&request.prior, &mut Diagnostics::new())
+        {
+            // The plan for one that is tainted does not get its private state.
+            object = self.belongs_to(&decoded).await;
+        }
+        ApplyResponse::deleted(request.prior, PrivateState::of(object).write(), diagnostics)
+    }
+}

@@ -1,0 +1,51 @@
+//! The refusals that the plan of a k3s server makes. `docs/guides/codes.md` says what each means.
+
+use crate::config::schema::k3s::K3S_SERVER;
+use crate::core::membership::k3s::shared::Difference;
+use crate::core::membership::k3s::versions::Misstep;
+use crate::plugin::diagnostics::Diagnostic;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "k3s-")]
+pub(crate) enum K3sServerRefusal<'a> {
+    FixedOptionChanged {
+        server: &'a str,
+        one: &'a Difference,
+    },
+    OptionsDiffer {
+        server: &'a str,
+        other: &'a str,
+        one: &'a Difference,
+    },
+}
+
+impl From<K3sServerRefusal<'_>> for Diagnostic {
+    fn from(refusal: K3sServerRefusal<'_>) -> Self {
+        let code: &'static str = (&refusal).into();
+        let error = match refusal {
+            K3sServerRefusal::FixedOptionChanged { server, one } => {
+                let detail = format!(
+                    "On server {server} {one}, with which the cluster was made. Addresses of pods and services, \
+                     names and tokens follow from it, and no restart changes those. Write the previous value again. A \
+                     different value needs a new cluster, on other servers."
+                );
+                Diagnostic::error(format!("{} of a k3s cluster can't be changed", one.option), detail)
+            }
+            K3sServerRefusal::OptionsDiffer { server, other, one } => {
+                let detail = format!(
+                    "On server {server} {one} as on server {other}. All servers of a k3s cluster must have the same \
+                     value. k3s refuses a new server that differs. For a server that has joined already, k3s reports no difference."
+                );
+                let summary = format!("k3s servers {other} and {server} differ in {}", one.option);
+                Diagnostic::error(summary, detail)
+            }
+        };
+        error.coded(Some(code))
+    }
+}
+
+pub(super) fn of_version(from: &str, to: &str, misstep: &Misstep) -> Diagnostic {
+    Diagnostic::error(format!("k3s {from} can't be followed by {to}"), misstep.to_string())
+        .at(K3S_SERVER.version())
+        .coded(Some(misstep.into()))
+}

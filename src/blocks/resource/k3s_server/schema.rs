@@ -1,0 +1,64 @@
+//! The schema of a k3s server, and the validation of its configuration.
+
+use crate::backend::k3s::server::model::OWNED;
+use crate::config::model::reference::remember_cluster;
+use crate::config::schema::download_password;
+use crate::config::schema::k3s::{INSTALL, K3S_SERVER};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+
+pub(super) fn schema() -> Schema {
+    Schema {
+        version: 0,
+        description: "A k3s server, with the etcd in it or with one outside of it.",
+        attributes: remember_cluster(K3S_SERVER.attributes()),
+    }
+}
+
+/// Runs the checks that need only the configuration.
+pub(super) fn validate(config: &Value) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let at = K3S_SERVER.install().to_path();
+    let given = |name: Field<String>| !config.get(K3S_SERVER.install()).get(name).is_null();
+    let ways = { [INSTALL.host_path(), INSTALL.upload(), INSTALL.url()].into_iter() }
+        .filter(|way| given(*way))
+        .count();
+    let install = config.get(K3S_SERVER.install());
+    if install.as_map().is_some() && ways != 1 {
+        let detail = "Give one of host_path, upload, or url with sha256.";
+        diagnostics.push(Diagnostic::error("`install` needs exactly one source", detail).at(at.clone()));
+    }
+    diagnostics.append(download_password::validate(install, &at));
+    if given(INSTALL.url()) && !given(INSTALL.sha256()) {
+        let detail = "The server compares the program with sha256 before it runs it.";
+        diagnostics.push(Diagnostic::error("url needs sha256", detail).at(at.join(INSTALL.sha256())));
+    }
+
+    for (option, value) in config.known(K3S_SERVER.config()).into_iter().flatten() {
+        let at = K3S_SERVER.config().entry(option);
+        let plain = option.trim_end_matches('+');
+        if let Some((_, why)) = OWNED.iter().find(|(owned, _)| *owned == plain) {
+            diagnostics
+                .push(Diagnostic::error(format!("{plain} can't be set"), format!("In this provider {why}.")).at(at));
+        } else if plain != option
+            || !option
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+        {
+            let detail = format!(
+                "{option:?} is not an option of k3s: write its name as in `k3s server --help`, without dashes in front."
+            );
+            diagnostics.push(Diagnostic::error("Invalid option", detail).at(at));
+        } else if plain == "etcd-arg" && value.as_str().is_some_and(|value| value.contains("force-new-cluster")) {
+            let detail = "force-new-cluster makes a second cluster of the data at every start.";
+            diagnostics.push(Diagnostic::error("Invalid option", detail).at(at));
+        }
+    }
+
+    diagnostics
+}
+
+#[cfg(test)]
+mod tests;

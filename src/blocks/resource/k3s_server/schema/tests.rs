@@ -1,0 +1,97 @@
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::backend::k3s::server::model::{K3sServerModel, configuration, further_options};
+use crate::config::model::k3s;
+use crate::core::topology::{Pool, Topology, Translation};
+use crate::plugin::path::Path;
+use crate::plugin::value::from_value;
+
+fn server(config: &[(&str, &str)]) -> (K3sServerModel, Topology) {
+    let place = |name: &str, network: &str, private: &str, public: &str| {
+        Value::object([
+            ("name", name.into()),
+            ("network", network.into()),
+            ("private_address", private.into()),
+            ("public_address", public.into()),
+            ("peer_port", 2380.into()),
+            ("client_port", 2379.into()),
+        ])
+    };
+    let cluster = Value::object([
+        ("name", "main".into()),
+        (
+            "servers",
+            Value::object([
+                ("a1", place("a1", "a", "10.0.0.11", "203.0.113.11")),
+                ("b1", place("b1", "b", "10.0.0.11", "203.0.113.21")),
+            ]),
+        ),
+    ]);
+    let topology = k3s::topology(&cluster, &Path::root(), &mut Diagnostics::new()).unwrap();
+    let config = { config.iter() }.map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
+    let block = Value::object([
+        ("cluster", cluster),
+        ("server", "b1".into()),
+        ("install", Value::object([("host_path", "/opt/k3s".into())])),
+        ("config", Value::Map(config.collect())),
+    ]);
+    (from_value(&block).unwrap(), topology)
+}
+
+#[test]
+fn an_import_finds_the_options_that_were_set() {
+    let written = |config: &[(&str, &str)]| {
+        let (server, topology) = server(config);
+        configuration(&server, &topology, None).unwrap()
+    };
+    let config = [
+        ("disable", r#"["traefik","servicelb"]"#),
+        ("flannel-backend", "none"),
+        ("node-name", "first"),
+        ("tls-san", "k3s.example"),
+    ];
+    let found = further_options(&written(&config), &written(&[]));
+    let set = { config.iter() }.map(|(option, value)| ((*option).to_owned(), (*value).to_owned()));
+    assert_eq!(found, set.collect());
+    assert!(further_options(&written(&[]), &written(&[])).is_empty());
+}
+
+#[test]
+fn the_file_has_what_the_recipe_says() {
+    let (server, topology) = server(&[
+        ("disable", r#"["traefik","servicelb"]"#),
+        ("tls-san", "k3s.example.org"),
+        ("flannel-backend", "vxlan"),
+    ]);
+    let pool = Pool::parse(k3s::POOL).unwrap();
+    let all = Translation::new(&topology, pool, &BTreeMap::new(), &[]).unwrap();
+    insta::assert_snapshot!(configuration(&server, &topology, Some(&all)).unwrap());
+}
+
+#[test]
+fn owned_options_are_refused_by_name() {
+    let config = |option: &str| {
+        Value::object([
+            ("install", Value::object([("host_path", "/k3s".into())])),
+            ("config", Value::object([(option, "x".into())])),
+        ])
+    };
+    assert!(validate(&config("disable")).is_empty());
+    for option in [
+        "server",
+        "cluster-init",
+        "node-ip",
+        "token",
+        "agent-token",
+        "server+",
+        "No Option",
+    ] {
+        assert!(validate(&config(option)).has_errors(), "{option}");
+    }
+    let both = Value::object([(
+        "install",
+        Value::object([("host_path", "/k3s".into()), ("url", "x".into())]),
+    )]);
+    assert_eq!(validate(&both).iter().count(), 2);
+}

@@ -1,0 +1,125 @@
+//! The plan's checks of the options that must be equal on all servers of a k3s cluster.
+
+use std::collections::BTreeMap;
+
+use super::Decoded;
+use super::refusals::K3sServerRefusal;
+use super::warnings::Warning;
+use crate::backend::k3s::server::model::shared;
+use crate::config::model::k3s::K3sClusterModel;
+use crate::config::schema::k3s::K3S_SERVER;
+use crate::core::membership::k3s::shared::{Difference, Shared};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+
+/// Where the configuration has an option, or would have it.
+pub(super) fn place(config: Option<&BTreeMap<String, String>>, option: &str) -> Path {
+    let at = K3S_SERVER.config().to_path();
+    match config.is_some_and(|config| config.contains_key(option)) {
+        true => at.key(option),
+        false => at,
+    }
+}
+
+/// Compares what is planned with what was before, and with what is planned for the other servers.
+pub(super) fn check(connections: &Connections, before: Option<&Decoded>, now: &Decoded) -> Diagnostics {
+    let own = shared(&now.configuration);
+    let others = connections.shared_options(&key(&now.server.cluster), &now.server.server, &own);
+    compare(
+        &now.server.server,
+        now.server.config.as_ref(),
+        &own,
+        before.map(|before| shared(&before.configuration)).as_ref(),
+        &others,
+    )
+}
+
+/// Identifies the cluster in plans, even before it has an ID.
+fn key(cluster: &K3sClusterModel) -> String {
+    let addresses = cluster.servers.values().map(|server| {
+        let public = server.public_address.as_deref().unwrap_or_default();
+        format!("{}|{public}", server.private_address)
+    });
+    match cluster.id() {
+        "" => format!("{} {}", cluster.name, addresses.collect::<Vec<_>>().join(" ")),
+        id => id.to_owned(),
+    }
+}
+
+fn compare(
+    server: &str,
+    config: Option<&BTreeMap<String, String>>,
+    own: &Shared,
+    before: Option<&Shared>,
+    others: &BTreeMap<String, Shared>,
+) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let at = |difference: &Difference| place(config, difference.option);
+    for one in before.map(|before| own.impossible(before)).into_iter().flatten() {
+        let refusal = K3sServerRefusal::FixedOptionChanged { server, one: &one };
+        diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
+    }
+    if let Some((other, differences)) = { others.iter() }
+        .map(|(other, theirs)| (other, own.differences(theirs)))
+        .find(|(_, differences)| !differences.is_empty())
+    {
+        for one in differences {
+            let refusal = K3sServerRefusal::OptionsDiffer {
+                server,
+                other,
+                one: &one,
+            };
+            diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
+        }
+    }
+    for one in before.map(|before| own.differences(before)).into_iter().flatten() {
+        let warning = match one.option {
+            "flannel-backend" => Warning::FlannelBackendChanged { server, one: &one },
+            "secrets-encryption" if one.own == "false" => Warning::SecretsEncryptionEnded { server, one: &one },
+            _ => continue,
+        };
+        diagnostics.push(Diagnostic::from(warning).at(at(&one)));
+    }
+    diagnostics
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn differences_are_named_where_they_are_written() {
+        let config = |option: &str, value: &str| BTreeMap::from([(option.to_owned(), value.to_owned())]);
+        let of = |config: &BTreeMap<String, String>| {
+            let options = { config.iter() }.map(|(name, value)| (name.clone(), vec![value.clone()]));
+            Shared::of(&options.collect())
+        };
+        let nothing = of(&BTreeMap::new());
+        let others = BTreeMap::from([("a1".to_owned(), nothing.clone())]);
+
+        let changed = config("service-cidr", "10.96.0.0/16");
+        let said = compare("b1", Some(&changed), &of(&changed), Some(&nothing), &BTreeMap::new());
+        let said: Vec<&Diagnostic> = said.iter().collect();
+        assert_eq!(said.len(), 1, "{said:?}");
+        assert_eq!(said[0].path, Some(Path::of("config").key("service-cidr")));
+        assert_eq!(said[0].code, Some("k3s-fixed-option-changed"));
+
+        let differs = config("flannel-backend", "host-gw");
+        let said = compare("b1", Some(&differs), &of(&differs), None, &others);
+        assert!(said.has_errors() && said.iter().count() == 1);
+        // A server that is planned later has not written it.
+        let said = compare(
+            "b1",
+            None,
+            &nothing,
+            None,
+            &BTreeMap::from([("a1".to_owned(), of(&differs))]),
+        );
+        assert!(said.has_errors() && said.iter().all(|one| one.path == Some(Path::of("config"))));
+
+        let said = compare("b1", Some(&differs), &of(&differs), Some(&nothing), &BTreeMap::new());
+        assert!(!said.has_errors() && said.iter().count() == 1, "a warning");
+        assert!(compare("b1", None, &nothing, Some(&nothing), &others).is_empty());
+    }
+}

@@ -1,0 +1,115 @@
+//! Builds the state of a k3s server.
+
+use super::Decoded;
+use crate::backend::k3s::server::bring_up::Up;
+use crate::backend::k3s::server::install::Installed;
+use crate::config::model::k3s::API_PORT;
+use crate::config::model::reference;
+use crate::config::model::service_state::ServiceState;
+use crate::config::schema::k3s::K3S_SERVER;
+use crate::plugin::value::Value;
+
+/// Writes the observed state into the attributes.
+pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
+    let service = match seen.service() {
+        unit if unit.is_up() => ServiceState::Running,
+        unit if unit.is_starting() => ServiceState::Starting,
+        unit if unit.has_failed() => ServiceState::Failed,
+        _ => ServiceState::Stopped,
+    };
+    service.set(state);
+    if let Some(kubeconfig) = &seen.kubeconfig {
+        let here = format!("https://127.0.0.1:{API_PORT}");
+        state.set(
+            K3S_SERVER.kubeconfig(),
+            kubeconfig.expose().replace(&here, &decoded.url),
+        );
+    }
+    // Where the token is never stored this, which has it, isn't either.
+    if let Some(token) = &seen.join_token
+        && !state.get(K3S_SERVER.join_token()).is_null()
+    {
+        state.set(K3S_SERVER.join_token(), token.expose());
+    }
+}
+
+/// The state of a server that was brought up.
+pub(super) fn state_of(planned: Value, decoded: &Decoded, up: &Up) -> Value {
+    let mut state = planned;
+    let token = state.get(K3S_SERVER.join_token()).clone();
+    let kubeconfig = state.get(K3S_SERVER.kubeconfig()).clone();
+    let sum = state.get(K3S_SERVER.binary_sha256()).clone();
+    state.set(K3S_SERVER.binary_sha256(), up.program.sum.clone());
+    observed(&mut state, decoded, &up.installed);
+    // Values that the plan left unchanged must stay unchanged.
+    for (name, before) in [
+        (K3S_SERVER.join_token(), token),
+        (K3S_SERVER.kubeconfig(), kubeconfig),
+        (K3S_SERVER.binary_sha256(), sum),
+    ] {
+        if !before.is_unknown() {
+            state.set(name, before);
+        }
+    }
+    let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
+    state.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
+    ServiceState::Running.set(&mut state);
+    state.set(K3S_SERVER.binary(), up.program.path.as_str());
+    state.set(K3S_SERVER.running_version(), up.program.version.as_str());
+    state.unknown_as_null()
+}
+
+/// The state after a change that did not reach the server. None if the change is to more than its knowledge of the others. The next refresh that reaches it
+/// finds its previous options, and the plan shows them.
+pub(super) fn unreached(prior: &Value, planned: &Value) -> Option<Value> {
+    let name = planned.known(K3S_SERVER.server())?;
+    let place = |block: &Value| block.get(K3S_SERVER.cluster().servers()).entry(name).clone();
+    let may_differ = [
+        K3S_SERVER.cluster().as_str(),
+        K3S_SERVER.configuration().as_str(),
+        K3S_SERVER.timeouts().as_str(),
+    ];
+    let unchanged = |attribute: &str, value: &Value| {
+        may_differ.contains(&attribute)
+            || reference::accompanies(attribute)
+            || value.is_unknown()
+            || prior.entry(attribute) == value
+    };
+    let mut attributes = planned.as_map()?.iter();
+    if prior.is_null() || place(prior) != place(planned) || !attributes.all(|(name, value)| unchanged(name, value)) {
+        return None;
+    }
+    let mut state = planned.clone();
+    for (attribute, value) in planned.as_map()? {
+        if value.is_unknown() {
+            state.set_entry(attribute, prior.entry(attribute).clone());
+        }
+    }
+    Some(state.unknown_as_null())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_the_others_alone_may_wait() {
+        let block = |others: i64, address: &str, config: &str| {
+            let servers = Value::object([("a1", address.into()), ("b1", others.into())]);
+            Value::object([
+                ("server", "a1".into()),
+                ("cluster", Value::object([("servers", servers)])),
+                ("config", config.into()),
+                ("binary", "k3s".into()),
+            ])
+        };
+        let before = block(1, "x", "");
+        let mut planned = block(2, "x", "");
+        planned.set("binary", Value::Unknown);
+        let state = unreached(&before, &planned).expect("it may wait");
+        assert_eq!(state, block(2, "x", ""));
+        assert_eq!(unreached(&before, &block(2, "y", "")), None, "its own address");
+        assert_eq!(unreached(&before, &block(2, "x", "z")), None, "its options");
+        assert_eq!(unreached(&Value::Null, &planned), None, "a new server");
+    }
+}

@@ -1,0 +1,153 @@
+//! The warnings of a member's refresh: no quorum, alarms, a process that keeps exiting.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use time::OffsetDateTime;
+use tokio::time::Instant;
+
+use super::Decoded;
+use super::warnings::Warning;
+use crate::backend::etcd::member::copied;
+use crate::backend::etcd::member::observe::{self, Look, Seen};
+use crate::config::kind::Kind;
+use crate::config::model::service_state::ServiceState;
+use crate::core::membership::damage::Damage;
+use crate::etcd::api::{Api, Status};
+use crate::fleet::members::complaints::ClusterComplaints;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::log;
+use crate::fleet::servers::connections::Connections;
+use crate::host::Host;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+const QUESTION: Duration = Duration::from_secs(5);
+/// How long a process that was started a moment ago may take to answer, or to end.
+const STARTING: Duration = Duration::from_secs(5);
+
+/// The outcome of waiting for a process that did not answer at first.
+pub(super) enum Settled {
+    Answers(Box<(Api, Status)>),
+    /// It has ended, and systemd starts another one.
+    Ended,
+    Unresponsive,
+}
+
+pub(super) struct Complaints<'a> {
+    pub connections: &'a Connections,
+    pub decoded: &'a Decoded,
+    pub etcd_client: &'a EtcdClient<'a>,
+}
+
+impl Complaints<'_> {
+    /// A warning if certificates of the member have ended.
+    pub(super) fn of_ended(&self, ended: &BTreeMap<&'static str, OffsetDateTime>) -> Option<Diagnostic> {
+        self.of_cluster().of_ended(&self.decoded.member.server, ended)
+    }
+
+    /// Of a member whose service does not run.
+    pub(super) async fn of_stopped(&self) -> Diagnostics {
+        self.of_cluster().quorum().await.into_iter().collect()
+    }
+
+    pub(super) async fn of_status(&self, api: &Api, status: &Status) -> Diagnostics {
+        self.of_cluster().of_status(api, status).await
+    }
+
+    /// Examines a running member that does not answer. Returns its service's state, unless a lost quorum is the cause.
+    pub(super) async fn of_unresponsive(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
+        let of_cluster = self.of_cluster();
+        let standing = of_cluster.standing().await;
+        let has_quorum = standing.has_quorum();
+        if has_quorum == Some(false) {
+            return (None, of_cluster.lack(&standing).into_iter().collect());
+        }
+        let server = &self.decoded.member.server;
+        let found = log::read(host, &self.decoded.layout.unit_name()).await;
+        let (log, has_quorum_without) = (found.lines, has_quorum.is_some());
+        let warning = Diagnostic::from(Warning::MemberSilent {
+            server,
+            has_quorum_without,
+            log,
+        });
+        // A member may be silent for lack of a quorum, and then nothing is wrong with it.
+        (has_quorum.map(|_| ServiceState::Silent), warning.into())
+    }
+
+    /// Whether a running member that does not answer has another member's data. Only its log can tell.
+    pub(super) async fn damage_of_unresponsive(&self, host: &Host) -> Option<Damage> {
+        let Decoded {
+            member,
+            topology,
+            layout,
+            ..
+        } = self.decoded;
+        let look = Look {
+            data_id: true,
+            ..Look::default()
+        };
+        let seen = observe::observe(host, member, layout, look).await.ok()?;
+        // A survey would wait for this member again. If the others have a quorum, the plan shows it as silent anyway.
+        copied::of_data(member, topology, &seen, None)
+    }
+
+    /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.
+    pub(super) async fn settles(&self, host: &Host, seen: &Seen) -> Settled {
+        let server = &self.decoded.member.server;
+        let until = Instant::now() + STARTING;
+        loop {
+            if let Ok(answer) = self.etcd_client.ask(server, QUESTION).await {
+                return Settled::Answers(Box::new(answer));
+            }
+            if let Ok(process) = observe::process(host, &self.decoded.layout, QUESTION).await
+                && process != seen.process
+            {
+                return Settled::Ended;
+            }
+            if !seen.young
+                || Instant::now() >= until
+                || self.connections.pause(Duration::from_millis(300)).await.is_err()
+            {
+                return Settled::Unresponsive;
+            }
+        }
+    }
+
+    pub(super) fn of_cluster(&self) -> ClusterComplaints<'_> {
+        let cluster = &self.decoded.member.cluster;
+        ClusterComplaints {
+            connections: self.connections,
+            cluster,
+            name: &cluster.name,
+            etcd_client: self.etcd_client,
+            unit: self.decoded.layout.unit_name(),
+            kind: Kind::Etcd,
+        }
+    }
+
+    /// A warning if the member's process ends again and again.
+    pub(super) async fn of_loop(&self, host: &Host, seen: &Seen) -> Option<Diagnostic> {
+        let server = &self.decoded.member.server;
+        if !seen.ends_again || self.answers(server).await {
+            return None;
+        }
+        Some(self.of_end(host).await)
+    }
+
+    /// Of a member whose process has ended, or ends again and again.
+    pub(super) async fn of_end(&self, host: &Host) -> Diagnostic {
+        self.of_cluster().of_end(host, &self.decoded.member.server).await
+    }
+
+    /// A warning if the member's data is wrong, with what to do.
+    pub(super) async fn of_damage(&self, damage: &Damage) -> Diagnostic {
+        let server = &self.decoded.member.server;
+        let advice = self.of_cluster().replacing(server, damage).await;
+        Warning::MemberNotItself { server, advice }.into()
+    }
+
+    async fn answers(&self, server: &str) -> bool {
+        let answer = self.etcd_client.ask(server, QUESTION).await;
+        answer.is_ok_and(|(_, status)| status.has_leader())
+    }
+}

@@ -1,0 +1,98 @@
+//! A member's errors and warnings, each with its attribute.
+
+use super::model::MemberModel;
+use super::warnings::Warning;
+use crate::backend::etcd::member::errors::BringUpError;
+use crate::backend::etcd::member::observe::Setting;
+use crate::backend::etcd::member::wanted::WantedError;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::MemberRefusal;
+use crate::core::topology::ClusterName;
+use crate::etcd::layout::Layout;
+use crate::etcd::put_away;
+use crate::host::by_hand;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+/// Members that were down before this one was changed are not its fault, and not to be passed over.
+pub(super) fn unverified(server: &str, others: &[String]) -> Diagnostics {
+    if others.is_empty() {
+        return Diagnostics::new();
+    }
+    Diagnostic::from(Warning::OthersNotVerified { server, others }).into()
+}
+
+/// A warning where a peer that moved could not be dialled at its new address.
+pub(super) fn not_dialled(member: &MemberModel, left: &[String]) -> Diagnostics {
+    if left.is_empty() {
+        return Diagnostics::new();
+    }
+    let server = &member.server;
+    Diagnostic::from(Warning::PeersNotDialled { server, left }).into()
+}
+
+/// The error with the attribute that it is about. One that `existed` and was not changed may well be up.
+pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError) -> Diagnostic {
+    let at = match error {
+        BringUpError::Binary(_) => MEMBER.binary().to_path(),
+        BringUpError::Scheduled { at, .. } => match at {
+            Setting::All => MEMBER.snapshots().to_path(),
+            Setting::Schedule => MEMBER.snapshots().schedule().to_path(),
+            Setting::Directory => MEMBER.snapshots().directory().to_path(),
+            Setting::Bucket => MEMBER.snapshots().s3().to_path(),
+        },
+        BringUpError::OldForSnapshot { .. } | BringUpError::Version { .. } => MEMBER.version().to_path(),
+        BringUpError::Quota { .. } => MEMBER.config().to_path(),
+        BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => MEMBER.config().to_path(),
+        BringUpError::Wanted(_) => MEMBER.cluster().certificate_authorities().to_path(),
+        BringUpError::Refused { refusal, .. } => match refusal {
+            MemberRefusal::ForeignData | MemberRefusal::DataElsewhere(_) | MemberRefusal::Unmounted(_) => {
+                MEMBER.data_dir().to_path()
+            }
+            MemberRefusal::Skew { .. } | MemberRefusal::JoinsApart { .. } | MemberRefusal::Version { .. } => {
+                MEMBER.version().to_path()
+            }
+            _ => MEMBER.server().to_path(),
+        },
+        _ => MEMBER.server().to_path(),
+    };
+    let what = if existed && error.changed_nothing() {
+        "was not changed"
+    } else {
+        "is not up"
+    };
+    let detail = match error {
+        BringUpError::Refused { refusal, .. } => format!("{error}{}", more(member, existed, refusal)),
+        _ => error.to_string(),
+    };
+    Diagnostic::error(format!("Member {} {what}", member.server), detail)
+        .at(at)
+        .coded(Some(error.code()))
+}
+
+/// Where that is on the server which a refusal speaks of, and what the state adds to it.
+fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String {
+    let (cluster, data) = (&member.cluster.name, member.data_dir());
+    match refusal {
+        MemberRefusal::ForeignData => format!(" The data directory is {data}."),
+        MemberRefusal::TokenGone | MemberRefusal::Unrecognised => {
+            format!(" The file is /etc/etcd/{cluster}/token. The data directory is {data}.")
+        }
+        MemberRefusal::DataElsewhere(_) if existed => {
+            " Before that, remove this member from the state (`terraform state rm`), which has another directory too."
+                .to_owned()
+        }
+        MemberRefusal::OtherCluster(_) => {
+            let layout = ClusterName::parse(cluster).ok();
+            let layout = layout.and_then(|name| Layout::new(&name, Some(&data)).ok());
+            layout.map_or_else(String::new, |layout| {
+                let command = put_away::command(&layout);
+                format!("\nTo set its data aside, run there as root:\n\n  {command}")
+            })
+        }
+        MemberRefusal::Unlisted | MemberRefusal::NoQuorum => {
+            let command = by_hand::stop_member(&format!("etcd-{cluster}"));
+            format!("\nTo stop the service, run there as root:\n\n  {command}")
+        }
+        _ => String::new(),
+    }
+}

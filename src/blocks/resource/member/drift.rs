@@ -1,0 +1,142 @@
+//! The attribute `drift`: changes on a server since the last apply that no other attribute shows. A plan shows it, and an apply empties it.
+
+mod sentences;
+
+pub(super) use sentences::upgrade;
+
+use crate::backend::etcd::member::difference::{Difference, Drift, Kind};
+use crate::backend::etcd::member::observe::Seen;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::damage::Damage;
+use crate::plugin::value::Value;
+
+// The parts of a member that are no files.
+const MEMBER_LIST: &str = "member list";
+const MEMBER_ID: &str = "member ID";
+const PEER_URL: &str = "peer URL";
+const OBJECT: &str = "object";
+const SERVER: &str = "server";
+
+/// Whether the member was imported and its foreign service has it still, though that may be stopped by now. `state` is that of the last refresh.
+pub(super) fn awaits_adoption(state: &Value, seen: &Seen) -> bool {
+    seen.token.is_none() && (seen.foreign_runs() || (is_to_be_adopted(state) && seen.foreign_service.is_some()))
+}
+
+/// Notes that the data of the member is wrong in a way that a plan shows nowhere else.
+pub(super) fn note_damage(state: &mut Value, damage: &Damage) {
+    if let Damage::Copied { from } = damage {
+        let text = format!("is that of the member on {from}, whose data was copied");
+        add(state, MEMBER_ID, Difference::with(Kind::Copied, text));
+    }
+}
+
+/// Notes that the member belongs to another object; the next apply makes it this one's again.
+pub(super) fn note_other_object(state: &mut Value) {
+    add(state, OBJECT, Kind::OtherObject);
+}
+
+/// Notes that the cluster's member list does not have the member.
+pub(super) fn note_removed(state: &mut Value) {
+    add(state, MEMBER_LIST, Kind::Removed);
+}
+
+/// Notes the peer URLs that the cluster's member list has of the member, if `wanted` is not the only one.
+pub(super) fn note_peer_url(state: &mut Value, listed: &[String], wanted: &str) {
+    if listed != [wanted.to_owned()] {
+        let text = format!("is {} in the member list", listed.join(", "));
+        add(state, PEER_URL, Difference::with(Kind::OtherPeerUrl, text));
+    }
+}
+
+/// The drift of an unreachable server that lacks the last changes.
+pub(super) fn of_unreached() -> Value {
+    let mut drift = Drift::default();
+    drift.note(SERVER, Kind::Unreached);
+    value(drift)
+}
+
+/// The drift of an imported member that still runs as this service.
+pub(super) fn of_import(service: &str) -> Value {
+    let mut drift = Drift::default();
+    drift.note(service, Kind::NotAdopted);
+    value(drift)
+}
+
+/// Whether the last refresh saw that the member's data is another server's member's.
+pub(super) fn is_copied(state: &Value) -> bool {
+    has(state, &[Kind::Copied])
+}
+
+/// Whether an apply that ends the drift of `state` may make the member another one of the cluster's.
+pub(super) fn joins_again(state: &Value) -> bool {
+    has(state, &[Kind::Removed, Kind::NoData, Kind::TokenMissing])
+}
+
+/// Whether the member list has another peer URL of the member.
+pub(super) fn lists_another_url(state: &Value) -> bool {
+    has(state, &[Kind::OtherPeerUrl])
+}
+
+/// Whether an apply that ends the drift of `state` may leave another program there.
+pub(super) fn brings_program(state: &Value) -> bool {
+    has(
+        state,
+        &[Kind::ProgramMissing, Kind::ProgramDiffers, Kind::ProgramWritable],
+    )
+}
+
+/// Whether the member of `state` still has to be adopted from its foreign service.
+pub(super) fn is_to_be_adopted(state: &Value) -> bool {
+    has(state, &[Kind::NotAdopted, Kind::AdoptionBegun])
+}
+
+/// Whether an apply that ends the drift of `state` issues certificates.
+pub(super) fn issues_certificates(state: &Value) -> bool {
+    has(
+        state,
+        &[Kind::CertificateMissing, Kind::CertificateDiffers, Kind::CertificateDue],
+    )
+}
+
+/// Whether an apply that ends the drift of `state` restarts the member.
+pub(super) fn needs_restart(state: &Value) -> bool {
+    let unit = format!(
+        "/etcd-{}.service",
+        state.known(MEMBER.cluster().name()).unwrap_or_default()
+    );
+    let mut parts = state.known(MEMBER.drift()).into_iter().flat_map(|drift| drift.keys());
+    parts.any(|part| part.ends_with(&unit))
+        || is_to_be_adopted(state)
+        || has(
+            state,
+            &[Kind::ProcessDiffers, Kind::CertificateDiffers, Kind::RevocationList],
+        )
+}
+
+/// Whether `state` has no drift but that its server could not be reached.
+pub(super) fn is_only_unreached(state: &Value) -> bool {
+    kinds(state).all(|kind| kind == Some(Kind::Unreached))
+}
+
+/// The attribute.
+pub(super) fn value(drift: Drift) -> Value {
+    Value::Map(drift.entries().map(|(part, text)| (part, text.into())).collect())
+}
+
+/// Notes one difference in a state that has others.
+pub(super) fn add(state: &mut Value, part: &str, difference: impl Into<Difference>) {
+    let mut drift = state.known(MEMBER.drift()).cloned().unwrap_or_default();
+    drift.insert(part.to_owned(), difference.into().to_string().into());
+    state.set(MEMBER.drift(), drift);
+}
+
+/// The kinds that a state has; `None` for the code `unknown`, and for the codes of a newer provider.
+fn kinds(state: &Value) -> impl Iterator<Item = Option<Kind>> {
+    let drift = state.known(MEMBER.drift()).into_iter().flatten();
+    drift.map(|(_, value)| value.as_str().and_then(Kind::read))
+}
+
+/// Whether a state has one of these.
+fn has(state: &Value, any: &[Kind]) -> bool {
+    kinds(state).flatten().any(|kind| any.contains(&kind))
+}

@@ -1,0 +1,57 @@
+//! The plan's checks for etcd 3.4, which compares a peer's source address with that peer's certificate.
+
+use super::refusals::MemberBlockRefusal;
+use crate::config::schema::member::MEMBER;
+use crate::config::schema::server::SERVER;
+use crate::core::topology::Address;
+use crate::etcd::version::{Minor, Version};
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+
+/// Refuses what does not work with it.
+pub(super) fn refuse(planned: &Value, diagnostics: &mut Diagnostics) {
+    refuse_source(planned, diagnostics);
+    refuse_links(planned, diagnostics);
+}
+
+/// etcd 3.4 has only one certificate for both directions, and compares the address that it is shown from with it.
+fn refuse_source(planned: &Value, diagnostics: &mut Diagnostics) {
+    let (Some(server), Some(Ok(version))) = (
+        planned.known(MEMBER.server()),
+        planned.known(MEMBER.version()).map(Version::parse),
+    ) else {
+        return;
+    };
+    let sources = planned
+        .get(MEMBER.cluster().source_addresses())
+        .entry(server)
+        .as_list()
+        .unwrap_or_default();
+    let sources: Vec<&str> = sources.iter().filter_map(Value::as_str).collect();
+    let tls = planned.known(MEMBER.cluster().tls().enabled()).unwrap_or(true);
+    if sources.is_empty() || !tls || version.minor() > Minor::V3_4 {
+        return;
+    }
+    diagnostics.push(MemberBlockRefusal::VersionRejectsSourceAddress { server, sources }.into());
+}
+
+/// etcd 3.4 compares the address that a connection comes from with the certificate. By a link that is the own server's, and one that changes is in no
+/// certificate.
+fn refuse_links(planned: &Value, diagnostics: &mut Diagnostics) {
+    let version = planned.known(MEMBER.version()).map(Version::parse);
+    let servers = planned.get(MEMBER.cluster().servers());
+    let is_name = |address: &str| matches!(address.parse(), Ok(Address::Name(_)));
+    let why = |server: &Value| {
+        let name = server.known(SERVER.public_address()).is_some_and(is_name);
+        let linked = server.known(SERVER.outbound_only()) == Some(true);
+        linked
+            .then_some("is outbound_only")
+            .or(name.then_some("has a name as public_address"))
+    };
+    let found = { servers.as_map().into_iter().flatten() }.find_map(|(name, server)| Some((name, why(server)?)));
+    if let (Some(Ok(version)), Some((name, why))) = (version, found)
+        && version.minor() == Minor::V3_4
+    {
+        diagnostics.push(MemberBlockRefusal::VersionUnsupportedServer { name, why }.into());
+    }
+}

@@ -1,0 +1,165 @@
+//! Import of a member that this provider made and that no state knows of any more.
+
+use std::collections::BTreeMap;
+
+use super::{MemberResource, drift, model, plan};
+use crate::backend::etcd::member::wanted::COMPACTION;
+use crate::blocks::import::{FoundMember, find, given, hindered, response};
+use crate::config::refusals::Code;
+use crate::config::schema::identity::IDENTITY;
+use crate::config::schema::member::{BINARY, MEMBER};
+use crate::core::membership::incarnation::Incarnation;
+use crate::etcd::config::extra_options;
+use crate::etcd::layout::{binaries_dir, other_binaries_dir};
+use crate::etcd::version::Version;
+use crate::etcd::yaml;
+use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::schema::Attribute;
+use crate::plugin::value::Value;
+
+pub(super) fn identity() -> Vec<Attribute> {
+    let mut identity = given::on_server_identity();
+    identity.push(IDENTITY.adopted_from().attribute());
+    identity
+}
+
+pub(super) fn identity_of(state: &Value) -> Value {
+    let mut identity = given::on_server_identity_of(state);
+    identity.set(IDENTITY.adopted_from(), Value::Null);
+    identity
+}
+
+impl MemberResource {
+    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+        response(self.found(request).await)
+    }
+
+    async fn found(&self, request: &ImportRequest) -> Result<(Value, Option<Incarnation>), Diagnostics> {
+        let given = given::member(request, "etcd_member")?;
+        let found = find(&self.connections, &given).await?;
+        let what = format!("The member on server {}", given.server);
+        let member = found.members.get(&given.server).cloned().unwrap_or_default();
+        let state = match &given.adopted_from {
+            Some(_) => Ok(foreign_state(&given.server, found.cluster, &member)),
+            None => member_state(&given.server, found.cluster, &member),
+        };
+        let state = with_defaults(state.map_err(|problem| hindered(Code::ImportMemberUnusable, &what, &problem))?);
+        // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
+        let (state, diagnostics) = plan::refine(&Value::Null, state);
+        if diagnostics.has_errors() {
+            return Err(diagnostics);
+        }
+        let mut state = state.unknown_as_null();
+        if let Some(service) = &given.adopted_from {
+            as_it_is(&mut state, &member, service);
+        }
+        Ok((state, member.object))
+    }
+}
+
+/// The member as the cluster that it is in knows it: not by its name yet.
+fn as_it_is(state: &mut Value, member: &FoundMember, service: &str) {
+    for (name, value) in [
+        (MEMBER.peer_url(), &member.peer_url),
+        (MEMBER.client_url(), &member.client_url),
+        (MEMBER.member_id(), &member.member_id),
+        (MEMBER.cluster_id(), &member.cluster_id),
+    ] {
+        state.set(name, value.clone());
+    }
+    for name in [
+        MEMBER.configuration().any(),
+        MEMBER.initial_cluster().any(),
+        MEMBER.certificate_expiry().any(),
+        MEMBER.certificate_serials().any(),
+    ] {
+        state.set(name, Value::Null);
+    }
+    state.set(MEMBER.drift(), drift::of_import(service));
+}
+
+/// No server tells what the configuration has by default.
+fn with_defaults(mut state: Value) -> Value {
+    for attribute in model::schema().attributes {
+        if let (Some(default), true) = (attribute.default, state.entry(attribute.name).is_null()) {
+            state.set_entry(attribute.name, default);
+        }
+    }
+    state
+}
+
+/// The state of a member that was made by other means.
+fn foreign_state(server: &str, cluster: Value, found: &FoundMember) -> Value {
+    let version = found
+        .version
+        .as_deref()
+        .and_then(|version| Version::parse(version).ok());
+    let executable = found.executable.as_deref().unwrap_or_default();
+    object!(MEMBER {
+        cluster,
+        server,
+        version: found.version.clone(),
+        binary: version.map_or(Value::Null, |version| binary(executable, &version)),
+        data_dir: found.data_dir.clone(),
+        config: options(found.config.clone())
+    })
+}
+
+/// The attribute `binary`. A program in the provider's own folders needs none; any other was preinstalled.
+fn binary(executable: &str, version: &Version) -> Value {
+    let folder = executable.trim_end_matches("/etcd");
+    if folder == binaries_dir(version).as_str() || folder == other_binaries_dir(version).as_str() {
+        Value::Null
+    } else {
+        object!(BINARY { host_path: folder })
+    }
+}
+
+fn options(extra: BTreeMap<String, String>) -> Value {
+    if extra.is_empty() {
+        Value::Null
+    } else {
+        Value::Map(extra.into_iter().map(|(key, value)| (key, value.into())).collect())
+    }
+}
+
+/// The member's state as read from the server. The error says why there is no member.
+fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Value, String> {
+    let (Some(configuration), Some(executable)) = (&found.configuration, &found.executable) else {
+        return Err(
+            "The server lacks the member's configuration or service. `terraform apply` creates the member, without an import.".into(),
+        );
+    };
+    let version = found
+        .version
+        .as_deref()
+        .and_then(|version| Version::parse(version).ok());
+    let Some(version) = version else {
+        return Err(format!(
+            "{executable}, which its service starts, does not say its version."
+        ));
+    };
+    let file =
+        yaml::options(configuration).map_err(|error| format!("Its configuration file can't be read: {error}."))?;
+    let data_dir = file.get("data-dir").and_then(serde_json::Value::as_str);
+    Ok(object!(MEMBER {
+        cluster,
+        server,
+        version: version.to_string(),
+        binary: binary(executable, &version),
+        data_dir,
+        config: options(without_defaults(extra_options(configuration, &version), found)),
+        snapshots: found.snapshots.clone()
+    }))
+}
+
+/// A cluster that was founded empty compacts without any option in `config`.
+fn without_defaults(mut all: BTreeMap<String, String>, found: &FoundMember) -> BTreeMap<String, String> {
+    let is_default = |(option, value): &(&str, &str)| all.get(*option).is_some_and(|given| given == value);
+    if found.founded_empty_at.is_some() && COMPACTION.iter().all(is_default) {
+        all.retain(|given, _| COMPACTION.iter().all(|(option, _)| option != given));
+    }
+    all
+}

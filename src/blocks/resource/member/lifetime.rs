@@ -1,0 +1,64 @@
+//! How long a member's certificates last, and the record of all that were issued to its server.
+
+use std::collections::BTreeMap;
+
+use time::format_description::well_known::Rfc3339;
+
+use super::warnings::Warning;
+use crate::ambient::clock;
+use crate::config::model::cluster::{certificate_lifetime, time_of};
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
+use crate::config::schema::member::{CERTIFICATES, MEMBER};
+use crate::etcd::certificates::{CLOCK_SKEW, parse};
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+/// A server that shows other certificates at each refresh must not fill the state.
+const MOST_RECORDED: usize = 2000;
+
+/// Whether a certificate in the state does not end when the cluster's setting wants it to.
+pub(super) fn is_other(prior: &Value, planned: &Value) -> bool {
+    let wanted = planned
+        .known(MEMBER.cluster().tls().certificate_lifetime())
+        .and_then(certificate_lifetime);
+    let kinds = [
+        (CERTIFICATES.peer(), AUTHORITIES.peer()),
+        (CERTIFICATES.client(), AUTHORITIES.client()),
+    ];
+    kinds.into_iter().any(|(kind, authority)| {
+        let authority = planned.get(MEMBER.cluster().certificate_authorities()).get(authority);
+        let authority = authority.known(AUTHORITY.certificate()).and_then(|pem| parse(pem).ok());
+        let end = prior.get(MEMBER.certificate_expiry()).known(kind).and_then(time_of);
+        end.zip(authority).is_some_and(|(end, authority)| match wanted {
+            Some(lifetime) => end > clock::now() + lifetime + CLOCK_SKEW,
+            None => end < authority.not_after,
+        })
+    })
+}
+
+/// Announces certificates that last as long as their authority, where the user has not changed the setting.
+pub(super) fn announcement(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let is_unset = |block: &Value| block.get(MEMBER.cluster().tls().certificate_lifetime()).is_null();
+    let cluster = planned.known(MEMBER.cluster().name())?;
+    (is_unset(prior) && is_unset(planned)).then(|| Warning::CertificateLifetimeExtended { cluster }.into())
+}
+
+/// The record of `before` without what has expired, and with these certificates in PEM.
+pub(super) fn recorded(before: &Value, certificates: &BTreeMap<String, String>) -> Value {
+    let mut all = before.known(MEMBER.certificates_issued()).cloned().unwrap_or_default();
+    let leaves = certificates
+        .values()
+        .filter_map(|pem| parse(pem).ok())
+        .filter(|one| !one.is_ca);
+    if all.len() < MOST_RECORDED {
+        all.extend(leaves.map(|one| {
+            (
+                one.serial.to_string(),
+                one.not_after.format(&Rfc3339).unwrap_or_default().into(),
+            )
+        }));
+    }
+    let now = clock::now();
+    all.retain(|_, end| end.as_str().and_then(time_of).is_some_and(|end| end > now));
+    if all.is_empty() { Value::Null } else { Value::Map(all) }
+}

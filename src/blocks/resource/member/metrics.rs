@@ -1,0 +1,58 @@
+//! The attributes `metrics` and `scrape_target`.
+
+use crate::backend::etcd::member::model::METRICS_OPTION;
+use crate::config::schema::member::{MEMBER, METRICS, MetricsModel, SCRAPE_TARGET};
+use crate::core::topology::{LINK_PORT, Topology};
+use crate::plugin::declare::{attributes, object};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::{Value, from_value};
+
+attributes! {
+    /// The keys of `scrape_target.labels`.
+    struct Labels as LABELS {
+        cluster: String,
+        instance: String,
+        network: String,
+    }
+}
+
+fn wrong<T>(name: Field<T>, text: impl Into<String>) -> Diagnostic {
+    Diagnostic::error("Invalid metrics", text).at(MEMBER.metrics().to_path().join(name))
+}
+
+pub(super) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
+    let metrics = config.get(MEMBER.metrics());
+
+    if metrics.as_map().is_some() && config.get(MEMBER.config()).entry(METRICS_OPTION).as_str().is_some() {
+        diagnostics.push(wrong(
+            METRICS.listen(),
+            format!("`config` has {METRICS_OPTION} too. Remove it there."),
+        ));
+    }
+}
+
+/// Plans `scrape_target`, and refuses a port that the server needs for the cluster.
+pub(super) fn refine(planned: &mut Value, topology: Option<&Topology>) -> Option<Diagnostic> {
+    let unset = planned.get(MEMBER.metrics()).is_null();
+    planned.set(MEMBER.scrape_target(), if unset { Value::Null } else { Value::Unknown });
+    let metrics = from_value::<MetricsModel>(planned.get(MEMBER.metrics())).ok()?;
+    let (name, server) = topology?.find(planned.known(MEMBER.server())?).ok()?;
+    let labels = object!(LABELS {
+        cluster: topology?.cluster().as_str(),
+        instance: name.as_str(),
+        network: server.network.to_string()
+    });
+    let targets = vec![metrics.address(server).to_string().into()];
+    planned.set(MEMBER.scrape_target(), object!(SCRAPE_TARGET { targets, labels }));
+    let taken = [
+        (server.peer_port, "peers"),
+        (server.client_port, "clients"),
+        (LINK_PORT, "links"),
+    ];
+    let (port, purpose) = taken.into_iter().find(|(port, _)| *port == metrics.port)?;
+    Some(wrong(
+        METRICS.port(),
+        format!("On server {name}, port {port} is for {purpose}. Choose another port."),
+    ))
+}

@@ -1,0 +1,153 @@
+//! The schema of a member, and the validation of its configuration.
+
+use super::warnings::of_version;
+use super::{metrics, snapshots};
+use crate::backend::etcd::member::model::window;
+use crate::config::model::reference::remember_cluster;
+use crate::config::schema::download_password;
+use crate::config::schema::member::{BINARY, MEMBER};
+pub use crate::config::schema::member::{BinaryModel, MemberModel};
+use crate::etcd::config::{OptionError, check_option, owned_option};
+use crate::etcd::layout::hidden_above;
+use crate::etcd::release::{Arch, Sha256Sum, carried_sum};
+use crate::etcd::version::Version;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::path::Path;
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+
+/// How long before their end a block wants certificates issued again; `None` while that is not known.
+pub fn renew_before(block: &Value) -> Option<time::Duration> {
+    window(block.known(MEMBER.renew_before())?)
+}
+
+pub fn schema() -> Schema {
+    Schema {
+        version: 1,
+        description: "The etcd that runs on one server of a cluster.",
+        attributes: remember_cluster(MEMBER.attributes()),
+    }
+}
+
+pub fn validate(config: &Value) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let version = match config.known(MEMBER.version()).map(Version::parse) {
+        Some(Ok(version)) => {
+            if let Some(warning) = version.warning() {
+                diagnostics.push(of_version(&warning));
+            }
+            Some(version)
+        }
+        Some(Err(error)) => {
+            diagnostics.push(Diagnostic::error("Invalid version of etcd", error.to_string()).at(MEMBER.version()));
+            None
+        }
+        None => None,
+    };
+    validate_options(config, version.as_ref(), &mut diagnostics);
+    validate_binary(config.get(MEMBER.binary()), version.as_ref(), &mut diagnostics);
+    diagnostics.append(download_password::validate(
+        config.get(MEMBER.binary()),
+        &MEMBER.binary().to_path(),
+    ));
+    metrics::validate(config, &mut diagnostics);
+    snapshots::validate(config, &mut diagnostics);
+    if let Some(directory) = config.known(MEMBER.data_dir()).filter(|path| !is_plain_absolute(path)) {
+        diagnostics.push(
+            Diagnostic::error(
+                "Invalid data directory",
+                format!("{directory:?} has to be an absolute path below the root, without spaces, quotes or \"..\"."),
+            )
+            .at(MEMBER.data_dir()),
+        );
+    }
+
+    diagnostics
+}
+
+fn validate_options(config: &Value, version: Option<&Version>, diagnostics: &mut Diagnostics) {
+    for (key, value) in config.known(MEMBER.config()).into_iter().flatten() {
+        let problem = match (version, value.as_str()) {
+            (Some(version), Some(text)) => check_option(key, text, version).err(),
+            _ => owned_option(key).map(|owned| OptionError::Owned {
+                key: key.clone(),
+                owned,
+            }),
+        };
+        if let Some(problem) = problem {
+            let at = MEMBER.config().entry(key);
+            diagnostics.push(Diagnostic::error("Invalid option of etcd", problem.to_string()).at(at));
+        }
+    }
+}
+
+fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut Diagnostics) {
+    if binary.is_null() || !binary.is_wholly_known() {
+        return;
+    }
+    let given: Vec<&str> = [BINARY.host_path(), BINARY.upload(), BINARY.url()]
+        .into_iter()
+        .filter(|name| !binary.get(name).is_null())
+        .map(Field::as_str)
+        .collect();
+    let at = MEMBER.binary().to_path();
+    let mut wrong = |at: Path, text: String| diagnostics.push(Diagnostic::error("Invalid binary", text).at(at));
+    if given.len() > 1 {
+        wrong(
+            at.clone(),
+            format!(
+                "Only one of host_path, upload and url can be set, but these are: {}.",
+                given.join(", ")
+            ),
+        );
+    }
+    let sum = binary.known(BINARY.sha256());
+    if given.is_empty() && sum.is_none() {
+        wrong(
+            at.clone(),
+            "One of host_path, upload, url and sha256 has to be set. For the official release leave binary out.".into(),
+        );
+    }
+    let known = version.is_none_or(|version| carried_sum(version, Arch::Amd64).is_some());
+    if binary.known(BINARY.url()).is_some() && sum.is_none() && !known {
+        let text = "url needs the sha256 of the archive: the provider carries no checksum of this version.";
+        wrong(at.join(BINARY.sha256()), text.into());
+    }
+    if let Some(sum) = sum.filter(|sum| Sha256Sum::parse(sum).is_err()) {
+        wrong(
+            at.join(BINARY.sha256()),
+            format!("{sum:?} is not a SHA-256: it has to be 64 hexadecimal digits."),
+        );
+    }
+    if let Some(url) = binary.known(BINARY.url())
+        && !["https://", "http://"].iter().any(|scheme| url.starts_with(scheme))
+    {
+        wrong(
+            at.join(BINARY.url()),
+            format!("{url:?} has to begin with https:// or http://."),
+        );
+    }
+    let place = binary.known(BINARY.host_path());
+    if let Some((path, hidden)) = place.and_then(|path| Some((path, hidden_above(path)?))) {
+        wrong(
+            at.join(BINARY.host_path()),
+            format!(
+                "{path:?} is in {hidden}, which the member's service can't see: etcd would not start. Copy etcd to another folder of root's, \
+                 /usr/local/lib/etcd for example, and name that."
+            ),
+        );
+    }
+    if let Some(path) = binary.known(BINARY.host_path()).filter(|path| !is_plain_absolute(path)) {
+        wrong(
+            at.join(BINARY.host_path()),
+            format!("{path:?} has to be an absolute path without spaces or quotes."),
+        );
+    }
+}
+
+/// Whether a path can be used in a unit file and a shell script without doubt.
+fn is_plain_absolute(path: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte);
+    path.len() > 1 && path.starts_with('/') && path.bytes().all(plain) && !path.split('/').any(|part| part == "..")
+}

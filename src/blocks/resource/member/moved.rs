@@ -1,0 +1,134 @@
+//! The addresses and ports that differ from those in the state.
+
+use std::collections::BTreeMap;
+
+use super::drift;
+use super::model::MemberModel;
+use crate::backend::etcd::member::moved::{Moved, dialled};
+use crate::config::schema::member::MEMBER;
+use crate::config::schema::server::SERVER;
+use crate::core::topology::Topology;
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+/// Compares with the state before: the addresses that the member dialled, and the servers.
+pub(super) fn moved(member: &MemberModel, topology: &Topology, prior: &Value) -> Moved {
+    let before = prior.known(MEMBER.initial_cluster()).unwrap_or_default();
+    let before: BTreeMap<&str, &str> = before.split(',').filter_map(|one| one.split_once('=')).collect();
+    let changed = |server: &str, name: Field<String>, now: Option<&str>| {
+        let before = prior.get(MEMBER.cluster().servers()).entry(server);
+        !before.is_null() && before.known(name) != now
+    };
+    let private_changed = |server: &str| {
+        let now = member.cluster.servers.get(server);
+        now.is_some_and(|now| changed(server, SERVER.private_address(), Some(&now.private_address)))
+    };
+    let own = topology.find(&member.server).ok();
+    let now = own
+        .and_then(|(name, _)| topology.view(name).ok())
+        .map(|view| view.initial_cluster);
+    let now: BTreeMap<&str, &str> = { now.as_deref().unwrap_or_default().split(',') }
+        .filter_map(|one| one.split_once('='))
+        .collect();
+    let mut peers = dialled(&member.server, topology);
+    peers.retain(|name, _| {
+        let host = |all: &BTreeMap<&str, &str>| Some(place(all.get(name.as_str())?)?.0.to_owned());
+        // Behind a NAT whose address is the same as before, the machine that it leads to may be at another one. A port that changes is
+        // no move: etcd learns of it by the member list.
+        host(&before).is_some_and(|before| Some(before) != host(&now) || private_changed(name))
+    });
+    let previous_ports = before.iter().filter_map(|(name, url)| {
+        let (server, port) = (member.cluster.servers.get(*name)?, place(url)?.1);
+        (server.peer_port != port).then(|| ((*name).to_owned(), port))
+    });
+    let previous_ports: BTreeMap<String, u16> = previous_ports.collect();
+    let public = member.server().and_then(|own| own.public_address.as_deref());
+    let itself = private_changed(&member.server) || changed(&member.server, SERVER.public_address(), public);
+    Moved {
+        peers,
+        itself,
+        peer_url: previous_ports.contains_key(&member.server) || drift::lists_another_url(prior),
+        previous_ports,
+    }
+}
+
+/// Host and port of a URL of `initial-cluster`.
+fn place(url: &str) -> Option<(&str, u16)> {
+    let (host, port) = url.split_once("://")?.1.rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName};
+
+    fn server(name: &str, network: &str, private: [u8; 4], public: [u8; 4]) -> Server {
+        Server {
+            name: ServerName::parse(name).unwrap(),
+            network: NetworkName::parse(network).unwrap(),
+            private_address: private.into(),
+            public_address: Some(public.into()),
+            egress_addresses: Vec::new(),
+            outbound_only: false,
+            ssh_link: false,
+            peer_port: 2380,
+            client_port: 2379,
+        }
+    }
+
+    fn member(public: &str) -> MemberModel {
+        let server = |name: &str, private: &str, public: &str| {
+            serde_json::json!({
+                "name": name, "network": "a", "private_address": private, "public_address": public,
+                "peer_port": 2380, "client_port": 2379,
+            })
+        };
+        let servers = [
+            server("a1", "10.0.0.1", public),
+            server("b0", "10.0.0.2", "203.0.113.7"),
+        ];
+        let cluster = serde_json::json!({ "name": "main", "servers": { "a1": servers[0], "b0": servers[1] } });
+        let member = serde_json::json!({ "cluster": cluster, "server": "a1", "version": "3.6.14" });
+        serde_json::from_value(member).unwrap()
+    }
+
+    #[test]
+    fn only_peers_that_were_there_before_move() {
+        let name = ClusterName::parse("main").unwrap();
+        let domain = Domain::of_cluster(&name);
+        let servers = vec![
+            server("a1", "a", [10, 0, 0, 1], [203, 0, 113, 1]),
+            server("a2", "a", [10, 0, 0, 2], [203, 0, 113, 2]),
+            server("b0", "b", [10, 0, 0, 2], [203, 0, 113, 7]),
+            server("b1", "b", [10, 0, 0, 1], [203, 0, 113, 9]),
+            server("c1", "c", [10, 0, 0, 1], [203, 0, 113, 3]),
+        ];
+        let topology = Topology::new(name, domain, Scheme::Https, servers).unwrap();
+        let before =
+            "a1=https://10.0.0.9:2380,a2=https://10.0.0.2:2380,b0=https://203.0.113.7:2380,b1=https://203.0.113.8:2380";
+        let prior = |public: &str| {
+            let own = Value::object([
+                ("private_address", "10.0.0.1".into()),
+                ("public_address", public.into()),
+            ]);
+            let servers = Value::object([("servers", Value::object([("a1", own)]))]);
+            Value::object([("cluster", servers), ("initial_cluster", before.into())])
+        };
+        let found = moved(&member("203.0.113.1"), &topology, &prior("203.0.113.1"));
+        let expected = BTreeMap::from([(
+            "b1".to_owned(),
+            std::net::SocketAddr::from(([203, 0, 113, 9], 2380)).into(),
+        )]);
+        assert_eq!(
+            found.peers, expected,
+            "not a1 itself, not a2 that stayed, not c1 that is new"
+        );
+        assert!(!found.itself);
+        assert!(moved(&member("203.0.113.1"), &topology, &prior("203.0.113.8")).itself);
+        assert!(
+            moved(&member("203.0.113.1"), &topology, &Value::Null).is_nothing(),
+            "a new member"
+        );
+    }
+}

@@ -1,0 +1,66 @@
+//! The object of Terraform's that a member belongs to, and a member that is only forgotten.
+
+use super::refusals::MemberBlockRefusal;
+use super::warnings::Warning;
+use super::{Decoded, MemberResource, READ};
+use crate::backend::etcd::member::thing;
+use crate::blocks::ownership::objects::Members;
+use crate::config::model::private_state::PrivateState;
+use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::incarnation::Incarnation;
+use crate::fleet::members::claim::{OnServer, Owner};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+/// Its members, for what concerns all kinds of them.
+pub(super) const MEMBERS: Members = Members {
+    block: "etcd_member",
+    cluster: CLUSTER.token(),
+    thing,
+};
+
+impl Decoded {
+    fn on_server(&self) -> Option<OnServer<'_>> {
+        let (member, token) = (&self.member, self.member.cluster.token());
+        Some(OnServer {
+            thing: thing(token, &member.server),
+            server: member.server()?,
+            folder: self.layout.etc_dir().as_str(),
+            of: ("token", token),
+        })
+    }
+}
+
+impl MemberResource {
+    pub(super) async fn owner(&self, decoded: &Decoded, private: &PrivateState) -> Owner {
+        match decoded.on_server() {
+            Some(on_server) => on_server.owner(&self.connections, private).await,
+            None => Owner::Itself,
+        }
+    }
+
+    pub(super) async fn belongs_to(&self, decoded: &Decoded) -> Option<Incarnation> {
+        decoded.on_server()?.belongs_to(&self.connections).await
+    }
+
+    /// A member whose server is gone for good: there is no quorum to take it out of the cluster, and the one that its cluster becomes
+    /// does not have it.
+    pub(super) async fn forget(&self, Decoded { member, layout, .. }: &Decoded) -> Diagnostics {
+        let Some(server) = member.server() else {
+            return Diagnostics::new();
+        };
+        let (name, cluster) = (&member.server, &member.cluster.name);
+        match self.connections.connect(server, READ, false).await {
+            Ok(_) => Diagnostic::from(MemberBlockRefusal::LeavingNotLost { name }).into(),
+            Err(error) => {
+                let error = error.to_string();
+                Diagnostic::from(Warning::MemberForgotten {
+                    name,
+                    command: crate::etcd::put_away::command(layout),
+                    cluster,
+                    error,
+                })
+                .into()
+            }
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! What the state knows of a member whose server has data and no token.
+
+use super::model::MemberModel;
+use super::warnings::Warning;
+use crate::backend::etcd::member::bring_up::Previous;
+use crate::backend::etcd::member::own_data::Accepted;
+use crate::config::model::server::ServerModel;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::Ids;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::{Value, from_value};
+
+pub(super) fn previous(prior: &Value, member: &MemberModel) -> Previous {
+    // A cluster that was recovered is another one, with other IDs.
+    if prior.known(MEMBER.cluster().token()) != Some(member.cluster.token()) {
+        return Previous::default();
+    }
+    let id = |name: Field<String>| u64::from_str_radix(prior.known(name)?, 16).ok();
+    let ids = id(MEMBER.cluster_id()).zip(id(MEMBER.member_id()));
+    let server: Option<ServerModel> = from_value(prior.get(MEMBER.cluster().servers()).entry(&member.server)).ok();
+    Previous {
+        ids: ids.map(|(cluster, member)| Ids { cluster, member }),
+        server: server.filter(|before| {
+            member
+                .server()
+                .is_some_and(|now| before.ssh_address() != now.ssh_address() || before.ssh != now.ssh)
+        }),
+    }
+}
+
+pub(super) fn unconfirmed(server: &str, accepted: Option<Accepted>) -> Diagnostics {
+    let unconfirmed = accepted.filter(|accepted| accepted.unconfirmed);
+    let warning = |Accepted { revision, .. }| Diagnostic::from(Warning::MemberDataUnconfirmed { server, revision });
+    unconfirmed.map(warning).into_iter().collect()
+}

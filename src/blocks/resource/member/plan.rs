@@ -1,0 +1,438 @@
+//! Plans a member.
+
+use std::collections::BTreeMap;
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::model::{self, MemberModel};
+use super::refusals::{MemberBlockRefusal, of_version};
+use super::warnings::Warning;
+use super::{drift, etcd_3_4, metrics};
+use crate::ambient::clock;
+use crate::backend::etcd::member::model::default_data_dir;
+use crate::backend::etcd::member::wanted::{configurations, issued};
+use crate::config::model::service_state::ServiceState;
+use crate::config::model::{another_server, authority_checks, cluster, reference, server};
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER};
+use crate::config::schema::member::{BINARY, CERTIFICATES, MEMBER};
+use crate::config::schema::server::SERVER;
+use crate::core::topology::{ClusterName, ServerName, Topology};
+use crate::etcd::certificates::parse;
+use crate::etcd::config::restarting;
+use crate::etcd::layout::Layout;
+use crate::etcd::release::{Arch, carried_sum};
+use crate::etcd::version::Version;
+use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::{Value, from_value};
+
+pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
+    let mut diagnostics = Diagnostics::new();
+    let cluster_name = planned.known(MEMBER.cluster().name()).map(str::to_owned);
+    if let (Some(cluster), Some(server)) = (&cluster_name, planned.known(MEMBER.server())) {
+        let id = format!("{cluster}/{server}");
+        planned.set(MEMBER.id(), id);
+    }
+    if let (Some(cluster), true) = (&cluster_name, planned.get(MEMBER.data_dir()).is_unknown()) {
+        planned.set(MEMBER.data_dir(), default_data_dir(cluster));
+    }
+    if let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) {
+        planned.set(MEMBER.running_version(), version.to_string());
+    }
+    if planned.get(MEMBER.version()).is_unknown() {
+        planned.set(MEMBER.running_version(), Value::Unknown);
+    }
+    if same_version(prior.get(MEMBER.version()), planned.get(MEMBER.version())) {
+        planned.set(MEMBER.version(), prior.get(MEMBER.version()).clone());
+    }
+    ServiceState::Running.set(&mut planned);
+    planned.set(MEMBER.drift(), BTreeMap::new());
+    // The cluster reports problems with the servers, so they appear only once.
+    let topology = cluster::topology_in(&planned, MEMBER.cluster(), &mut Diagnostics::new());
+    diagnostics.append(metrics::refine(&mut planned, topology.as_ref()).into_iter().collect());
+    if let Some(topology) = &topology {
+        views(&mut planned, topology, &mut diagnostics);
+    }
+    if planned.known(MEMBER.cluster().tls().enabled()) == Some(false) {
+        planned.set(MEMBER.certificate_expiry(), Value::Null);
+        planned.set(MEMBER.certificate_serials(), Value::Null);
+    }
+    diagnostics.append(unknown_release(prior, &planned, Arch::Amd64).into_iter().collect());
+    if prior.is_null() {
+        etcd_3_4::refuse(&planned, &mut diagnostics);
+    } else {
+        if !is_told_to_destroy() {
+            refuse(prior, &planned, &mut diagnostics);
+        }
+        let elsewhere = is_elsewhere(prior, &planned);
+        let [version, binary] =
+            [MEMBER.version().any(), MEMBER.binary().any()].map(|name| prior.get(name) != planned.get(name));
+        let adopts = drift::is_to_be_adopted(prior);
+        let secured = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
+        if adopts
+            || elsewhere
+            || drift::issues_certificates(prior)
+            || other_certificates(prior, &planned)
+            || expires_soon(prior, &planned)
+        {
+            let certificates = if prior.get(MEMBER.certificate_expiry()).is_null() && !(adopts && secured) {
+                Value::Null
+            } else {
+                Value::Unknown
+            };
+            planned.set(MEMBER.certificate_expiry(), certificates.clone());
+            planned.set(MEMBER.certificate_serials(), certificates);
+        }
+        if elsewhere || drift::joins_again(prior) {
+            planned.set(MEMBER.member_id(), Value::Unknown);
+        }
+        if elsewhere || adopts || drift::brings_program(prior) || version || binary {
+            planned.set(MEMBER.binary_sha256(), Value::Unknown);
+        }
+        // A cluster that is recovered is another one, with other members.
+        if prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
+            planned.set(MEMBER.member_id(), Value::Unknown);
+            planned.set(MEMBER.cluster_id(), Value::Unknown);
+        }
+    }
+    (planned, diagnostics)
+}
+
+fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
+    let Some(server) = planned.known(MEMBER.server()) else {
+        return;
+    };
+    let known = topology
+        .servers()
+        .keys()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
+    let Some(name) = ServerName::parse(server)
+        .ok()
+        .filter(|name| topology.servers().contains_key(name))
+    else {
+        let text = format!("The cluster has no server {server:?}. Its servers are: {known}.");
+        diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(MEMBER.server()));
+        return;
+    };
+    planned.set(MEMBER.peer_url(), topology.peer_url(&name).ok());
+    planned.set(MEMBER.client_url(), topology.client_url(&name).ok());
+    planned.set(
+        MEMBER.initial_cluster(),
+        topology.view(&name).ok().map(|view| view.initial_cluster),
+    );
+    // Timing is unknown until new servers are measured. The user's values may be unknown too.
+    let measured =
+        [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()].map(|name| planned.get(MEMBER.cluster()).get(name));
+    let written = [
+        MEMBER.version().any(),
+        MEMBER.config().any(),
+        MEMBER.data_dir().any(),
+        MEMBER.metrics().any(),
+    ]
+    .map(|name| planned.get(name));
+    let revoked = planned.get(MEMBER.cluster().tls().revoked());
+    let compacts = planned.get(MEMBER.cluster().founded_empty_at());
+    if !revoked.as_list().unwrap_or_default().is_empty()
+        && let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse)
+        && version.is_newer_than_known()
+    {
+        diagnostics.push(MemberBlockRefusal::VersionRevocationUnknown.into());
+    }
+    if { measured.iter().chain(&written).chain([&revoked, &compacts]) }.any(|value| !value.is_wholly_known()) {
+        planned.set(MEMBER.configuration(), Value::Unknown);
+        return;
+    }
+    let layout = layout(planned, topology.cluster());
+    let layout = match layout {
+        Ok(layout) => layout,
+        Err(diagnostic) => {
+            diagnostics.push(diagnostic);
+            return;
+        }
+    };
+    if planned
+        .known(MEMBER.cluster().token())
+        .is_none_or(|token| token.is_empty())
+    {
+        // The token is in the configuration, and a cluster that is replaced gets another one.
+        planned.set(MEMBER.configuration(), Value::Unknown);
+        return;
+    }
+    let mut known = planned.unknown_as_null();
+    forget_authorities(&mut known);
+    let (Ok(member), Some(Ok(version))) = (
+        from_value::<MemberModel>(&known),
+        planned.known(MEMBER.version()).map(Version::parse),
+    ) else {
+        return;
+    };
+    match configurations(&member, topology, &layout, &version) {
+        Ok(texts) => planned.set(MEMBER.configuration(), texts.standing),
+        Err(error) => diagnostics
+            .push(Diagnostic::error("The member's configuration is not valid", error.to_string()).at(MEMBER.config())),
+    }
+}
+
+/// Warns of an official release that nothing but its own list of checksums tells from another. A plan does not know the processor. So the apply asks again
+/// for one that is not `Amd64`.
+pub(super) fn unknown_release(prior: &Value, planned: &Value, arch: Arch) -> Option<Diagnostic> {
+    let comes = prior.is_null() || prior.get(MEMBER.version()) != planned.get(MEMBER.version());
+    let binary = planned.get(MEMBER.binary());
+    let fetched = [BINARY.host_path(), BINARY.upload(), BINARY.url(), BINARY.sha256()]
+        .iter()
+        .all(|source| binary.get(source).is_null());
+    let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
+    if !comes || !fetched || carried_sum(&version, arch).is_some() {
+        return None;
+    }
+    Some(Warning::ChecksumOfSameSource { version, arch }.into())
+}
+
+/// The keys that the member is given, and that are not those of its cluster's authorities.
+pub(super) fn wrong_keys(planned: &Value, config: &Value) -> Diagnostics {
+    let given = [
+        (AUTHORITIES.peer(), MEMBER.peer_ca_private_key_wo()),
+        (AUTHORITIES.client(), MEMBER.client_ca_private_key_wo()),
+    ];
+    let wrong = given.iter().filter_map(|(kind, attribute)| {
+        let keys = config.known(attribute);
+        authority_checks::key(planned.get(MEMBER.cluster()), *kind, keys, Some(*attribute))
+    });
+    wrong.collect()
+}
+
+/// `v3.6.16` is `3.6.16`.
+fn same_version(one: &Value, other: &Value) -> bool {
+    let version = |value: &Value| value.as_str().and_then(|text| Version::parse(text).ok());
+    version(one).is_some_and(|one| version(other) == Some(one))
+}
+
+/// Where the member's files are.
+///
+/// # Errors
+/// If the data directory can't be one.
+pub(super) fn layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
+    let chosen = block.known(MEMBER.data_dir());
+    Layout::new(cluster, chosen)
+        .map_err(|error| Diagnostic::error("Invalid data directory", error.to_string()).at(MEMBER.data_dir()))
+}
+
+/// Whether the member's server may be another machine by now, where it would join again.
+fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
+    let Some(name) = planned.known(MEMBER.server()) else {
+        return false;
+    };
+    let own = |block: &Value| block.get(MEMBER.cluster().servers()).entry(name).clone();
+    let (before, after) = (own(prior), own(planned));
+    server::is_elsewhere(&before, &after)
+        || (!before.is_null() && before.get(SERVER.host_key()) != after.get(SERVER.host_key()))
+}
+
+/// Whether nothing is to change but how the member sees the others: that may wait where its server can't be reached.
+pub(super) fn only_views_differ(prior: &Value, planned: &Value) -> bool {
+    let Some(name) = planned.known(MEMBER.server()) else {
+        return false;
+    };
+    let same_cluster = || {
+        let (before, after) = (prior.get(MEMBER.cluster()), planned.get(MEMBER.cluster()));
+        let attributes = after.as_map().into_iter().flatten();
+        let mut others = attributes.filter(|(attribute, _)| *attribute != CLUSTER.servers().as_str());
+        others.all(|(attribute, value)| before.entry(attribute) == value)
+            && before.get(CLUSTER.servers()).entry(name) == after.get(CLUSTER.servers()).entry(name)
+    };
+    let may_differ = [
+        MEMBER.initial_cluster().as_str(),
+        MEMBER.certificate_expiry().as_str(),
+        MEMBER.certificate_serials().as_str(),
+        MEMBER.certificates_issued().as_str(),
+        MEMBER.last_change().as_str(),
+        MEMBER.timeouts().as_str(),
+    ];
+    let configuration = |block: &Value| block.known(MEMBER.configuration()).unwrap_or_default().to_owned();
+    let unchanged = |attribute: &str, value: &Value| match attribute {
+        _ if attribute == MEMBER.cluster().as_str() => same_cluster(),
+        // They say of the cluster what is compared above.
+        _ if reference::accompanies(attribute) => true,
+        _ if attribute == MEMBER.configuration().as_str() => {
+            value.is_unknown() || !restarting::is_needed(&configuration(prior), &configuration(planned))
+        }
+        // How long a change may take is no change.
+        _ if may_differ.contains(&attribute) => true,
+        _ if attribute == MEMBER.drift().as_str() => drift::is_only_unreached(prior),
+        _ => prior.entry(attribute) == value,
+    };
+    let attributes = planned.as_map().into_iter().flatten();
+    !prior.is_null() && { attributes }.all(|(attribute, value)| unchanged(attribute, value))
+}
+
+/// Nothing of a plan depends on the authorities, and their keys may not be known yet.
+fn forget_authorities(block: &mut Value) {
+    block.set(MEMBER.cluster().certificate_authorities(), Value::Null);
+}
+
+/// Refuses the changes that are impossible for an existing member.
+fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
+    let version = |block: &Value, name: Field<String>| block.known(name).and_then(|text| Version::parse(text).ok());
+    // The version that wrote its data: the running one, or the one that ran last.
+    let before = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
+    if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
+        && let Err(refusal) = before.change_to(&after)
+    {
+        diagnostics.push(of_version(&refusal));
+    }
+    if let (Some(before), Some(after), true) = (
+        version(prior, MEMBER.running_version()),
+        version(planned, MEMBER.version()),
+        drift::is_to_be_adopted(prior),
+    ) && before.minor() != after.minor()
+    {
+        diagnostics.push(MemberBlockRefusal::AdoptionWithUpgrade { before, after }.into());
+    }
+    diagnostics.append(another_server::refuse("etcd_member", prior, planned));
+    if let (Some(before), Some(after)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
+        && before != after
+    {
+        diagnostics.push(MemberBlockRefusal::MemberDataDirChanged { before, after }.into());
+    }
+}
+
+/// Whether the certificates are to say something else than before, or to be issued by another authority.
+fn other_certificates(prior: &Value, planned: &Value) -> bool {
+    let issued = |block: &Value| {
+        let topology = cluster::topology_in(block, MEMBER.cluster(), &mut Diagnostics::new())?;
+        let member: MemberModel = from_value(&block.unknown_as_null()).ok()?;
+        let version = Version::parse(&member.version).ok()?;
+        // A member that was adopted has the hosts on its certificates at which the others dial it.
+        let adopted = member.cluster.adopted_from.is_some();
+        (!adopted).then(|| issued(&member, &topology, &version).ok())?
+    };
+    let authorities = |block: &Value| block.get(MEMBER.cluster().certificate_authorities()).clone();
+    authorities(prior) != authorities(planned)
+        || !planned.get(MEMBER.cluster().tls()).is_wholly_known()
+        || match (issued(prior), issued(planned)) {
+            (Some(before), Some(after)) => before != after,
+            _ => [MEMBER.cluster().any(), MEMBER.version().any()]
+                .iter()
+                .any(|name| prior.get(name) != planned.get(name)),
+        }
+}
+
+/// Whether a certificate ends soon that a new one would outlive: none outlives its authority.
+fn expires_soon(state: &Value, planned: &Value) -> bool {
+    let Some(window) = model::renew_before(planned) else {
+        return true;
+    };
+    let lifetime = planned
+        .known(MEMBER.cluster().tls().certificate_lifetime())
+        .and_then(cluster::certificate_lifetime);
+    let soon = clock::now() + lifetime.map_or(window, |lifetime| window.min(lifetime / 2));
+    [
+        (CERTIFICATES.peer(), AUTHORITIES.peer()),
+        (CERTIFICATES.peer_client(), AUTHORITIES.peer()),
+        (CERTIFICATES.client(), AUTHORITIES.client()),
+    ]
+    .into_iter()
+    .any(|(kind, authority)| {
+        let end = state.get(MEMBER.certificate_expiry()).known(kind);
+        let end = end.and_then(|end| OffsetDateTime::parse(end, &Rfc3339).ok());
+        let authority = state.get(MEMBER.cluster().certificate_authorities()).get(authority);
+        let authority = authority.known(AUTHORITY.certificate()).and_then(|pem| parse(pem).ok());
+        end.is_some_and(|end| end < soon && authority.is_none_or(|authority| end < authority.not_after))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_with_v_is_the_version() {
+        let member = |version: &str| Value::object([("version", version.into()), ("running_version", "3.6.16".into())]);
+        let planned = |before: &str, after: &str| {
+            let (planned, _) = refine(&member(before), member(after));
+            planned.get("version").as_str().map(str::to_owned)
+        };
+        assert_eq!(planned("3.6.16", "v3.6.16").as_deref(), Some("3.6.16"));
+        assert_eq!(planned("v3.6.16", "3.6.16").as_deref(), Some("v3.6.16"));
+        assert_eq!(planned("3.6.16", "v3.6.17").as_deref(), Some("v3.6.17"));
+    }
+
+    #[test]
+    fn certificates_change_with_what_they_say() {
+        let member = |public: &str, other: &str, heartbeat: i64, authority: &str| {
+            let server = |name: &str, public: &str| {
+                Value::object([
+                    ("name", name.into()),
+                    ("network", name.into()),
+                    ("private_address", "10.0.0.1".into()),
+                    ("public_address", public.into()),
+                    ("peer_port", 2380.into()),
+                    ("client_port", 2379.into()),
+                ])
+            };
+            let authority = || Value::object([("certificate", authority.into())]);
+            let cluster = Value::object([
+                ("name", "main".into()),
+                ("token", "t".into()),
+                ("heartbeat_interval", heartbeat.into()),
+                (
+                    "servers",
+                    Value::object([("a1", server("a1", public)), ("b1", server("b1", other))]),
+                ),
+                (
+                    "certificate_authorities",
+                    Value::object([("peer", authority()), ("client", authority())]),
+                ),
+            ]);
+            Value::object([
+                ("cluster", cluster),
+                ("server", "a1".into()),
+                ("version", "3.6.16".into()),
+            ])
+        };
+        let before = member("203.0.113.1", "203.0.113.2", 100, "one");
+        assert!(!other_certificates(
+            &before,
+            &member("203.0.113.1", "203.0.113.2", 150, "one")
+        ));
+        assert!(!other_certificates(
+            &before,
+            &member("203.0.113.1", "203.0.113.9", 100, "one")
+        ));
+        assert!(other_certificates(
+            &before,
+            &member("203.0.113.9", "203.0.113.2", 100, "one")
+        ));
+        assert!(other_certificates(
+            &before,
+            &member("203.0.113.1", "203.0.113.2", 100, "two")
+        ));
+        let mut older = before.clone();
+        older.set("version", "3.4.23");
+        assert!(other_certificates(&older, &before));
+    }
+
+    #[test]
+    fn some_changes_may_wait_for_an_unreachable_server() {
+        let member = |version: &str, other: &str, update: &str| {
+            let server = |public: &str| Value::object([("public_address", public.into())]);
+            let servers = Value::object([("a1", server("203.0.113.1")), ("b1", server(other))]);
+            Value::object([
+                ("server", "a1".into()),
+                ("cluster", Value::object([("servers", servers)])),
+                ("version", version.into()),
+                ("initial_cluster", format!("b1=https://{other}:2380").into()),
+                ("cluster_revision", format!("main, 2 servers, {other}").into()),
+                ("timeouts", Value::object([("update", update.into())])),
+            ])
+        };
+        let before = member("3.6.16", "203.0.113.2", "5m");
+        assert!(only_views_differ(&before, &member("3.6.16", "203.0.113.9", "5m")));
+        assert!(only_views_differ(&before, &member("3.6.16", "203.0.113.9", "30s")));
+        assert!(!only_views_differ(&before, &member("3.6.17", "203.0.113.2", "5m")));
+    }
+}

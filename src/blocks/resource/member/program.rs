@@ -1,0 +1,27 @@
+//! The checksum and origin of the program that a member is to run.
+
+use crate::backend::etcd::member::binary::Known;
+use crate::backend::etcd::member::binary::owner::Uploaded;
+use crate::config::schema::member::{BINARY, MEMBER};
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+/// Compares the prior state with the plan.
+pub(super) fn known(prior: &Value, planned: &Value) -> Known {
+    let binary = planned.get(MEMBER.binary());
+    let on_server = binary.known(BINARY.host_path()).is_some();
+    let of_program = on_server || binary.known(BINARY.upload()).is_some();
+    let same = |name: Field| prior.get(name) == planned.get(name);
+    let given = binary.known(BINARY.sha256()).filter(|_| of_program);
+    // The user manages a preinstalled program, so another build of the same version is accepted.
+    let left = prior.known(MEMBER.binary_sha256());
+    let left = left.filter(|_| !on_server && same(MEMBER.version().any()) && same(MEMBER.binary().any()));
+    let elsewhere = !prior.is_null() && same(MEMBER.version().any()) && !same(MEMBER.binary().any()) && !on_server;
+    let mut known = Known::new(given.or(left).map(str::to_ascii_lowercase), elsewhere);
+    let uploaded = prior.known(MEMBER.version()).zip(prior.known(MEMBER.binary().upload()));
+    known.uploaded = uploaded.map(|(version, local)| Uploaded::new(version, local));
+    known
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,74 @@
+use super::*;
+use crate::backend::etcd::member::observe::{self, Seen};
+use crate::etcd::version::Version;
+use crate::host::Output;
+
+fn seen(there: &str, runs: Option<&str>) -> Seen {
+    let answer = Output::new("", String::new(), 0, "mark-");
+    Seen {
+        binary: Some("3.6.14".into()),
+        binary_sum: Some(there.into()),
+        running_sum: runs.map(Into::into),
+        ..observe::seen(&answer)
+    }
+}
+
+fn block(version: &str, binary: Value, sum: Option<&str>) -> Value {
+    Value::object([
+        ("version", version.into()),
+        ("binary", binary),
+        ("binary_sha256", Value::from(sum)),
+    ])
+}
+
+fn version() -> Version {
+    Version::parse("3.6.14").unwrap()
+}
+
+#[test]
+fn a_changed_program_is_brought_again_and_what_runs_it_restarted() {
+    let left = block("3.6.14", Value::Null, Some("right"));
+    let program = known(&left, &left);
+    let fine = seen("right", Some("right"));
+    assert!(!program.is_to_be_brought(&version(), &fine) && !program.runs_other(&fine));
+    // The file was changed under a process, and the process was started from it.
+    let only_file = seen("wrong", Some("right"));
+    assert!(program.is_to_be_brought(&version(), &only_file) && !program.runs_other(&only_file));
+    let both = seen("wrong", Some("wrong"));
+    assert!(program.is_to_be_brought(&version(), &both) && program.runs_other(&both));
+    program.note_brought();
+    let mended = seen("right", Some("wrong"));
+    assert!(!program.is_to_be_brought(&version(), &mended) && program.runs_other(&mended));
+    // The next run finds the process as it was, however this one ended.
+    assert!(known(&left, &left).runs_other(&mended));
+    // A program that this run installed is right, regardless of the state.
+    let other = seen("other", Some("other"));
+    assert!(!program.is_to_be_brought(&version(), &other) && !program.runs_other(&other));
+}
+
+#[test]
+fn nothing_is_compared_with_a_sum_of_something_else() {
+    let left = block("3.6.14", Value::Null, Some("right"));
+    let other = seen("other", Some("other"));
+    for (prior, planned) in [
+        // A state of an older provider, another version, and the user's own file on the server.
+        (block("3.6.14", Value::Null, None), block("3.6.14", Value::Null, None)),
+        (block("3.6.13", Value::Null, Some("right")), left.clone()),
+        (Value::Null, left.clone()),
+    ] {
+        let program = known(&prior, &planned);
+        assert!(!program.is_to_be_brought(&version(), &other) && !program.runs_other(&other));
+    }
+    let own = Value::object([("host_path", "/opt/etcd".into())]);
+    let own = block("3.6.14", own, Some("right"));
+    let program = known(&own, &own);
+    assert!(!program.is_to_be_brought(&version(), &other) && !program.runs_other(&other));
+    assert!(
+        program.runs_other(&seen("other", Some("right"))),
+        "it is run from there"
+    );
+    // From elsewhere now: brought once.
+    let elsewhere = block("3.6.14", Value::object([("upload", "etcd".into())]), None);
+    let program = known(&left, &elsewhere);
+    assert!(program.is_to_be_brought(&version(), &other));
+}

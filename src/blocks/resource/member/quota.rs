@@ -1,0 +1,105 @@
+//! A cluster whose database is as large as its quota takes no writes. The plan compares both, and no apply ends silently with an alarm.
+
+use std::collections::BTreeSet;
+
+use super::complaints::Complaints;
+use super::refusals::MemberBlockRefusal;
+use super::{ANSWER, Decoded, MemberResource, READ, decoded};
+use crate::backend::etcd::member::model::{QUOTA_OPTION, quota_of};
+use crate::blocks::snapshot::planned;
+use crate::config::schema::member::MEMBER;
+use crate::etcd::api::{Alarm, Status};
+use crate::etcd::version::Version;
+use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// In bytes. `None` while it is not known.
+fn quota(block: &Value) -> Option<u64> {
+    let options = block.get(MEMBER.config());
+    let option = options.entry(QUOTA_OPTION);
+    (!options.is_unknown() && !option.is_unknown()).then(|| quota_of(option.as_str()))
+}
+
+impl MemberResource {
+    /// Refuses a quota that the data does not fit into, and a version that can't read the snapshot to restore.
+    pub(super) async fn plan_room(&self, prior: &Value, planned: &Value) -> Diagnostics {
+        let refusals = match prior.is_null() {
+            true => self.for_snapshot(planned),
+            false => self.lowered(prior, planned).await.into_iter().collect(),
+        };
+        match refusals.is_empty() || is_told_to_destroy() {
+            true => Diagnostics::new(),
+            false => refusals.into_iter().map(Diagnostic::from).collect(),
+        }
+    }
+
+    fn for_snapshot(&self, block: &Value) -> Vec<MemberBlockRefusal<'static>> {
+        let Some(snapshot) = planned::restore_of(&self.connections, block.get(MEMBER.cluster())) else {
+            return Vec::new();
+        };
+        let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
+        let too_old = { version.zip(snapshot.needs_minor) }
+            .filter(|(version, needs)| version.number().1 < *needs)
+            .map(|(version, needs)| MemberBlockRefusal::VersionOlderThanSnapshot { version, needs });
+        let too_small =
+            quota(block)
+                .filter(|quota| *quota <= snapshot.size)
+                .map(|quota| MemberBlockRefusal::QuotaBelowSize {
+                    quota,
+                    size: snapshot.size,
+                    of_snapshot: true,
+                });
+        too_old.into_iter().chain(too_small).collect()
+    }
+
+    async fn lowered(&self, prior: &Value, planned: &Value) -> Option<MemberBlockRefusal<'static>> {
+        let quota = quota(planned).filter(|after| quota(prior).is_some_and(|before| *after < before))?;
+        let Decoded { member, topology, .. } = &decoded(prior).ok()?;
+        let etcd_client = borrow(&self.connections, &member.cluster, topology, READ).await.ok()?;
+        let size = match etcd_client.ask(&member.server, ANSWER).await {
+            Ok((_, status)) => status.db_size?,
+            Err(_) => member.survey(&etcd_client, topology).await?.largest_database()?,
+        };
+        let of_snapshot = false;
+        (quota <= size).then_some(MemberBlockRefusal::QuotaBelowSize {
+            quota,
+            size,
+            of_snapshot,
+        })
+    }
+
+    /// The warning about the alarms that are raised at the end of a change. `status`: the member's last answer, if the change asked for one.
+    pub(super) async fn alarms_after(
+        &self,
+        decoded: &Decoded,
+        etcd_client: &EtcdClient<'_>,
+        status: Option<&Status>,
+    ) -> Diagnostics {
+        if status.is_some_and(|status| status.errors.is_empty()) {
+            return Diagnostics::new();
+        }
+        let answer = etcd_client.ask(&decoded.member.server, ANSWER).await.ok();
+        let Some((api, status)) = answer.filter(|(_, status)| status.has_leader() && !status.errors.is_empty()) else {
+            return Diagnostics::new();
+        };
+        // A snapshot carries the alarms of its cluster's members, and nothing else would end them. etcd raises another if a database is still full.
+        if let (Ok(alarms), Ok(members)) = tokio::join!(api.alarms(ANSWER), api.members(ANSWER)) {
+            let listed: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
+            for (id, alarm) in alarms {
+                if alarm == Alarm::NoSpace && !listed.contains(&id) {
+                    // If that fails, the warning names the alarm.
+                    api.disarm(id, alarm, ANSWER).await.ok();
+                }
+            }
+        }
+        let complaints = Complaints {
+            connections: &self.connections,
+            decoded,
+            etcd_client,
+        };
+        complaints.of_status(&api, &status).await
+    }
+}

@@ -1,0 +1,306 @@
+//! Refreshes a member's state.
+
+use std::collections::BTreeMap;
+
+use time::OffsetDateTime;
+
+use super::complaints::{Complaints, Settled};
+use super::state::rfc3339;
+use super::warnings::Warning;
+use super::{ANSWER, Decoded, MemberResource, READ, decoded, drift, state};
+use crate::ambient::clock;
+use crate::backend::etcd::member::drift::drift;
+use crate::backend::etcd::member::observe::{self, Look, Seen};
+use crate::backend::etcd::member::{binary, copied, wanted};
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::model::service_state::ServiceState;
+use crate::config::schema::member::{CERTIFICATES, MEMBER};
+use crate::core::membership::damage::copied;
+use crate::core::membership::incarnation::is_superseded;
+use crate::core::membership::member::{Data, Service};
+use crate::core::membership::member_list::MemberList;
+use crate::etcd::api::{Api, Status};
+use crate::etcd::certificates::{self, parse};
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::servers;
+use crate::fleet::servers::blind::{self, Unseen};
+use crate::host::Host;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// The purpose and expiry time of each expired certificate of a member.
+fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
+    let purposes = [
+        ("peer", "peers that dial it"),
+        ("peer-client", "peers that it dials"),
+        ("server", "clients"),
+        ("operator", "root on the server"),
+    ];
+    let there = purposes.map(|(file, purpose)| (purpose, seen.certificates.get(file).map(String::as_str)));
+    certificates::ended(there, clock::now())
+}
+
+impl MemberResource {
+    pub(super) async fn refresh(&self, mut state: Value, private: &[u8]) -> (Value, Diagnostics) {
+        let decoded = match decoded(&state) {
+            Ok(decoded) => decoded,
+            Err(diagnostics) => return (state, diagnostics),
+        };
+        let private = PrivateState::read(private);
+        let server = &decoded.member.server;
+        let unknown = |error: &dyn std::fmt::Display| {
+            let error = error.to_string();
+            Diagnostic::from(Warning::MemberNotObserved { server, error })
+        };
+        let Some(model) = decoded.member.server() else {
+            return (state, Diagnostics::new());
+        };
+        let host = match self.connections.connect(model, READ, false).await {
+            Ok(host) => host,
+            Err(error) => {
+                if private.has(Note::Unreached) {
+                    // Nothing else would make the next plan show that changes are still to be made there.
+                    state.set(MEMBER.drift(), drift::of_unreached());
+                }
+                let cluster = &decoded.member.cluster;
+                if let Some(blind) = blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
+                {
+                    return (state, blind.into());
+                }
+                let unseen = Unseen {
+                    connections: &self.connections,
+                    name: server,
+                    server: Some(model),
+                    what: "Keeping the last known state of its member.".to_owned(),
+                };
+                return (state, unseen.explain(&error));
+            }
+        };
+        let binary = binary::path(&decoded.member, &decoded.version);
+        let files = wanted::compared_files(&decoded.layout);
+        let look = Look {
+            binary: &binary,
+            files: &files,
+            key: true,
+            ..Look::default()
+        };
+        let seen = observe::observe(&host, &decoded.member, &decoded.layout, look).await;
+        let seen = match seen {
+            Ok(seen) => seen,
+            Err(error) => return (state, unknown(&error).into()),
+        };
+        // A create would found the cluster again with that permit.
+        let is_set_back =
+            private.has(Note::HadQuorum) && seen.permit.as_deref() == Some(decoded.member.cluster.token());
+        if seen.is_nothing() && !is_set_back && !drift::awaits_adoption(&state, &seen) {
+            // The state is about to forget them.
+            let to_revoke = crate::backend::etcd::member::revoked::listed(&decoded.member);
+            let warning = to_revoke.map(|listed| Diagnostic::from(Warning::CertificatesLeftBehind { server, listed }));
+            return (Value::Null, warning.into_iter().collect());
+        }
+        let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
+        let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen).await;
+        let cluster = &decoded.member.cluster;
+        if cluster.tls_enabled() {
+            let far_off = servers::clock::warning(&self.connections, cluster.token(), &host, server).await;
+            diagnostics.append(far_off.into_iter().collect());
+        }
+        if other {
+            drift::note_other_object(&mut state);
+        }
+        (state, diagnostics)
+    }
+
+    async fn seen_state(
+        &self,
+        mut state: Value,
+        decoded: &Decoded,
+        host: &Host,
+        mut seen: Seen,
+    ) -> (Value, Diagnostics) {
+        state.set(MEMBER.configuration(), seen.configuration.clone());
+        state.set(MEMBER.tcp_retries2(), seen.tcp_retries2);
+        let service = match seen.service {
+            _ if seen.token.is_none() && seen.foreign_runs() => ServiceState::Running,
+            Service::Running => ServiceState::Running,
+            Service::Stopped => ServiceState::Stopped,
+            Service::Failed => ServiceState::Failed,
+        };
+        service.set(&mut state);
+        if decoded.member.cluster.tls_enabled() {
+            let end = |file: &str| {
+                seen.certificates
+                    .get(file)
+                    .and_then(|pem| parse(pem).ok())
+                    .map(|info| rfc3339(info.not_after))
+            };
+            let expiry = [
+                (CERTIFICATES.peer(), "peer"),
+                (CERTIFICATES.peer_client(), "peer-client"),
+                (CERTIFICATES.client(), "server"),
+            ]
+            .map(|(kind, file)| (kind, Value::from(end(file))));
+            state.set(MEMBER.certificate_expiry(), Value::of_fields(expiry));
+            state.set(MEMBER.certificate_serials(), state::serials(&seen.certificates));
+            let issued = super::lifetime::recorded(&state, &seen.certificates);
+            state.set(MEMBER.certificates_issued(), issued);
+        }
+        let ended = ended(&seen);
+        // An older provider's state has no checksum. Record one for the next refresh to compare with.
+        if state.get(MEMBER.binary_sha256()).is_null() {
+            state.set(MEMBER.binary_sha256(), seen.binary_sum.clone());
+        }
+        // A stopped member reports the version that it ran last.
+        if let Some(last) = &seen.last {
+            state.set(MEMBER.running_version(), last.as_str());
+        }
+        let awaits_adoption = drift::awaits_adoption(&state, &seen);
+        state.set(MEMBER.drift(), drift::value(drift(decoded, &seen, awaits_adoption)));
+        let etcd_client = EtcdClient::borrow(
+            &self.connections,
+            &decoded.member.cluster,
+            &decoded.topology,
+            seen.lent.take(),
+        );
+        let Some(etcd_client) = etcd_client else {
+            return (state, Diagnostics::new());
+        };
+        let looked = Complaints {
+            connections: &self.connections,
+            decoded,
+            etcd_client: &etcd_client,
+        };
+        let mut diagnostics: Diagnostics = looked.of_loop(host, &seen).await.into_iter().collect();
+        if !diagnostics.is_empty() {
+            ServiceState::Restarting.set(&mut state);
+            return (state, diagnostics);
+        }
+        diagnostics.append(looked.of_ended(&ended).into_iter().collect());
+        if seen.service != Service::Running {
+            if seen.data == Data::Member && !awaits_adoption {
+                let survey = decoded.member.survey(&etcd_client, &decoded.topology).await;
+                // A member that was taken out of the cluster ends by itself, and can't come back with its data.
+                let removed = |list: &MemberList| list.own.is_none() || seen.data_id.is_some_and(|id| !list.has(id));
+                if survey.as_ref().is_some_and(|survey| removed(&survey.list)) {
+                    drift::note_removed(&mut state);
+                }
+                if let Some(damage) = copied::of_data(&decoded.member, &decoded.topology, &seen, survey.as_ref()) {
+                    drift::note_damage(&mut state, &damage);
+                    diagnostics.push(looked.of_damage(&damage).await);
+                }
+            }
+            diagnostics.append(looked.of_stopped().await);
+            return (state, diagnostics);
+        }
+        let answered = async {
+            let answer = etcd_client.ask(&decoded.member.server, ANSWER).await.ok()?;
+            Some(Settled::Answers(Box::new(answer)))
+        };
+        let settled = match answered.await {
+            Some(answers) => answers,
+            None => looked.settles(host, &seen).await,
+        };
+        match settled {
+            Settled::Ended => {
+                ServiceState::Restarting.set(&mut state);
+                diagnostics.push(looked.of_end(host).await);
+            }
+            // It may well be part of a quorum: a client that checks its certificate can't tell.
+            Settled::Unresponsive if !ended.is_empty() => {}
+            Settled::Unresponsive => {
+                let (service, said) = looked.of_unresponsive(host).await;
+                if let Some(service) = service {
+                    service.set(&mut state);
+                }
+                diagnostics.append(said);
+                if !awaits_adoption && let Some(damage) = looked.damage_of_unresponsive(host).await {
+                    drift::note_damage(&mut state, &damage);
+                    diagnostics.push(looked.of_damage(&damage).await);
+                }
+            }
+            Settled::Answers(answers) => {
+                let (api, status) = *answers;
+                let said = Self::of_answer(&mut state, decoded, &looked, &api, status).await;
+                diagnostics.append(said);
+            }
+        }
+        (state, diagnostics)
+    }
+
+    /// Writes the status of a member that answers into the state.
+    async fn of_answer(
+        state: &mut Value,
+        decoded: &Decoded,
+        looked: &Complaints<'_>,
+        api: &Api,
+        status: Status,
+    ) -> Diagnostics {
+        let mut diagnostics = looked.of_status(api, &status).await;
+        let cluster = &decoded.member.cluster;
+        let quota = decoded.member.quota();
+        if let Some(size) = status
+            .db_size
+            .filter(|size| *size > quota / 5 * 4 && status.errors.is_empty())
+            && looked
+                .connections
+                .session(cluster.token())
+                .once
+                .claim_message("nearly full")
+        {
+            let (server, in_use) = (&decoded.member.server, status.db_size_in_use.unwrap_or(size));
+            diagnostics.push(
+                Warning::DatabaseNearlyFull {
+                    cluster: &cluster.name,
+                    server,
+                    size,
+                    in_use,
+                    quota,
+                }
+                .into(),
+            );
+        }
+        if let Some(target) = status.downgrade_minor
+            && looked
+                .connections
+                .session(cluster.token())
+                .once
+                .claim_message("downgrade unfinished")
+        {
+            diagnostics.push(
+                Warning::DowngradeUnfinished {
+                    cluster: &cluster.name,
+                    target,
+                }
+                .into(),
+            );
+        }
+        state.set(MEMBER.running_version(), status.version);
+        if status.is_learner {
+            // An apply that was cut off left it so; the next one makes a voter of it.
+            ServiceState::Learner.set(state);
+        }
+        state.set(MEMBER.cluster_id(), format!("{:x}", status.cluster_id));
+        let members = match drift::is_to_be_adopted(state) {
+            true => Vec::new(),
+            false => api.members(ANSWER).await.unwrap_or_default(),
+        };
+        if let Some(damage) = copied(
+            &decoded.member.server,
+            status.member_id,
+            &looked.etcd_client.names_of(&members),
+        ) {
+            drift::note_damage(state, &damage);
+            diagnostics.push(looked.of_damage(&damage).await);
+            return diagnostics;
+        }
+        diagnostics.append(looked.of_cluster().of_split(api, &members).await.into_iter().collect());
+        state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
+        let wanted = { decoded.topology.find(&decoded.member.server).ok() }
+            .and_then(|(name, _)| decoded.topology.peer_url(name).ok());
+        let own = members.iter().find(|one| one.id == status.member_id);
+        if let (Some(own), Some(wanted)) = (own, wanted) {
+            drift::note_peer_url(state, &own.peer_urls, &wanted);
+        }
+        diagnostics
+    }
+}

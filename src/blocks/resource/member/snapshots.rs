@@ -1,0 +1,82 @@
+//! The attribute `snapshots`: validation and plan.
+
+use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};
+use crate::core::topology::ClusterName;
+use crate::etcd::layout::Layout;
+use crate::etcd::scheduled;
+use crate::host::Secret;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+
+pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
+    let snapshots = config.get(MEMBER.snapshots());
+
+    validate_bucket(
+        snapshots.get(SCHEDULED.s3()),
+        &MEMBER.snapshots().s3().to_path(),
+        diagnostics,
+    );
+    // The default of the data directory hangs on the name.
+    let name = config.known(MEMBER.cluster().name());
+    let cluster = name.and_then(|name| ClusterName::parse(name).ok());
+    let data = config.get(MEMBER.data_dir());
+    let layout = cluster
+        .filter(|_| !data.is_unknown())
+        .and_then(|cluster| Layout::new(&cluster, data.as_str()).ok());
+    if let (Some(layout), Some(directory)) = (layout, snapshots.known(SCHEDULED.directory()))
+        && let Err(error) = scheduled::directory(&layout, directory)
+    {
+        diagnostics.push(
+            Diagnostic::error("Invalid directory for snapshots", error.to_string()).at(MEMBER.snapshots().directory()),
+        );
+    }
+}
+
+/// Says where they go, where the configuration does not.
+pub(crate) fn refine(config: &Value, planned: &mut Value) {
+    let cluster = planned.known(MEMBER.cluster().name());
+    let cluster = cluster.and_then(|name| ClusterName::parse(name).ok());
+    let directory = MEMBER.snapshots().directory();
+    if let Some(cluster) = cluster.filter(|_| config.get(directory).is_null()) {
+        planned.set(directory, scheduled::default_directory(&cluster));
+    }
+}
+
+/// Adds the key of the bucket, which only the configuration has.
+pub(crate) fn add_secret(member: &mut MemberModel, config: &Value) {
+    let s3 = member.snapshots.as_mut().and_then(|snapshots| snapshots.s3.as_mut());
+    if let Some(s3) = s3 {
+        let key = config.known(MEMBER.snapshots().s3().secret_key_wo());
+        s3.secret_key = key.map(Secret::from);
+    }
+}
+
+/// Checks what the configuration alone tells. `s3` is at `at`.
+fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
+    let mut wrong = |name: Field<String>, text: String| {
+        diagnostics.push(Diagnostic::error("Invalid bucket for snapshots", text).at(at.join(name)));
+    };
+
+    let secret = s3.get(BUCKET.secret_key_wo());
+    if s3.get(BUCKET.access_key()).is_null() && secret.as_str().is_some() {
+        wrong(
+            BUCKET.access_key(),
+            "`secret_key_wo` needs `access_key`. For the instance profile, leave out `secret_key_wo` too.".into(),
+        );
+    }
+    if (secret.is_null() && s3.known(BUCKET.access_key()).is_some())
+        || secret
+            .as_str()
+            .is_some_and(|text| text.is_empty() || text.contains(char::is_control))
+    {
+        wrong(
+            BUCKET.secret_key_wo(),
+            "`access_key` needs `secret_key_wo`, as one line of text.".into(),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests;

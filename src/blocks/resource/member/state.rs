@@ -1,0 +1,69 @@
+//! A member's state after an apply.
+
+use std::collections::BTreeMap;
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::backend::etcd::member::outcome::Up;
+use crate::backend::etcd::member::revoked;
+use crate::config::model::service_state::ServiceState;
+use crate::config::schema::member::{CERTIFICATES, MEMBER};
+use crate::etcd::certificates::parse;
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+pub(super) fn state_of(prior: &Value, planned: Value, up: &Up) -> Value {
+    let mut state = planned;
+    for (name, id) in [
+        (MEMBER.member_id(), up.member_id.map(|id| id.to_string())),
+        (MEMBER.cluster_id(), up.cluster_id.map(|id| id.to_string())),
+        (MEMBER.binary_sha256(), up.binary_sum.clone()),
+    ] {
+        if state.get(name).is_unknown() {
+            state.set(name, id);
+        }
+    }
+    state.set(MEMBER.configuration(), up.configuration.as_str());
+    ServiceState::Running.set(&mut state);
+    state.set(MEMBER.drift(), BTreeMap::new());
+    if state.get(MEMBER.certificate_expiry()).is_unknown() {
+        state.set(MEMBER.certificate_expiry(), expiry(&up.expiry));
+    }
+    if state.get(MEMBER.certificate_serials()).is_unknown() {
+        let none = up.certificates.is_empty();
+        state.set(
+            MEMBER.certificate_serials(),
+            if none { Value::Null } else { serials(&up.certificates) },
+        );
+    }
+    if state.get(MEMBER.certificates_issued()).is_unknown() {
+        state.set(
+            MEMBER.certificates_issued(),
+            super::lifetime::recorded(prior, &up.certificates),
+        );
+    }
+    state.unknown_as_null()
+}
+
+fn expiry(ends: &BTreeMap<&'static str, OffsetDateTime>) -> Value {
+    if ends.is_empty() {
+        return Value::Null;
+    }
+    let end = |kind: Field<String>| (kind, ends.get(kind.as_str()).map(|end| rfc3339(*end)).into());
+    Value::of_fields([CERTIFICATES.peer(), CERTIFICATES.peer_client(), CERTIFICATES.client()].map(end))
+}
+
+pub(super) fn rfc3339(time: OffsetDateTime) -> String {
+    time.format(&Rfc3339).unwrap_or_default()
+}
+
+/// The serial numbers of certificates in PEM, by file.
+pub(super) fn serials(certificates: &BTreeMap<String, String>) -> Value {
+    let serial = |file: &str| Some(parse(certificates.get(file)?).ok()?.serial.to_string());
+    Value::Map(
+        revoked::FILES
+            .map(|(name, file)| (name.to_owned(), serial(file).into()))
+            .into(),
+    )
+}

@@ -1,0 +1,107 @@
+//! The plan's checks of another minor version that need the cluster's answers.
+
+use super::refusals::of_version;
+use super::warnings::Warning;
+use super::{ANSWER, Decoded, MemberResource, READ, decoded};
+use crate::backend::etcd::member::versions::{Examined, OldApi};
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::WayBack;
+use crate::etcd::version::{Minor, Version, VersionChange, VersionRefusal};
+use crate::fleet::members::borrowing::borrow;
+use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+/// etcd's guide asks for this patch level before an upgrade to 3.6.
+const ADVISED_BEFORE_3_6: (u64, u64, u64) = (3, 5, 32);
+
+impl MemberResource {
+    pub(super) async fn plan_version(&self, prior: &Value, planned: &Value) -> Diagnostics {
+        let version = |block: &Value, name: Field<String>| Version::parse(block.known(name)?).ok();
+        let from = version(prior, MEMBER.running_version()).or_else(|| version(prior, MEMBER.version()));
+        let (Some(from), Some(to)) = (from, version(planned, MEMBER.version())) else {
+            return Diagnostics::new();
+        };
+        let goes_back = match from.change_to(&to) {
+            Ok(VersionChange::NextMinor) => false,
+            Ok(VersionChange::PreviousMinor) => true,
+            _ => return Diagnostics::new(),
+        };
+        let Some(decoded) = decoded(prior).ok().filter(|_| !is_told_to_destroy()) else {
+            return Diagnostics::new();
+        };
+        let allowed = planned.get(MEMBER.allow_downgrade());
+        let allowed = allowed.is_unknown() || allowed.as_bool() == Some(true);
+        let mut said = match self.examine(&decoded, (&from, &to), allowed).await {
+            Some(said) => said,
+            None if goes_back && !allowed => of_version(&VersionRefusal::Downgrade {
+                from: from.clone(),
+                to: to.clone(),
+            })
+            .into(),
+            // The apply checks again.
+            None => Diagnostics::new(),
+        };
+        let cluster = &decoded.member.cluster;
+        let is_first = |what| self.connections.session(cluster.token()).once.claim_message(what);
+        if !goes_back && to.minor() == Minor::V3_6 && from.triple() < ADVISED_BEFORE_3_6 && is_first("old patch level")
+        {
+            said.push(Warning::UpgradeFromOldPatch { from }.into());
+        }
+        if !goes_back && !said.has_errors() && is_first("no way back") {
+            let cluster = &cluster.name;
+            said.push(Warning::NoWayBack { cluster, after: to }.into());
+        }
+        said
+    }
+
+    /// `None` if the server does not answer.
+    async fn examine(&self, decoded: &Decoded, (from, to): (&Version, &Version), allowed: bool) -> Option<Diagnostics> {
+        if to > from && to.minor() > Minor::V3_6 {
+            return Some(Diagnostics::new());
+        }
+        let Decoded {
+            member,
+            topology,
+            layout,
+            ..
+        } = decoded;
+        let host = self.connections.connect(member.server()?, READ, false).await.ok()?;
+        let etcd_client = borrow(&self.connections, &member.cluster, topology, READ).await.ok();
+        let examined = Examined {
+            etcd_client: etcd_client.as_ref(),
+            host: &host,
+            server: &member.server,
+            layout,
+        };
+        let is_first = |what| {
+            self.connections
+                .session(member.cluster.token())
+                .once
+                .claim_message(what)
+        };
+        let cluster = member.cluster.name.as_str();
+        let said: Option<Diagnostic> = if to < from {
+            let versions = examined.versions(topology, Some(from.number().1)).await.ok()?;
+            let way = |allowed| versions.way_back(to.number().1, allowed);
+            let (from, to) = (from.clone(), to.clone());
+            match (way(allowed), way(false)) {
+                (WayBack::Closed, _) => Some(of_version(&VersionRefusal::Downgrade { from, to })),
+                (_, WayBack::Closed) => is_first("downgrade").then(|| Warning::Downgrade { cluster, to }.into()),
+                _ => None,
+            }
+        } else if to.minor() == Minor::V3_6 {
+            match examined.old_api(false).await.ok()? {
+                OldApi::Keys => Some(of_version(&member.v2_refusal(layout))),
+                OldApi::Traces => is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into()),
+                OldApi::Unused => None,
+            }
+        } else {
+            let api = etcd_client.as_ref()?.to(&member.server, ANSWER).await.ok()?;
+            let warns = api.auth_enabled(ANSWER).await.ok()? && is_first("upgrade with access control");
+            warns.then(|| Warning::UpgradeWithAccessControl { cluster }.into())
+        };
+        Some(said.into_iter().collect())
+    }
+}

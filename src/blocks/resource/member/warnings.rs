@@ -1,0 +1,384 @@
+//! The warnings of a member. `docs/guides/codes.md` says what each means.
+
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::health::Remark;
+use crate::etcd::release::Arch;
+use crate::etcd::version::{Minor, Version, VersionWarning};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum Warning<'a> {
+    #[strum(serialize = "checksum-not-pinned")]
+    ChecksumOfSameSource {
+        version: Version,
+        arch: Arch,
+    },
+    #[strum(serialize = "upgrade-irreversible")]
+    NoWayBack {
+        cluster: &'a str,
+        after: Version,
+    },
+    CertificateLifetimeExtended {
+        cluster: &'a str,
+    },
+    /// `listed` has the lines for `tls`.
+    CertificatesLeftBehind {
+        server: &'a str,
+        listed: String,
+    },
+    /// All numbers are bytes.
+    DatabaseNearlyFull {
+        cluster: &'a str,
+        server: &'a str,
+        size: u64,
+        in_use: u64,
+        quota: u64,
+    },
+    UpgradeFromOldPatch {
+        from: Version,
+    },
+    UpgradeRestartsTwice {
+        cluster: &'a str,
+    },
+    UpgradeWithAccessControl {
+        cluster: &'a str,
+    },
+    #[strum(serialize = "cluster-downgrade")]
+    Downgrade {
+        cluster: &'a str,
+        to: Version,
+    },
+    /// `target` is a minor version.
+    DowngradeUnfinished {
+        cluster: &'a str,
+        target: u64,
+    },
+    FoundedBesideSnapshots {
+        cluster: &'a str,
+        file: &'a str,
+    },
+    MemberNotObserved {
+        server: &'a str,
+        error: String,
+    },
+    #[strum(serialize = "member-unresponsive")]
+    MemberSilent {
+        server: &'a str,
+        has_quorum_without: bool,
+        log: String,
+    },
+    #[strum(serialize = "member-data-invalid")]
+    MemberNotItself {
+        server: &'a str,
+        advice: String,
+    },
+    MemberDataUnconfirmed {
+        server: &'a str,
+        revision: Option<i64>,
+    },
+    MemberNotVerified {
+        server: &'a str,
+        error: String,
+    },
+    MemberNotChanged {
+        server: &'a str,
+        error: String,
+    },
+    OthersNotVerified {
+        server: &'a str,
+        others: &'a [String],
+    },
+    #[strum(serialize = "peers-not-connected")]
+    PeersNotDialled {
+        server: &'a str,
+        left: &'a [String],
+    },
+    MemberForgotten {
+        name: &'a str,
+        command: String,
+        cluster: &'a str,
+        error: String,
+    },
+    ServerLeftBehind {
+        name: &'a str,
+        was_last: bool,
+        to_revoke: Option<String>,
+        command: String,
+        data: String,
+        error: String,
+    },
+    LastMemberStopped {
+        name: &'a str,
+        cluster: &'a str,
+        data: String,
+    },
+}
+
+impl From<Warning<'_>> for Diagnostic {
+    fn from(warning: Warning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
+            Warning::ChecksumOfSameSource { version, arch } => {
+                let summary = "The checksum of this release has the same source as the release";
+                let detail = format!(
+                    "This provider carries no checksum of etcd {version} for {arch}. The server compares the archive \
+                     with the SHA256SUMS of that release, which come from the same place. Set binary = {{ sha256 = … \
+                     }} to compare it with a checksum of your own, or use a newer version of the provider."
+                );
+                Diagnostic::warning(code, summary, detail).at(MEMBER.version())
+            }
+            Warning::NoWayBack { cluster, after } => {
+                let twice = if after.minor() == Minor::V3_7 {
+                    " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
+                     old version, to write a snapshot."
+                } else {
+                    ""
+                };
+                let (from, to) = (after.number().1 - 1, after.number().1);
+                let back = match after.minor() {
+                    Minor::V3_4 | Minor::V3_5 => "After that there is no way back",
+                    _ => {
+                        "After that the only way back is etcd's downgrade (`allow_downgrade`), which needs all members healthy"
+                    }
+                };
+                let detail = format!(
+                    "When all members run {after}, the cluster converts its data, and etcd 3.{from} no longer starts on it. {back}. \
+                     Take a snapshot of the cluster before you apply.{twice} The members change one at a time."
+                );
+                let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.version())
+            }
+            Warning::CertificateLifetimeExtended { cluster } => {
+                let detail = "This apply issues certificates for the members and for root on the servers that last as long as their authority. No \
+                     member restarts for that, and the cluster then runs without further applies. For a shorter time, set \
+                     `tls.certificate_lifetime` of the etcd_cluster before you apply.";
+                Diagnostic::warning(
+                    code,
+                    format!("The certificates of cluster {cluster} get a longer lifetime"),
+                    detail,
+                )
+            }
+            Warning::CertificatesLeftBehind { server, listed } => {
+                let detail = format!(
+                    "The server has no member any more, and the certificates that it had are still valid. If others may have its old disk, add \
+                     them to `tls` of the cluster now, since the state forgets them:{listed}The guide \"A server that was stolen\" has the steps."
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("Certificates of server {server} may still exist elsewhere"),
+                    detail,
+                )
+            }
+            Warning::DatabaseNearlyFull {
+                cluster,
+                server,
+                size,
+                in_use,
+                quota,
+            } => {
+                let way = match in_use < size / 2 {
+                    true => "Most of the file is free.".to_owned(),
+                    false => format!(
+                        "If etcd does not compact yet, set `auto-compaction-retention = \"8h\"` in `config`, or invoke the action etcd_compact. \
+                         If the data itself is that large, set `quota-backend-bytes` to {}.",
+                        quota.saturating_mul(2)
+                    ),
+                };
+                let detail = format!(
+                    "On server {server} it has {size} of {quota} bytes, and {in_use} are in use. At the quota the cluster refuses writes. {way} \
+                     To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one server after the other."
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("The database of cluster {cluster} is nearly full"),
+                    detail,
+                )
+                .at(MEMBER.config())
+            }
+            Warning::UpgradeFromOldPatch { from } => {
+                let detail = format!(
+                    "The members run {from}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release \
+                     of 3.5 first, and apply."
+                );
+                Diagnostic::warning(code, "Upgrade to a later release of 3.5 first", detail).at(MEMBER.version())
+            }
+            Warning::UpgradeRestartsTwice { cluster } => {
+                let detail = "Their logs have requests of etcd's v2 API, which 3.6 can't read. So each member first restarts with its old version, \
+                     to write a raft snapshot. If that shows keys of the v2 API, the apply stops before any member is upgraded. No client may \
+                     use that API from now on.";
+                Diagnostic::warning(code, format!("The members of cluster {cluster} restart twice"), detail)
+                    .at(MEMBER.version())
+            }
+            Warning::UpgradeWithAccessControl { cluster } => {
+                let detail = "etcd does not support a rolling upgrade from 3.4 to 3.5 with access control on. A password that is set while both \
+                     versions run is empty on the members of 3.4. The provider refuses to set one in that time. Let no other client add users or \
+                     change passwords until all members run 3.5.";
+                Diagnostic::warning(
+                    code,
+                    format!("Cluster {cluster} is upgraded with access control on"),
+                    detail,
+                )
+                .at(MEMBER.version())
+            }
+            Warning::Downgrade { cluster, to } => {
+                let detail = format!(
+                    "All members convert their data for etcd {}, and then restart one at a time with {to}. Take a snapshot of the cluster before \
+                     you apply, and set the same `version` on all members.",
+                    to.minor()
+                );
+                Diagnostic::warning(code, format!("Cluster {cluster} is downgraded"), detail).at(MEMBER.version())
+            }
+            Warning::DowngradeUnfinished { cluster, target } => {
+                let detail = format!(
+                    "The cluster works as one of etcd 3.{target}, and not all members run that version. To finish, set `version` of all members to \
+                     a release of 3.{target}, and apply. To stay with the newer version, run on a server that has it, as root:\n\n  \
+                     etcdctl-{cluster} downgrade cancel"
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("The downgrade of cluster {cluster} is not finished"),
+                    detail,
+                )
+                .at(MEMBER.version())
+            }
+            Warning::FoundedBesideSnapshots { cluster, file } => {
+                let detail = format!(
+                    "The bucket has snapshots of an earlier cluster with this name, such as {file}. Nothing was restored from them, and this \
+                     cluster never deletes them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply \
+                     again. The guide on disaster recovery has the steps, under \"From a bucket\"."
+                );
+                Diagnostic::warning(code, format!("Cluster {cluster} was founded empty"), detail)
+                    .at(MEMBER.snapshots().s3())
+            }
+            Warning::MemberNotObserved { server, error } => {
+                let detail = format!("Keeping the last known state. {error}");
+                Diagnostic::warning(code, format!("Member {server} could not be observed"), detail)
+            }
+            Warning::MemberSilent {
+                server,
+                has_quorum_without,
+                log,
+            } => {
+                let others = match has_quorum_without {
+                    true => "The others have a quorum without it.",
+                    false => "It may wait for a quorum: too few of the other servers were reached to say.",
+                };
+                let detail =
+                    format!("{others} `terraform apply` waits for it and says more. The last lines of its log:\n{log}");
+                let summary = format!("The member on server {server} runs and does not answer");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+            Warning::MemberNotItself { server, advice } => {
+                let summary = format!("The member on server {server} is not itself");
+                Diagnostic::warning(code, summary, advice).at(MEMBER.server())
+            }
+            Warning::MemberDataUnconfirmed { server, revision } => {
+                let at = match revision {
+                    Some(revision) => format!("The data is at revision {revision}."),
+                    None => "Its revision could not be read: `etcdctl-<cluster> endpoint status -w json` on a server prints the cluster's."
+                        .to_owned(),
+                };
+                let detail = format!(
+                    "The server had the member's data and nothing else of it, as a new machine with the old volume has. No quorum answered that \
+                     could say whether the data is up to date. {at} If the volume is a copy from an earlier time, later writes may be lost, and \
+                     clients that have seen a higher revision have to be restarted."
+                );
+                let summary = format!("The member on server {server} goes on with data that no quorum has confirmed");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.data_dir())
+            }
+            Warning::MemberNotVerified { server, error } => {
+                Diagnostic::warning(code, format!("Member {server} is not verified"), error)
+            }
+            Warning::MemberNotChanged { server, error } => {
+                let detail = format!(
+                    "Its server could not be reached. Its configuration does not have the cluster's present members \
+                     yet. It needs them only for a start without data. A later apply brings it up to date. {error}"
+                );
+                Diagnostic::warning(code, format!("Member {server} was not changed"), detail).at(MEMBER.server())
+            }
+            Warning::OthersNotVerified { server, others } => {
+                let detail = format!(
+                    "These members of the cluster did not answer before {server} was changed: {}. So the provider \
+                     could not verify that they and {server} reach each other. The cluster has a quorum without \
+                     them, but tolerates fewer failures.",
+                    others.join(", ")
+                );
+                Diagnostic::warning(code, "Some members did not answer", detail)
+            }
+            Warning::PeersNotDialled { server, left } => {
+                let summary = format!("Member {server} is not connected to all peers at their new addresses");
+                let detail = format!("Addresses have changed, and {}.", left.join("; "));
+                Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
+            }
+            Warning::MemberForgotten {
+                name,
+                command,
+                cluster,
+                error,
+            } => {
+                let detail = format!(
+                    "Its server is gone for good, as `recovery` says, so it was only removed from the state. If the \
+                     machine comes back, its member can't join the new cluster {cluster}. Run there as root:\n\n  {command}\n\n{error}"
+                );
+                Diagnostic::warning(code, format!("Member {name} was forgotten"), detail).at(MEMBER.server())
+            }
+            Warning::ServerLeftBehind {
+                name,
+                was_last,
+                to_revoke,
+                command,
+                data,
+                error,
+            } => {
+                let outcome = if was_last {
+                    "No other member of its cluster is left. If its etcd runs, it was not stopped."
+                } else {
+                    "It was removed from its cluster. If its etcd still runs, it stops when it reaches the other \
+                     members."
+                };
+                let revoke = match to_revoke {
+                    Some(listed) => format!(
+                        " If others may have the machine or its disk, add its certificates to `tls` of the cluster:{listed}Then replace the \
+                         authorities (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
+                    ),
+                    None => String::new(),
+                };
+                let detail = format!(
+                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nIts data \
+                     stays in {data}. The server could not be reached: {error}"
+                );
+                Diagnostic::warning(code, format!("Server {name} was left as it is"), detail).at(MEMBER.server())
+            }
+            Warning::LastMemberStopped { name, cluster, data } => {
+                let detail = format!(
+                    "It was the last member of the cluster {cluster}. It was stopped, and its data stays in {data} \
+                     until the cluster is destroyed. If you want to keep the cluster, bring the member on {name} \
+                     back into the configuration. It continues with its data. Until then no other member has a \
+                     cluster to join."
+                );
+                let summary = format!("The last member of cluster {cluster} is stopped on server {name}");
+                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+        }
+    }
+}
+
+pub(super) fn of_version(warning: &VersionWarning) -> Diagnostic {
+    Diagnostic::warning(warning.into(), "Consider another version of etcd", warning.to_string()).at(MEMBER.version())
+}
+
+/// One warning for a member whose disk, clock or lines have become poor since the preflight. It has the code of the first remark.
+pub(super) fn of_remarks(server: &str, remarks: &[Remark]) -> Diagnostics {
+    let Some(first) = remarks.first() else {
+        return Diagnostics::new();
+    };
+    let sentences: Vec<String> = remarks
+        .iter()
+        .map(|remark| format!("Server {server} {remark}."))
+        .collect();
+    let summary = format!("Member {server} is up, with warnings");
+    Diagnostic::warning(first.into(), summary, sentences.join("\n\n"))
+        .at(MEMBER.server())
+        .into()
+}

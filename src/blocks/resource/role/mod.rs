@@ -1,0 +1,174 @@
+//! `etcd_role`: permissions on ranges of keys.
+
+mod permissions;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::{
+    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
+    perform, plan, plan_destroy,
+};
+use crate::config::model::reference::remember_cluster;
+use crate::config::schema::access::ROLE;
+use crate::core::access::{self, Permissions};
+use crate::etcd::api::Api;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
+    ReadResponse, Resource,
+};
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::value::Value;
+
+const KIND: &str = "role";
+
+pub struct RoleResource {
+    connections: Arc<Connections>,
+}
+
+impl RoleResource {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+        let state = &request.state;
+        let api = Cluster::of(&self.connections, state)?
+            .enter(Instant::now() + READ)
+            .await?;
+        let observed = observe(&api, &name(state)).await?;
+        let private = Thing::of(KIND, state).seen(&api, &request.private).await?;
+        Ok(observed.map(|observed| {
+            let mut now = state.clone();
+            now.set(
+                ROLE.permissions(),
+                permissions::as_configured(state.get(ROLE.permissions()), &observed),
+            );
+            (now, private)
+        }))
+    }
+
+    async fn make(&self, api: &Api, planned: &Value, ours: bool, claim: &mut Claim<'_>) -> Result<(), AccessError> {
+        let name = &name(planned);
+        let observed = observe(api, name).await?;
+        claim.take(api, observed.is_some()).await?;
+        let wanted = permissions::of(planned.get(ROLE.permissions()), &mut Diagnostics::new());
+        let ours = ours || claim.was_left();
+        perform(api, access::role(name, &wanted, observed.as_ref(), ours)?, None).await
+    }
+
+    async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
+        let ours = !request.prior.is_null();
+        let state = known(&request.planned);
+        let thing = Thing::of(KIND, &state);
+        let claim = match Claim::new(&self.connections, thing, !ours, &request.private) {
+            Ok(claim) => claim,
+            Err(diagnostic) => return ApplyResponse::refused(request.prior, request.private, diagnostic.into()),
+        };
+        let cluster = Cluster::of(&self.connections, &state);
+        let work = async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| self.make(api, &state, ours, claim).await;
+        let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
+        let what = format!("The role {}", name(&state));
+        // After a failure, keep the prior state. The next apply completes a partial change.
+        let state = if outcome.is_ok() { state } else { request.prior };
+        changed(
+            &what,
+            state,
+            private,
+            outcome.map_err(|error| (ROLE.permissions().to_path(), error)),
+        )
+    }
+
+    async fn take_away(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
+        let api = &Cluster::of(&self.connections, prior)?
+            .enter(Instant::now() + READ)
+            .await?;
+        let name = &name(prior);
+        let thing = Thing::of(KIND, prior);
+        if belongs_to_another(&self.connections, &thing, api, private).await? {
+            return Ok(());
+        }
+        // etcd takes a role that is deleted from its users too.
+        if thing.is_replaced(private) {
+            return Ok(thing.leave_to_successor(api).await?);
+        }
+        let there = observe(api, name).await?.is_some();
+        perform(api, access::without_role(name, there, is_enabled(api).await?)?, None).await?;
+        Ok(thing.forget(api).await?)
+    }
+}
+
+async fn observe(api: &Api, name: &str) -> Result<Option<Permissions>, AccessError> {
+    Ok(api.role(name, READ).await?)
+}
+
+fn name(block: &Value) -> String {
+    block.known(ROLE.name()).unwrap_or_default().to_owned()
+}
+
+#[async_trait]
+impl Resource for RoleResource {
+    fn name(&self) -> &'static str {
+        "etcd_role"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "A role of etcd: keys, and the access that its users have to them. It applies if access control is on (`etcd_auth`).",
+            attributes: remember_cluster(ROLE.attributes()),
+        }
+    }
+
+    fn identity(&self) -> Vec<Attribute> {
+        import::identity(Some("The name of the role."))
+    }
+
+    fn identity_of(&self, state: &Value) -> Value {
+        import::identity_of(state, true)
+    }
+
+    async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
+        import::take_over(&self.connections, self.name(), &request, Some(ROLE.name())).await
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        permissions::of(config.get(ROLE.permissions()), &mut diagnostics);
+        diagnostics
+    }
+
+    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+        plan(&self.connections, KIND, request)
+    }
+
+    async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        plan_destroy(&self.connections, KIND, prior, &private)
+    }
+
+    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+        let found = self.look(&request).await;
+        let what = format!("The role {}", name(&request.state));
+        looked(&self.connections, &what, request, found).await
+    }
+
+    async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.apply(request).await
+    }
+
+    async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.apply(request).await
+    }
+
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let outcome = self.take_away(&request.prior, &request.private).await;
+        let what = format!("The role {}", name(&request.prior));
+        deleted(&what, request.prior, &request.private, outcome)
+    }
+}

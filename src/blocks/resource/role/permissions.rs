@@ -1,0 +1,130 @@
+//! The permissions of a role, as a configuration has them.
+
+use crate::config::schema::access::{PERMISSION, ROLE};
+use crate::core::access::{Access, KeyRange, Permissions};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+/// Parses the known entries of the attribute `permissions`.
+pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
+    let mut all = Permissions::new();
+    for one in permissions.as_list().unwrap_or_default() {
+        if !one.is_wholly_known() {
+            continue;
+        }
+        let mut wrong = |detail: String| {
+            diagnostics.push(Diagnostic::error("Invalid permission", detail).at(ROLE.permissions()));
+        };
+        let text = one.known(PERMISSION.access()).unwrap_or_default();
+        let Some(access) = Access::parse(text) else {
+            wrong(format!(
+                "The access is {text:?}. It has to be \"read\", \"write\" or \"readwrite\"."
+            ));
+            continue;
+        };
+        match range(one) {
+            Err(error) => wrong(format!("In {}, {error}.", describe_range(one))),
+            Ok(range) => {
+                if all.insert(range, access).is_some_and(|before| before != access) {
+                    let detail = "Another permission gives the same keys a different access. etcd stores one access for each range.";
+                    wrong(format!("{} is there twice. {detail}", describe_range(one)));
+                }
+            }
+        }
+    }
+    all
+}
+
+fn range(one: &Value) -> Result<KeyRange, crate::core::access::RangeError> {
+    let text = |name: Field<String>| one.known(name);
+    KeyRange::new(
+        text(PERMISSION.key()),
+        text(PERMISSION.prefix()),
+        text(PERMISSION.range_end()),
+    )
+}
+
+fn describe_range(one: &Value) -> String {
+    let said = [PERMISSION.key(), PERMISSION.prefix(), PERMISSION.range_end()]
+        .into_iter()
+        .filter_map(|name| Some(format!("{name} = {:?}", one.known(name)?)));
+    let said: Vec<String> = said.collect();
+    format!("{{ {} }}", said.join(", "))
+}
+
+/// The observed permissions, written as in `before` if they mean the same.
+pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
+    let known = before.as_list().unwrap_or_default();
+    if observed.is_empty() && known.is_empty() {
+        return before.clone();
+    }
+    let mut left = observed.clone();
+    let mut all = Vec::new();
+    for one in known {
+        let access = one.known(PERMISSION.access()).and_then(Access::parse);
+        if let (Ok(range), Some(access)) = (range(one), access)
+            && left.get(&range) == Some(&access)
+        {
+            left.remove(&range);
+            all.push(one.clone());
+        }
+    }
+    all.extend(left.iter().map(|(range, access)| {
+        let [key, prefix, range_end] = range.to_attributes();
+        object!(PERMISSION {
+            access: access.as_str(),
+            key,
+            prefix,
+            range_end
+        })
+    }));
+    Value::List(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn permission(access: &str, name: &str, text: &str) -> Value {
+        let mut one = Value::object([
+            ("access", access.into()),
+            ("key", Value::Null),
+            ("prefix", Value::Null),
+            ("range_end", Value::Null),
+        ]);
+        one.set(name, text);
+        one
+    }
+
+    #[test]
+    fn unchanged_permissions_keep_their_form() {
+        let mut range = permission("read", "key", "a");
+        range.set("range_end", "b");
+        let before = Value::List(vec![range.clone(), permission("write", "key", "x")]);
+        let observed = of(&before, &mut Diagnostics::new());
+        assert_eq!(as_configured(&before, &observed), before);
+        let after = of(
+            &Value::List(vec![range.clone(), permission("readwrite", "prefix", "/")]),
+            &mut Diagnostics::new(),
+        );
+        let now = Value::List(vec![range, permission("readwrite", "prefix", "/")]);
+        assert_eq!(as_configured(&before, &after), now);
+    }
+
+    #[test]
+    fn invalid_permissions_are_reported() {
+        let said = |permissions: Vec<Value>| {
+            let mut diagnostics = Diagnostics::new();
+            of(&Value::List(permissions), &mut diagnostics);
+            diagnostics.iter().map(|one| one.detail.clone()).collect::<String>()
+        };
+        assert!(said(vec![permission("all", "key", "a")]).contains("\"all\""));
+        let twice = said(vec![permission("read", "key", "a"), permission("write", "key", "a")]);
+        assert!(twice.contains("{ key = \"a\" } is there twice"), "{twice}");
+        let both = said(vec![permission("read", "range_end", "a")]);
+        assert!(both.contains("for a key or for a prefix"), "{both}");
+        assert_eq!(said(vec![permission("read", "prefix", "")]), "");
+    }
+}

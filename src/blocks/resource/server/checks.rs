@@ -1,0 +1,40 @@
+//! The reasons to refuse a server, or a change of it.
+
+use std::net::IpAddr;
+
+use super::refusals::ServerRefusal;
+use crate::config::model::server::{self as model, ServerModel};
+use crate::config::refusals;
+use crate::config::schema::server::SERVER;
+use crate::host::Facts;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+
+/// The checks that need the machine's facts.
+pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let name = &server.name;
+    let private: Option<IpAddr> = server.private_address.parse().ok();
+    if private.is_some_and(|address| !facts.addresses.contains(&address)) {
+        let (address, found) = (&server.private_address, &facts.addresses);
+        diagnostics.push(ServerRefusal::AddressMissing { name, address, found }.into());
+    }
+    if !facts.has_tunnels {
+        diagnostics.push(refusals::SharedRefusal::NoTunnels { name }.into());
+    }
+    if let Some((summary, detail)) = facts.init_system.fault(name) {
+        diagnostics.push(ServerRefusal::InitUnsupported { summary, detail }.into());
+    }
+    diagnostics
+}
+
+/// Refuses a plan that ends the link through which Terraform reaches the server. No later apply could bring it back.
+pub(super) fn refuse_lockout(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let near_end =
+        |block| model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_near_end());
+    let port = near_end(prior)??;
+    let uses_it = planned.known(SERVER.ssh().port()) == Some(port.into())
+        && matches!(planned.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
+    (uses_it && near_end(planned)? != Some(port)).then(|| ServerRefusal::Lockout { port }.into())
+}

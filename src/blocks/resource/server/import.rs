@@ -1,0 +1,38 @@
+//! Import of a server: its arguments, and what the machine says.
+
+use super::ServerResource;
+use crate::blocks::import::{given, refused};
+use crate::config::schema::server::SERVER;
+use crate::plugin::block::{ImportRequest, ImportResponse};
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::schema::Attribute;
+use crate::plugin::value::{Value, from_value};
+
+pub(super) fn identity() -> Vec<Attribute> {
+    vec![
+        SERVER.name().input("Its name.").required(),
+        SERVER.network().input("The network that it is in.").required(),
+        SERVER
+            .private_address()
+            .input("Its address within the network.")
+            .required(),
+        SERVER.public_address().input("Its address for everybody else."),
+    ]
+}
+
+impl ServerResource {
+    pub(super) async fn take_over(&self, request: &ImportRequest) -> ImportResponse {
+        let found = match given::server(request) {
+            Ok(given) => self.found(given).await,
+            Err(diagnostics) => Err(diagnostics),
+        };
+        found.map(|state| (state, Diagnostics::new())).into()
+    }
+
+    async fn found(&self, mut given: Value) -> Result<Value, Diagnostics> {
+        let server = from_value(&given).map_err(|error| refused("etcd_server", &error.to_string()))?;
+        let observed = self.observe(&server, None).await?;
+        given.set(SERVER.machine_revision(), observed.facts.identity.as_str());
+        Ok(observed.into_state(given, &server))
+    }
+}

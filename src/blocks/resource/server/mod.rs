@@ -1,0 +1,434 @@
+//! `etcd_server`: one machine that is reached over SSH. Touches nothing on it.
+
+mod checks;
+mod import;
+mod machine;
+mod plan;
+pub(crate) mod refusals;
+pub(crate) mod warnings;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+
+use crate::config::model::server as model;
+use crate::config::model::server::ServerModel;
+use crate::config::refusals::{Code, SharedRefusal};
+use crate::config::schema::server::{SERVER, arguments};
+use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
+use crate::config::ssh_settings::ShownKeys;
+use crate::fleet::servers::blind::Unseen;
+use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::fleet::servers::contact::Denied;
+use crate::host::{CloudInit, ConnectError, Facts, Host};
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
+    ReadResponse, Resource,
+};
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::value::{Value, from_value};
+use checks::{check, refuse_lockout};
+use machine::Machine;
+use refusals::ServerRefusal;
+use warnings::Warning;
+
+/// How long a machine may take to appear, by default.
+const CREATE: Duration = Duration::from_secs(300);
+/// How long an update waits for a machine that is where it was: it may be starting again.
+const KNOWN: Duration = Duration::from_secs(60);
+/// How long a refresh waits for a machine that does not answer.
+const READ: Duration = Duration::from_secs(20);
+
+attributes! {
+    /// The attributes that `etcd_server` has next to the arguments of every server.
+    struct ServerFacts as FACTS {
+        /// The name.
+        id: String [computed, use_state],
+        /// The host key that it showed, pinned from the first connection on.
+        host_key: String [computed, use_state],
+        /// The host key of its bastion, pinned from the first connection on. It has the bastion's name as in a known_hosts file. Null without a
+        /// bastion.
+        bastion_host_key: String [computed, use_state],
+        /// A text that changes when an apply finds a new machine at this server. That makes Terraform update the cluster and the member in the
+        /// same apply. Null for a server that an earlier build created, until then.
+        machine_revision: String [computed, use_state],
+        /// The operating system.
+        os: String [computed, use_state],
+        /// The processor architecture by Go's name, such as `amd64`.
+        arch: String [computed, use_state],
+        /// The name of the init system, such as `systemd`.
+        init_system: String [computed, use_state],
+        /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without them. With OpenRC it is
+        /// `["all"]`. Null if nothing is omitted.
+        sandbox_omits: Vec<String> [computed, use_state],
+        /// The IP addresses on its interfaces. Of those on its loopback interface, only `private_address`.
+        addresses: Vec<String> [computed, use_state],
+        timeouts: Timeouts [like(timeouts::attribute(&[
+            (TIMEOUTS.create(), "How long to wait for a machine that is new. Default: `5m`."),
+        ]))],
+    }
+}
+
+pub struct ServerResource {
+    connections: Arc<Connections>,
+    /// The servers that this process has refreshed and not planned yet, each by its name and place.
+    refreshed: Mutex<BTreeSet<String>>,
+}
+
+impl ServerResource {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self {
+            connections,
+            refreshed: Mutex::default(),
+        }
+    }
+
+    fn note_refreshed(&self, state: &Value) {
+        let mut refreshed = self.refreshed.lock().unwrap_or_else(PoisonError::into_inner);
+        refreshed.insert(label(state));
+    }
+
+    /// Whether a refresh came before this plan. None comes before the plan that Terraform makes during an apply.
+    fn take_refreshed(&self, state: &Value) -> bool {
+        let mut refreshed = self.refreshed.lock().unwrap_or_else(PoisonError::into_inner);
+        refreshed.remove(&label(state))
+    }
+
+    /// Connects and learns the facts, with the checks that need the machine. `patient` waits for a machine that is
+    /// only just being created.
+    async fn observe(&self, server: &ServerModel, patient: Option<Duration>) -> Result<Observed, Diagnostic> {
+        let within = patient.unwrap_or(READ);
+        let deadline = Instant::now() + within;
+        let host = self
+            .connections
+            .connect(server, within, patient.is_some())
+            .await
+            .map_err(|error| not_reached(server, &error))?;
+        let facts = loop {
+            let facts = host.facts().await.map_err(|error| {
+                Diagnostic::error(format!("Server {} can't be used", server.name), error_chain(&error)).at(SERVER.ssh())
+            })?;
+            let starting = facts.cloud_init == Some(CloudInit::Running);
+            if !starting || patient.is_none() {
+                break facts;
+            }
+            if Instant::now() > deadline {
+                let name = &server.name;
+                return Err(ServerRefusal::CloudInitUnfinished { name, within }.into());
+            }
+            self.connections
+                .pause(Duration::from_secs(2))
+                .await
+                .map_err(|error| not_reached(server, &error))?;
+        };
+        Ok(Observed { host, facts })
+    }
+
+    /// A machine that shows the key that was pinned is the same one, wherever it is now. Another one's key is looked up in
+    /// known_hosts, as that of a new server.
+    async fn same_or_other(
+        &self,
+        mut server: ServerModel,
+        before: Option<&str>,
+        within: Duration,
+    ) -> Result<ServerModel, Diagnostic> {
+        let (None, Some(before)) = (&server.host_key, before) else {
+            return Ok(server);
+        };
+        server.host_key = Some(before.to_owned());
+        match self.connections.connect(&server, within, true).await {
+            Ok(_) => {}
+            Err(ConnectionError::Connect(ConnectError::HostKeyChanged { .. })) => server.host_key = None,
+            Err(error) => return Err(not_reached(&server, &error)),
+        }
+        Ok(server)
+    }
+
+    /// A look without patience. A server that is down must not stop the others from being managed.
+    async fn look(&self, server: &ServerModel) -> Result<Observed, Diagnostics> {
+        if let Err(error) = self.connections.connect(server, READ, false).await {
+            let unseen = Unseen {
+                connections: &self.connections,
+                name: &server.name,
+                server: Some(server),
+                what: "Keeping the last known state.".to_owned(),
+            };
+            return Err(unseen.explain(&error));
+        }
+        let observed = self.observe(server, None).await;
+        observed.map_err(|error| Diagnostic::from(Warning::ServerNotObserved(error)).into())
+    }
+
+    async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
+        let mut diagnostics = Diagnostics::new();
+        let (state, private) = match self.change(&request, &mut diagnostics).await {
+            Ok(Some((state, machine))) => (state, machine.write()),
+            outcome => {
+                diagnostics.append(outcome.err().into_iter().collect());
+                (request.prior, request.private)
+            }
+        };
+        ApplyResponse {
+            state,
+            private,
+            diagnostics,
+        }
+    }
+
+    /// The new state. `None` if the server stays as it was: nothing is touched, so one that fails its checks is as if it had not been tried.
+    async fn change(
+        &self,
+        request: &ApplyRequest,
+        diagnostics: &mut Diagnostics,
+    ) -> Result<Option<(Value, Machine)>, Diagnostic> {
+        let ApplyRequest { prior, planned, .. } = request;
+        let mut server = from_value::<ServerModel>(&planned.unknown_as_null())
+            .map_err(|error| Diagnostic::error("The plan of the server can't be read", error.to_string()))?;
+        // It is right for a bastion of this name alone, so it may stay where the server is another machine.
+        if server.bastion_host_key.is_none() {
+            server.bastion_host_key = prior.known(FACTS.bastion_host_key()).map(str::to_owned);
+        }
+        let may_be_new = planned.get(FACTS.machine_revision()).is_unknown();
+        let patience = timeouts::get(planned, FACTS.timeouts().create(), CREATE);
+        // A machine that was there is not being created.
+        let patience = if may_be_new { patience } else { patience.min(KNOWN) };
+        // The key that an earlier apply pinned is planned again, unless it may be another machine.
+        let pinned = self.same_or_other(server.clone(), prior.known(FACTS.host_key()), patience);
+        let observed = self.observe(&pinned.await?, Some(patience)).await?;
+        diagnostics.append(check(&server, &observed.facts));
+        if diagnostics.has_errors() {
+            return Ok(None);
+        }
+        diagnostics.append(observed.unused_lines(&server));
+        let machine = Machine::of(&observed.facts);
+        let before = Machine::read(&request.private).filter(|_| !prior.is_null());
+        let is_new = before.as_ref() != Some(&machine) || model::has_another_instance_id(prior, planned);
+        if is_new {
+            diagnostics.append(observed.weaker_sandbox(&server).into_iter().collect());
+        }
+        if is_new && before.is_some() && !may_be_new {
+            diagnostics.push(Warning::MachineReplaced { name: &server.name }.into());
+        }
+        let revision = observed.facts.identity.clone();
+        let mut state = observed.into_state(planned.clone(), &server);
+        match is_new {
+            true => state.set(FACTS.machine_revision(), revision),
+            false => state.set(FACTS.machine_revision(), prior.get(FACTS.machine_revision()).clone()),
+        }
+        // If they have changed since the plan, the next refresh notes that.
+        for name in [
+            FACTS.bastion_host_key().any(),
+            FACTS.sandbox_omits().any(),
+            FACTS.machine_revision().any(),
+        ] {
+            if !planned.get(name).is_unknown() {
+                state.set(name, planned.get(name).clone());
+            }
+        }
+        Ok(Some((state, machine)))
+    }
+}
+
+/// Sets a server apart from the others of a configuration.
+fn label(state: &Value) -> String {
+    let parts = [SERVER.name(), SERVER.network(), SERVER.private_address()];
+    parts.map(|part| state.known(part).unwrap_or_default()).join(" ")
+}
+
+struct Observed {
+    host: Host,
+    facts: Facts,
+}
+
+impl Observed {
+    /// A machine that is believed although a known_hosts file meant to say more about it.
+    fn unused_lines(&self, server: &ServerModel) -> Diagnostics {
+        let lines: Vec<&str> = self.host.unused_lines().collect();
+        if lines.is_empty() {
+            return Diagnostics::new();
+        }
+        let name = &server.name;
+        Diagnostic::from(Warning::HostKeyNotChecked { name, lines }).into()
+    }
+
+    fn weaker_sandbox(&self, server: &ServerModel) -> Option<Diagnostic> {
+        let omits = self.facts.sandbox_omits.as_ref().filter(|omits| !omits.is_empty())?;
+        let cause = self.facts.init_system.why_it_omits(omits);
+        let name = &server.name;
+        Some(Warning::WeakerSandbox { name, cause }.into())
+    }
+
+    fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
+        let facts = self.facts;
+        state.set(FACTS.id(), server.name.as_str());
+        ShownKeys::of(&self.host).pin(&mut state);
+        state.set(FACTS.os(), facts.os_name.as_str());
+        state.set(FACTS.arch(), facts.arch.as_str());
+        state.set(FACTS.init_system(), facts.init_system.name());
+        match facts.sandbox_omits {
+            Some(omits) if !omits.is_empty() => state.set(
+                FACTS.sandbox_omits(),
+                Value::List(omits.into_iter().map(Value::from).collect()),
+            ),
+            None if !state.get(FACTS.sandbox_omits()).is_unknown() => {}
+            _ => state.set(FACTS.sandbox_omits(), Value::Null),
+        }
+        // These would show as drift on an unchanged server.
+        let own: Option<IpAddr> = server.private_address.parse().ok();
+        let is_its = |address: &IpAddr| Some(*address) == own || !facts.passing.contains(address);
+        let all = facts.addresses.iter().copied();
+        let mut addresses: Vec<IpAddr> = all.filter(is_global).filter(is_its).collect();
+        // In a fixed order: interfaces that come up in another one are no change.
+        addresses.sort_unstable();
+        addresses.dedup();
+        let addresses: Vec<Value> = addresses.iter().map(|address| address.to_string().into()).collect();
+        state.set(FACTS.addresses(), addresses);
+        state
+    }
+}
+
+/// Whether an address means the same machine to others: not loopback, not link-local.
+fn is_global(address: &IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
+        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
+    }
+}
+
+fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
+    let (ssh, key) = (SERVER.ssh().to_path(), SERVER.ssh().host_key().to_path());
+    let (path, code) = match error {
+        ConnectionError::Connect(ConnectError::HostKeyChanged { .. }) => (key, Some(Code::HostKeyChanged)),
+        ConnectionError::Connect(ConnectError::HostKeyUnknown { .. }) => (key, Some(Code::HostKeyUnknown)),
+        ConnectionError::Connect(_) => (ssh, Some(Code::ServerUnreached)),
+        _ => (ssh, None),
+    };
+    Diagnostic::error(format!("Server {} can't be reached", server.name), error_chain(error))
+        .at(path)
+        .coded(code.map(Into::into))
+}
+
+fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(next) = cause {
+        let next_text = next.to_string();
+        if !text.contains(&next_text) {
+            text.push_str(": ");
+            text.push_str(&next_text);
+        }
+        cause = next.source();
+    }
+    text
+}
+
+#[async_trait]
+impl Resource for ServerResource {
+    fn name(&self) -> &'static str {
+        "etcd_server"
+    }
+
+    fn schema(&self) -> Schema {
+        let mut attributes = arguments();
+        for attribute in &mut attributes {
+            attribute.requires_replace = attribute.name == SERVER.name().as_str();
+        }
+        attributes.extend(FACTS.attributes());
+        Schema {
+            version: 0,
+            description: "A machine that the provider reaches over SSH, and that can run an etcd member. Creating it connects, checks the machine, \
+                          and pins its host key. Nothing on the machine is changed.",
+            attributes,
+        }
+    }
+
+    fn identity(&self) -> Vec<Attribute> {
+        import::identity()
+    }
+
+    async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
+        self.take_over(&request).await
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        model::to_topology(config, &Path::root(), &mut diagnostics);
+        let is_reachable = matches!(config.get(SERVER.outbound_only()), Value::Null | Value::Bool(false));
+        if is_reachable && config.known(SERVER.ssh_link()) == Some(true) {
+            diagnostics.push(Warning::SshLinkIgnored.into());
+        }
+        diagnostics
+    }
+
+    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+        let mut diagnostics = Diagnostics::new();
+        let planned = self.refine(&request, &mut diagnostics).await;
+        diagnostics.append(refuse_lockout(&request.prior, &planned).into_iter().collect());
+        PlanResponse {
+            diagnostics,
+            planned,
+            requires_replace: Vec::new(),
+            private: request.private,
+        }
+    }
+
+    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+        self.note_refreshed(&request.state);
+        let (mut diagnostics, mut private) = (Diagnostics::new(), request.private);
+        let state = match from_value::<ServerModel>(&request.state) {
+            Ok(server) => match self.look(&server).await {
+                Ok(observed) => {
+                    // The cluster's plan fails for it. An error here would also stop the plan that removes this server.
+                    if !observed.facts.has_tunnels {
+                        self.connections.note_refusal(&server, Denied::Tunnels);
+                        if self.connections.allows_unreachable() {
+                            let error = Diagnostic::from(SharedRefusal::NoTunnels { name: &server.name });
+                            diagnostics.push(Warning::NoTunnels(error).into());
+                        }
+                    }
+                    private = Machine::of(&observed.facts).write();
+                    observed.into_state(request.state, &server)
+                }
+                Err(found) => {
+                    diagnostics.append(found);
+                    request.state
+                }
+            },
+            Err(error) => {
+                diagnostics.push(Diagnostic::error(
+                    "The state of the server can't be read",
+                    error.to_string(),
+                ));
+                request.state
+            }
+        };
+        ReadResponse {
+            state,
+            private,
+            diagnostics,
+        }
+    }
+
+    async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.create_or_update(request).await
+    }
+
+    async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.create_or_update(request).await
+    }
+
+    async fn delete(&self, _context: &Context, _request: ApplyRequest) -> ApplyResponse {
+        ApplyResponse {
+            state: Value::Null,
+            private: Vec::new(),
+            diagnostics: Diagnostics::new(),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Plans a server: which of its facts stay, and which are learnt again.
+
+use super::machine::Machine;
+use super::warnings::Warning;
+use super::{CREATE, FACTS, KNOWN, READ, ServerResource};
+use crate::config::model::server::{self as model, ServerModel};
+use crate::config::schema::server::SERVER;
+use crate::config::schema::timeouts;
+use crate::fleet::other_aliases;
+use crate::fleet::servers::connections::ConnectionError;
+use crate::host::ConnectError;
+use crate::plugin::block::PlanRequest;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::{Value, from_value};
+
+/// How long a plan waits for a new server's SSH port.
+const ANSWER: std::time::Duration = std::time::Duration::from_secs(3);
+
+impl ServerResource {
+    pub(super) async fn refine(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
+        let (prior, mut planned) = (&request.prior, request.planned.clone());
+        if prior.is_null() {
+            diagnostics.append(self.try_port(&request.config).await.into_iter().collect());
+            return planned;
+        }
+        let refreshed = self.take_refreshed(prior);
+        let unchanged = planned == *prior;
+        for kept in [FACTS.machine_revision().any(), FACTS.sandbox_omits().any()] {
+            planned.set(kept, prior.get(kept).clone());
+        }
+        planned.set(FACTS.bastion_host_key(), model::planned_bastion_key(prior, &planned));
+        let elsewhere = model::is_elsewhere(prior, &planned);
+        if elsewhere {
+            // It may be another machine, with another key. Whether that one is right known_hosts says, as for a new server.
+            planned.set(FACTS.host_key(), Value::Unknown);
+            planned.set(FACTS.bastion_host_key(), Value::Unknown);
+        }
+        // The plan during the apply may leave open only what the plan before it has left open.
+        let may_be_new = elsewhere
+            || !request.config.is_wholly_known()
+            || prior.get(SERVER.instance_id()) != planned.get(SERVER.instance_id())
+            || (unchanged && !refreshed && self.is_another(prior, &request.private, diagnostics).await);
+        if may_be_new {
+            for fact in [
+                FACTS.machine_revision().any(),
+                FACTS.os().any(),
+                FACTS.arch().any(),
+                FACTS.init_system().any(),
+                FACTS.sandbox_omits().any(),
+                FACTS.addresses().any(),
+            ] {
+                planned.set(fact, Value::Unknown);
+            }
+        }
+        planned
+    }
+
+    /// Warns if the SSH port of a new server is closed. The plan that Terraform makes again during the apply does not try: the apply itself waits.
+    async fn try_port(&self, config: &Value) -> Option<Diagnostic> {
+        let name = config.known(SERVER.name())?;
+        let is_again = other_aliases::was_planned_before(&format!("server {name}"));
+        let way = [
+            SERVER.public_address().any(),
+            SERVER.private_address().any(),
+            SERVER.ssh().any(),
+        ];
+        if is_again || other_aliases::is_told_to_destroy() || way.iter().any(|part| !config.get(part).is_wholly_known())
+        {
+            return None;
+        }
+        let mut known = config.unknown_as_null();
+        for port in [SERVER.peer_port(), SERVER.client_port()] {
+            known.set(port, 0_i64);
+        }
+        let address = self.connections.closed_port(&from_value(&known).ok()?, ANSWER).await?;
+        let wait = timeouts::get(config, FACTS.timeouts().create(), CREATE);
+        Some(Warning::ServerPortClosed { name, address, wait }.into())
+    }
+
+    /// Looks at the machine. One that does not answer may be a new one that still boots, so it is waited for.
+    async fn is_another(&self, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) -> bool {
+        let (Some(before), Ok(server)) = (Machine::read(private), from_value::<ServerModel>(prior)) else {
+            return false;
+        };
+        let wait = |default| Some(timeouts::get(prior, FACTS.timeouts().create(), default));
+        // The protocol does not say whether this plan is part of an apply. One with `-refresh=false` must not wait for a dead server.
+        let patience = match other_aliases::is_told_not_to_refresh() {
+            Some(true) => None,
+            None if other_aliases::skips_refresh() => wait(KNOWN),
+            _ => wait(CREATE),
+        };
+        let connected = self
+            .connections
+            .connect(&server, patience.unwrap_or(READ), patience.is_some());
+        let error = match connected.await {
+            Ok(host) => match host.facts().await {
+                Ok(facts) => return Machine::of(&facts) != before,
+                Err(error) => error.to_string(),
+            },
+            // The update says what to run.
+            Err(ConnectionError::Connect(ConnectError::HostKeyChanged { .. })) => return true,
+            Err(ConnectionError::Connect(error)) => error.to_string(),
+            Err(_) => return false,
+        };
+        let name = &server.name;
+        diagnostics.push(Warning::MachineNotChecked { name, error }.into());
+        false
+    }
+}

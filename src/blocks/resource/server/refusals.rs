@@ -1,0 +1,64 @@
+//! The refusals of a server. `docs/guides/codes.md` says what each means.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use crate::config::schema::server::SERVER;
+use crate::plugin::diagnostics::Diagnostic;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "server-")]
+pub(crate) enum ServerRefusal<'a> {
+    AddressMissing {
+        name: &'a str,
+        address: &'a str,
+        found: &'a [IpAddr],
+    },
+    InitUnsupported {
+        summary: String,
+        detail: String,
+    },
+    CloudInitUnfinished {
+        name: &'a str,
+        within: Duration,
+    },
+    Lockout {
+        port: u16,
+    },
+}
+
+impl From<ServerRefusal<'_>> for Diagnostic {
+    fn from(refusal: ServerRefusal<'_>) -> Self {
+        let code: &'static str = (&refusal).into();
+        let error = match refusal {
+            ServerRefusal::AddressMissing { name, address, found } => {
+                let found: Vec<String> = found.iter().map(ToString::to_string).collect();
+                let detail = format!(
+                    "None of its interfaces has it. Its addresses are: {}. Either private_address is wrong, or the SSH \
+                     connection leads to another machine.",
+                    found.join(", ")
+                );
+                let summary = format!("Server {name} does not have the address {address}");
+                Diagnostic::error(summary, detail).at(SERVER.private_address())
+            }
+            ServerRefusal::InitUnsupported { summary, detail } => Diagnostic::error(summary, detail),
+            ServerRefusal::CloudInitUnfinished { name, within } => {
+                let detail = format!(
+                    "It was still running after {}. See `cloud-init status --long` there; a longer timeouts.create \
+                     gives it more time.",
+                    humantime::format_duration(within)
+                );
+                Diagnostic::error(format!("cloud-init has not finished on server {name}"), detail)
+            }
+            ServerRefusal::Lockout { port } => {
+                let detail = format!(
+                    "`ssh` reaches the server through its link, at port {port}. This change closes that port. Nothing \
+                     was changed. Put `ssh_link`, `outbound_only` and `peer_port` back as they were. To change them, \
+                     first give `ssh` another way to the server."
+                );
+                Diagnostic::error("Terraform would lock itself out", detail).at(SERVER.ssh_link())
+            }
+        };
+        error.coded(Some(code))
+    }
+}

@@ -1,0 +1,279 @@
+//! `etcd_snapshot`: a snapshot of a cluster in a bucket, or on the machine that runs Terraform.
+
+pub(crate) mod warnings;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use time::format_description::well_known::Rfc3339;
+
+use crate::blocks::snapshot::diagnostics::{explain, warnings};
+use crate::blocks::snapshot::model;
+use crate::blocks::snapshot::model::{SnapshotModel, TAKEN};
+use crate::blocks::snapshot::take::{Taken, Taking};
+use crate::config::model::cluster;
+use crate::config::model::private_state::PrivateState;
+use crate::config::schema::snapshot::SNAPSHOT;
+use crate::config::schema::timeouts;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
+};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::Schema;
+use crate::plugin::value::{Value, from_value};
+use warnings::Warning;
+
+/// How long a snapshot may take.
+const TAKE: Duration = Duration::from_secs(3600);
+
+pub struct SnapshotResource {
+    connections: Arc<Connections>,
+}
+
+impl SnapshotResource {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    /// The private state of a snapshot that was just written.
+    fn written(&self, taken: &Taken) -> Vec<u8> {
+        if let Some(newest) = self.connections.newest() {
+            newest.note(&taken.file, taken.written.clone());
+        }
+        PrivateState::of(taken.written.clone()).write()
+    }
+
+    /// Deletes the file, unless it is a newer snapshot. A warning says so, unless this run has taken that one.
+    async fn delete_file(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
+        let (store, own) = (
+            self.connections.stores().of(file),
+            PrivateState::read(&request.private).object,
+        );
+        let newest = self.connections.newest();
+        if newest.and_then(|newest| newest.is_superseded(file, own.as_ref())) == Some(true) {
+            tracing::info!("{file} is a newer snapshot: it stays");
+            return Ok(Diagnostics::new());
+        }
+        let is_another = store.look(file).await?.is_some_and(|stored| match own {
+            Some(_) => stored.written != own,
+            None => !has_checksum(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
+        });
+        if is_another {
+            return Ok(Diagnostic::from(Warning::FileStays { file }).into());
+        }
+        self.protect(&request.prior, false).await?;
+        store.delete(file).await.map(|()| Diagnostics::new())
+    }
+
+    /// Protects the file of a state from the retention of others, or no longer. Only files in a folder need that.
+    async fn protect(&self, state: &Value, protected: bool) -> std::io::Result<()> {
+        match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
+            (Some(file), Some(_)) => self.connections.stores().of(file).protect(file, protected).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn take(&self, context: &Context, request: ApplyRequest, within: Duration) -> ApplyResponse {
+        let keep = |diagnostics| ApplyResponse {
+            state: request.prior.clone(),
+            private: request.private.clone(),
+            diagnostics,
+        };
+        let mut diagnostics = Diagnostics::new();
+        let topology = cluster::topology_in(&request.planned, SNAPSHOT.cluster(), &mut diagnostics);
+        let model = from_value::<SnapshotModel>(&request.planned.unknown_as_null());
+        let (topology, model, place) = match (topology, model) {
+            (Some(topology), Ok(model)) => match model.place() {
+                Some(place) => (topology, model, place),
+                None => return keep(unreadable("neither path nor directory is set").into()),
+            },
+            (_, Err(error)) => return keep(unreadable(&error.to_string()).into()),
+            (None, _) => {
+                if !diagnostics.has_errors() {
+                    diagnostics.push(unreadable("its cluster is not known"));
+                }
+                return keep(diagnostics);
+            }
+        };
+        let taking = Taking {
+            connections: &self.connections,
+            cluster: &model.cluster,
+            topology: &topology,
+            member: request.config.known(SNAPSHOT.member()),
+            place: &place,
+            recipients: model.age_recipients.clone(),
+            stop: &context.stop,
+            progress: &|_| {},
+        };
+        match tokio::time::timeout(within, taking.take()).await {
+            Ok(Ok(taken)) => {
+                let state = state_of(request.planned, &taken);
+                let released = self.protect(&request.prior, false).await;
+                if let Err(error) = self.protect(&state, true).await {
+                    let file = &taken.file;
+                    diagnostics.push(Warning::NotProtected { file, error }.into());
+                }
+                let store = self.connections.stores().of(&taken.file);
+                let pruned = store
+                    .prune(&place, model.cluster.own_snapshots(), model.retention(), &taken.file)
+                    .await;
+                diagnostics.append(warnings(&taken, &released.and(pruned)));
+                ApplyResponse {
+                    diagnostics,
+                    private: self.written(&taken),
+                    state,
+                }
+            }
+            Ok(Err(error)) => keep(explain(&error, &model.cluster.name, &place).into()),
+            Err(_) => {
+                let text = format!(
+                    "It was not complete within {}. Nothing was deleted. Raise timeouts.create and timeouts.update.",
+                    humantime::format_duration(within)
+                );
+                keep(Diagnostic::error("The snapshot took too long", text).into())
+            }
+        }
+    }
+}
+
+/// Whether the file is the one that a state of an older version has, which knows its checksum alone.
+fn has_checksum(file: &std::path::Path, sha256: &Value) -> bool {
+    use sha2::{Digest as _, Sha256};
+    let mut hash = Sha256::new();
+    let read = std::fs::File::open(file).and_then(|mut file| std::io::copy(&mut file, &mut hash));
+    read.is_ok() && sha256.as_str() == Some(format!("{:x}", hash.finalize()).as_str())
+}
+
+fn unreadable(what: &str) -> Diagnostic {
+    Diagnostic::error("The snapshot can't be read", what)
+}
+
+fn state_of(mut state: Value, taken: &Taken) -> Value {
+    let file = taken.file.clone();
+    state.set(SNAPSHOT.id(), file.as_str());
+    state.set(SNAPSHOT.file(), file);
+    state.set(SNAPSHOT.revision(), taken.facts.revision);
+    state.set(SNAPSHOT.size(), i64::try_from(taken.facts.size).unwrap_or(i64::MAX));
+    state.set(SNAPSHOT.sha256(), taken.facts.sha256.as_str());
+    state.set(SNAPSHOT.member(), taken.member.as_str());
+    state.set(SNAPSHOT.cluster_id(), format!("{:x}", taken.cluster_id));
+    state.set(SNAPSHOT.etcd_version(), taken.etcd_version.as_str());
+    state.set(SNAPSHOT.taken_at(), taken.taken_at.format(&Rfc3339).unwrap_or_default());
+    state
+}
+
+#[async_trait]
+impl Resource for SnapshotResource {
+    fn name(&self) -> &'static str {
+        "etcd_snapshot"
+    }
+
+    fn schema(&self) -> Schema {
+        model::schema()
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        model::validate(config)
+    }
+
+    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+        let file = request.state.known(SNAPSHOT.file()).unwrap_or_default();
+        let size = request
+            .state
+            .known(SNAPSHOT.size())
+            .and_then(|size| u64::try_from(size).ok());
+        let is_complete = |found| match request.state.get(SNAPSHOT.age_recipients()).is_null() {
+            true => Some(found) == size,
+            false => Some(found) > size,
+        };
+        let (there, diagnostics) = match self.connections.stores().of(file).look(file).await {
+            Ok(found) => (found.is_some_and(|found| is_complete(found.size)), Diagnostics::new()),
+            // An outage of the store must not block the repair of a cluster.
+            Err(error) => (true, Diagnostic::from(Warning::NotChecked { file, error }).into()),
+        };
+        ReadResponse {
+            // One that is gone, or not whole any more, is taken again.
+            state: if there { request.state } else { Value::Null },
+            private: request.private,
+            diagnostics,
+        }
+    }
+
+    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+        let mut planned = request.planned;
+        if !request.prior.is_null() && model::needs_another(&request.prior, &planned, &request.config) {
+            TAKEN.iter().for_each(|name| planned.set(name, Value::Unknown));
+            if request.config.get(SNAPSHOT.member()).is_null() {
+                planned.set(SNAPSHOT.member(), Value::Unknown);
+            }
+        }
+        if planned.get(SNAPSHOT.file()).is_unknown()
+            && let Some(path) = planned.known(SNAPSHOT.path()).map(str::to_owned)
+        {
+            planned.set(SNAPSHOT.file(), path.as_str());
+            planned.set(SNAPSHOT.id(), path);
+        }
+        PlanResponse {
+            planned,
+            requires_replace: Vec::new(),
+            private: request.private,
+            diagnostics: Diagnostics::new(),
+        }
+    }
+
+    async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let within = timeouts::get(&request.planned, SNAPSHOT.timeouts().create(), TAKE);
+        self.take(context, request, within).await
+    }
+
+    async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
+        if request.planned.get(SNAPSHOT.revision()).is_unknown() {
+            let within = timeouts::get(&request.planned, SNAPSHOT.timeouts().update(), TAKE);
+            return self.take(context, request, within).await;
+        }
+        // Only the retention can concern the files that there are.
+        let changed = [SNAPSHOT.keep().any(), SNAPSHOT.max_age().any()]
+            .iter()
+            .any(|name| request.prior.get(name) != request.planned.get(name));
+        let own = request.planned.known(SNAPSHOT.file()).unwrap_or_default();
+        let store = self.connections.stores().of(own);
+        let mut diagnostics = Diagnostics::new();
+        if changed
+            && let Ok(model) = from_value::<SnapshotModel>(&request.planned.unknown_as_null())
+            && let Some(place) = model.place()
+            && let Err(error) = store
+                .prune(&place, model.cluster.own_snapshots(), model.retention(), own)
+                .await
+        {
+            let text = format!("Old snapshots in {} could not be deleted: {error}", place.path());
+            diagnostics.push(Diagnostic::error("Old snapshots stay", text).at(SNAPSHOT.directory()));
+        }
+        ApplyResponse {
+            state: if diagnostics.has_errors() {
+                request.prior
+            } else {
+                request.planned
+            },
+            private: request.private,
+            diagnostics,
+        }
+    }
+
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let file = request.prior.known(SNAPSHOT.file()).unwrap_or_default();
+        let diagnostics = if request.prior.known(SNAPSHOT.on_destroy()) == Some("delete") {
+            self.delete_file(file, &request).await.unwrap_or_else(|error| {
+                let text = format!("{file} could not be deleted: {error}");
+                Diagnostic::error("The snapshot stays", text).at(SNAPSHOT.file()).into()
+            })
+        } else {
+            // If this fails, the snapshot only stays longer.
+            self.protect(&request.prior, false).await.ok();
+            Diagnostics::new()
+        };
+        ApplyResponse::deleted(request.prior, request.private, diagnostics)
+    }
+}

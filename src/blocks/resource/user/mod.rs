@@ -1,0 +1,209 @@
+//! `etcd_user`: a user that logs in with a certificate of this name, or with a password.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::{
+    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
+    perform, plan, plan_destroy,
+};
+use crate::config::model::reference::remember_cluster;
+use crate::config::schema::access::USER;
+use crate::core::access::{self, User};
+use crate::etcd::api::Api;
+use crate::fleet::servers::connections::Connections;
+use crate::host::Secret;
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
+    ReadResponse, Resource,
+};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::value::Value;
+
+const KIND: &str = "user";
+
+pub struct UserResource {
+    connections: Arc<Connections>,
+}
+
+impl UserResource {
+    /// The block, with the provider's connections to the servers.
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self { connections }
+    }
+
+    async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+        let state = &request.state;
+        let api = Cluster::of(&self.connections, state)?
+            .enter(Instant::now() + READ)
+            .await?;
+        let observed = api.user(&name(state), READ).await?;
+        let private = Thing::of(KIND, state).seen(&api, &request.private).await?;
+        Ok(observed.map(|observed| {
+            let mut now = state.clone();
+            if observed != roles(state) {
+                now.set(USER.roles(), observed.into_iter().map(Value::from).collect::<Vec<_>>());
+            }
+            (now, private)
+        }))
+    }
+
+    async fn make(
+        &self,
+        api: &Api,
+        request: &ApplyRequest,
+        planned: &Value,
+        claim: &mut Claim<'_>,
+    ) -> Result<(), AccessError> {
+        let observed = api.user(&name(planned), READ).await?;
+        claim.take(api, observed.is_some()).await?;
+        let password = request.config.known(USER.password_wo()).map(Secret::from);
+        let version = |block: &Value| block.get(USER.password_wo_version()).clone();
+        let token = |block: &Value| block.get(USER.cluster().token()).clone();
+        let updates = !request.prior.is_null();
+        let wanted = &User {
+            name: name(planned),
+            roles: roles(planned),
+            password: password.is_some(),
+            new_password: version(&request.prior) != version(planned),
+            old_data: updates && token(&request.prior) != token(planned),
+        };
+        let ours = updates || claim.was_left();
+        let calls = access::user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
+        Cluster::of(&self.connections, planned)?
+            .check_passwords(api, &calls)
+            .await?;
+        perform(api, calls, password.as_ref()).await
+    }
+
+    async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
+        let state = known(&request.planned);
+        let thing = Thing::of(KIND, &state);
+        let claim = match Claim::new(&self.connections, thing, request.prior.is_null(), &request.private) {
+            Ok(claim) => claim,
+            Err(diagnostic) => return ApplyResponse::refused(request.prior, request.private, diagnostic.into()),
+        };
+        let cluster = Cluster::of(&self.connections, &state);
+        let work =
+            async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| self.make(api, &request, &state, claim).await;
+        let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
+        let what = format!("The user {}", name(&state));
+        // One that was begun has some of its roles at most: the next apply goes on with it.
+        let state = if outcome.is_ok() { state } else { request.prior };
+        changed(
+            &what,
+            state,
+            private,
+            outcome.map_err(|error| (USER.name().to_path(), error)),
+        )
+    }
+
+    async fn take_away(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
+        let api = &Cluster::of(&self.connections, prior)?
+            .enter(Instant::now() + READ)
+            .await?;
+        let name = &name(prior);
+        let thing = Thing::of(KIND, prior);
+        if belongs_to_another(&self.connections, &thing, api, private).await? {
+            return Ok(());
+        }
+        if thing.is_replaced(private) {
+            return Ok(thing.leave_to_successor(api).await?);
+        }
+        let there = api.user(name, READ).await?.is_some();
+        perform(api, access::without_user(name, there, is_enabled(api).await?)?, None).await?;
+        Ok(thing.forget(api).await?)
+    }
+}
+
+fn name(block: &Value) -> String {
+    block.known(USER.name()).unwrap_or_default().to_owned()
+}
+
+fn roles(block: &Value) -> BTreeSet<String> {
+    let roles = block.known(USER.roles()).unwrap_or_default();
+    roles.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+#[async_trait]
+impl Resource for UserResource {
+    fn name(&self) -> &'static str {
+        "etcd_user"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "A user of etcd: the common name of a client's certificate, or a name with a password. Its roles apply if access control is \
+                          on (`etcd_auth`).",
+            attributes: remember_cluster(USER.attributes()),
+        }
+    }
+
+    fn identity(&self) -> Vec<Attribute> {
+        import::identity(Some("The name of the user."))
+    }
+
+    fn identity_of(&self, state: &Value) -> Value {
+        import::identity_of(state, true)
+    }
+
+    async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
+        import::take_over(&self.connections, self.name(), &request, Some(USER.name())).await
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        let mut diagnostics = Diagnostics::new();
+        let (password, version) = (config.get(USER.password_wo()), config.get(USER.password_wo_version()));
+        if password.is_null() != version.is_null() && !password.is_unknown() && !version.is_unknown() {
+            let detail = "Terraform stores no password. Only password_wo_version shows that there is one, and that it has changed. Set \
+                          both, or none.";
+            diagnostics.push(
+                Diagnostic::error("password_wo and password_wo_version belong together", detail)
+                    .at(USER.password_wo_version()),
+            );
+        }
+
+        diagnostics
+    }
+
+    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+        let with = |block: &Value| !block.get(USER.password_wo_version()).is_null();
+        // etcd gives no password to a user that was made without one, and takes none away.
+        let other = !request.prior.is_null() && with(&request.prior) != with(&request.planned);
+        let mut response = plan(&self.connections, KIND, request);
+        if other {
+            response.requires_replace.push(USER.password_wo_version().to_path());
+        }
+        response
+    }
+
+    async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        plan_destroy(&self.connections, KIND, prior, &private)
+    }
+
+    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+        let found = self.look(&request).await;
+        let what = format!("The user {}", name(&request.state));
+        looked(&self.connections, &what, request, found).await
+    }
+
+    async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.apply(request).await
+    }
+
+    async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.apply(request).await
+    }
+
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let outcome = self.take_away(&request.prior, &request.private).await;
+        let what = format!("The user {}", name(&request.prior));
+        deleted(&what, request.prior, &request.private, outcome)
+    }
+}

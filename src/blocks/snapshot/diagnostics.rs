@@ -1,0 +1,65 @@
+//! The errors and warnings of taking a snapshot.
+
+use super::take::{TakeError, Taken};
+use crate::config::refusals::Code;
+use crate::config::schema::snapshot::SNAPSHOT;
+use crate::config::warnings::Warning;
+use crate::core::membership::snapshot::SnapshotRefusal;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::store::place::Place;
+use crate::store::stores::Stores;
+
+/// The error for a block that has the place in `path` or `directory`.
+pub fn explain(error: &TakeError, cluster: &str, place: &Place) -> Diagnostic {
+    let at = match (error, place) {
+        (TakeError::File { .. }, Place::File(_)) => SNAPSHOT.path().to_path(),
+        (TakeError::File { .. }, Place::Folder(_)) => SNAPSHOT.directory().to_path(),
+        _ => SNAPSHOT.cluster().to_path(),
+    };
+    let detail = match place {
+        // The store may have taken the upload, and then failed to say so.
+        Place::File(file) if !Stores::default().of(file).is_local() => format!("{error}. Nothing was deleted."),
+        _ => format!("{error}. Nothing was changed: earlier snapshots are as they were."),
+    };
+    let code: Option<&'static str> = match error {
+        TakeError::Refused(refusal) => Some(refusal.into()),
+        TakeError::Unreached(_) => Some(SnapshotRefusal::NoMemberAnswers.into()),
+        TakeError::NoRoom { .. } => Some(Code::SnapshotNoRoom.into()),
+        _ => None,
+    };
+    Diagnostic::error(
+        format!("No snapshot of the cluster {cluster} was taken"),
+        // A path keeps its spelling.
+        if matches!(error, TakeError::File { .. }) {
+            detail
+        } else {
+            capital(&detail)
+        },
+    )
+    .at(at)
+    .coded(code)
+}
+
+fn capital(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().map_or_else(String::new, |first| {
+        first.to_uppercase().collect::<String>() + letters.as_str()
+    })
+}
+
+/// The warnings about a snapshot that is stored. `pruned` is the outcome of the retention.
+pub fn warnings(taken: &Taken, pruned: &std::io::Result<crate::store::Pruned>) -> Diagnostics {
+    let old = taken.without_leader.then_some(Warning::SnapshotMayBeOld {
+        member: &taken.member,
+        revision: taken.facts.revision,
+    });
+    let file = &taken.file;
+    let stay = match pruned {
+        Ok(pruned) => (pruned.earlier > 0).then_some(Warning::EarlierSnapshotsStay {
+            file,
+            count: pruned.earlier,
+        }),
+        Err(error) => Some(Warning::OldSnapshotsStay { file, error }),
+    };
+    old.into_iter().chain(stay).map(Diagnostic::from).collect()
+}

@@ -1,0 +1,6 @@
+//! Takes snapshots, for the resource and for the action.
+
+pub mod diagnostics;
+pub mod model;
+pub mod planned;
+pub mod take;

@@ -1,0 +1,208 @@
+//! A snapshot's configuration.
+
+use crate::config::model::cluster;
+use crate::config::model::mocked::without_mocked_ports;
+use crate::config::model::reference::remember_cluster;
+use crate::config::schema::durations::SNAPSHOT_AGE;
+use crate::config::schema::snapshot::SNAPSHOT;
+pub use crate::config::schema::snapshot::SnapshotModel;
+use crate::core::membership::snapshot::Retention;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+use crate::store::place::Place;
+use crate::store::stores::Stores;
+
+impl SnapshotModel {
+    pub fn retention(&self) -> Retention {
+        Retention {
+            keep: self.keep,
+            max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_AGE.parse(text).ok()),
+        }
+    }
+
+    pub fn place(&self) -> Option<Place> {
+        match (&self.path, &self.directory) {
+            (Some(path), None) => Some(Place::File(path.into())),
+            (None, Some(directory)) => Some(Place::Folder(directory.into())),
+            _ => None,
+        }
+    }
+}
+
+pub fn schema() -> Schema {
+    Schema {
+        version: 0,
+        description: "A snapshot of an etcd cluster in a bucket, or on the machine that runs Terraform. It is taken from one healthy member through the \
+                      SSH connection to its server, and checked.",
+        attributes: remember_cluster(SNAPSHOT.attributes()),
+    }
+}
+
+/// The attributes that are computed again for each snapshot.
+pub const TAKEN: [Field; 8] = [
+    SNAPSHOT.id().any(),
+    SNAPSHOT.file().any(),
+    SNAPSHOT.revision().any(),
+    SNAPSHOT.size().any(),
+    SNAPSHOT.sha256().any(),
+    SNAPSHOT.cluster_id().any(),
+    SNAPSHOT.etcd_version().any(),
+    SNAPSHOT.taken_at().any(),
+];
+
+pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
+    let (path, directory, keep) = (
+        config.get(SNAPSHOT.path()),
+        config.get(SNAPSHOT.directory()),
+        config.get(SNAPSHOT.keep()),
+    );
+    let mut wrong = |attribute: Field, text: &str| {
+        diagnostics.push(Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute));
+    };
+    match (path.is_null(), directory.is_null()) {
+        (true, true) => wrong(
+            SNAPSHOT.path().any(),
+            "One of path and directory has to say where the snapshot goes.",
+        ),
+        (false, false) => wrong(SNAPSHOT.directory().any(), "Only one of path and directory can be set."),
+        _ => {}
+    }
+    if !path.is_null() && !config.get(SNAPSHOT.max_age()).is_null() {
+        wrong(
+            SNAPSHOT.max_age().any(),
+            "It works only with `directory`, since `path` holds a single snapshot.",
+        );
+    }
+    let is_local = path
+        .as_str()
+        .or(directory.as_str())
+        .is_some_and(|path| Stores::default().of(path).is_local());
+    if is_local && config.known(SNAPSHOT.age_recipients()).is_some() {
+        wrong(
+            SNAPSHOT.age_recipients().any(),
+            "Only snapshots for a bucket are encrypted. Use a path that begins with s3://.",
+        );
+    }
+    if path
+        .as_str()
+        .is_some_and(|path| Stores::default().of(path).is_folder(path))
+    {
+        wrong(
+            SNAPSHOT.path().any(),
+            "`path` names a folder. For a folder, use `directory`.",
+        );
+    }
+    if !path.is_null() && !keep.is_null() && !keep.is_unknown() {
+        wrong(
+            SNAPSHOT.keep().any(),
+            "It works only with `directory`, since `path` holds a single snapshot.",
+        );
+    }
+}
+
+pub fn validate(config: &Value) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let named = without_mocked_ports(config.get(SNAPSHOT.cluster()));
+    let topology = cluster::topology(&named, &SNAPSHOT.cluster().to_path(), &mut diagnostics);
+    validate_place(config, &mut diagnostics);
+
+    if let (Some(topology), Some(member)) = (topology, config.known(SNAPSHOT.member()))
+        && topology.find(member).is_err()
+    {
+        let names: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
+        let text = format!(
+            "The cluster has no server {member:?}. Its servers are: {}.",
+            names.join(", ")
+        );
+        diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(SNAPSHOT.member()));
+    }
+    diagnostics
+}
+
+/// Whether a plan needs another snapshot than the one that the state has.
+pub fn needs_another(prior: &Value, planned: &Value, config: &Value) -> bool {
+    let differs = |field: Field| prior.get(field) != planned.get(field);
+    let other_member = !config.get(SNAPSHOT.member()).is_null() && differs(SNAPSHOT.member().any());
+    let decisive = [
+        SNAPSHOT.path().any(),
+        SNAPSHOT.directory().any(),
+        SNAPSHOT.triggers().any(),
+        SNAPSHOT.age_recipients().any(),
+        SNAPSHOT.cluster().name().any(),
+        SNAPSHOT.cluster().token().any(),
+    ];
+    decisive.into_iter().any(differs) || other_member
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn another_one_is_taken_when_something_asks_for_it() {
+        let block = |trigger: &str, servers: &str| {
+            let cluster = Value::object([
+                ("name", "main".into()),
+                ("token", "t".into()),
+                ("servers", servers.into()),
+            ]);
+            Value::object([
+                ("cluster", cluster),
+                ("path", "a.db".into()),
+                ("triggers", Value::object([("version", trigger.into())])),
+                ("member", "a1".into()),
+            ])
+        };
+        let config = Value::object([("member", Value::Null)]);
+        assert!(!needs_another(&block("1", "one"), &block("1", "two"), &config));
+        assert!(needs_another(&block("1", "one"), &block("2", "one"), &config));
+        let mut other = block("1", "one");
+        other.set("member", "b1");
+        assert!(!needs_another(&block("1", "one"), &other, &config));
+        assert!(needs_another(
+            &block("1", "one"),
+            &other,
+            &Value::object([("member", "b1".into())])
+        ));
+    }
+
+    #[test]
+    fn it_goes_to_one_place() {
+        let wrong = |pairs: &[(&str, Value)]| {
+            let mut config = Value::Map(BTreeMap::new());
+            pairs.iter().for_each(|(name, value)| config.set(name, value.clone()));
+            let mut diagnostics = crate::plugin::schema::check(&SNAPSHOT.attributes(), &config);
+            validate_place(&config, &mut diagnostics);
+            diagnostics.has_errors()
+        };
+        assert!(wrong(&[]));
+        assert!(wrong(&[("path", "a".into()), ("directory", "b".into())]));
+        assert!(wrong(&[("path", "a/".into())]));
+        assert!(wrong(&[("path", "a".into()), ("keep", 2.into())]));
+        assert!(wrong(&[("directory", "b".into()), ("keep", 0.into())]));
+        assert!(!wrong(&[("directory", "b".into()), ("keep", 1.into())]));
+        assert!(!wrong(&[("path", Value::Unknown)]));
+        assert!(wrong(&[("path", "s3://backups".into())]));
+        assert!(wrong(&[("directory", "gs://backups".into())]));
+        let bucket = ("directory", Value::from("s3://backups"));
+        assert!(wrong(&[bucket.clone(), ("max_age", "1m".into())]));
+        assert!(wrong(&[bucket.clone(), ("age_recipients", vec![].into())]));
+        assert!(wrong(&[
+            bucket.clone(),
+            ("age_recipients", vec!["age1; id".into()].into())
+        ]));
+        assert!(wrong(&[
+            ("directory", "b".into()),
+            ("age_recipients", vec![Value::Unknown].into())
+        ]));
+        assert!(!wrong(&[
+            bucket,
+            ("max_age", "30d".into()),
+            ("age_recipients", vec![Value::Unknown].into())
+        ]));
+    }
+}

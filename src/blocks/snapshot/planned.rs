@@ -1,0 +1,26 @@
+//! The snapshot that a plan founds a cluster from. The plans of its members follow in the same process, and check their settings against it.
+
+use crate::config::schema::cluster::CLUSTER;
+use crate::core::reconcile::session::Restore;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::value::Value;
+
+/// A new cluster has no token yet.
+fn key(cluster: &Value) -> Option<String> {
+    let servers: Vec<&str> = cluster.known(CLUSTER.servers())?.keys().map(String::as_str).collect();
+    Some(format!(
+        "restore {} {}",
+        cluster.known(CLUSTER.name())?,
+        servers.join(" ")
+    ))
+}
+
+pub fn note_restore(connections: &Connections, cluster: &Value, restore: Option<Restore>) {
+    if let Some(key) = key(cluster) {
+        connections.session(&key).plans.note_restore(restore);
+    }
+}
+
+pub fn restore_of(connections: &Connections, cluster: &Value) -> Option<Restore> {
+    connections.session(&key(cluster)?).plans.restore()
+}

@@ -1,0 +1,34 @@
+//! Refuses a member that would move to another server. Terraform would replace it, and with `count` it would replace several at once.
+
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::member::MEMBER;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// An error, if the plan has a member of this block at another server than before.
+pub fn refuse(block: &str, prior: &Value, planned: &Value) -> Diagnostics {
+    let (Some(before), Some(after)) = (prior.known(MEMBER.server()), planned.known(MEMBER.server())) else {
+        return Diagnostics::new();
+    };
+    if before == after {
+        return Diagnostics::new();
+    }
+    Diagnostic::from(SharedRefusal::MemberServerChanged { block, before, after }).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_stays_on_its_server() {
+        let on = |server: Value| Value::object([("server", server)]);
+        let refused = |before: Value, after: Value| refuse("etcd_member", &before, &after).has_errors();
+        assert!(refused(on("a1".into()), on("a2".into())));
+        let said = refuse("etcd_member", &on("a1".into()), &on("a2".into()));
+        assert_eq!(said.iter().next().unwrap().code, Some("member-server-changed"));
+        assert!(!refused(on("a1".into()), on("a1".into())));
+        assert!(!refused(Value::Null, on("a1".into())));
+        assert!(!refused(on("a1".into()), on(Value::Unknown)));
+    }
+}

@@ -1,0 +1,250 @@
+//! The plan's checks of configured and existing certificate authorities: validity, trust in each other's certificates, and expiry. PURE.
+
+use time::format_description::well_known::Rfc3339;
+use time::{Duration, OffsetDateTime};
+
+use crate::config::refusals::{Code, SharedRefusal};
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, Authority, CLUSTER, TLS};
+use crate::config::warnings::Warning;
+use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, PrivateKeyPem, parse_all};
+use crate::input::{flaw, tidy};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
+use crate::plugin::field::Field;
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+
+/// So long before an authority ends a plan says so. Another one takes its place in three applies, with days between them.
+const WARN_BEFORE: Duration = Duration::days(90);
+
+/// An authority's kind, and the attribute by which a user gives it.
+pub(crate) const KINDS: [(Field<Authority>, Field<String>); 2] = [
+    (AUTHORITIES.peer(), TLS.peer_ca_certificate()),
+    (AUTHORITIES.client(), TLS.client_ca_certificate()),
+];
+
+/// Checks the certificates in `tls`, and where there are none those that the cluster has.
+pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let bundles = KINDS.map(|(kind, attribute)| {
+        let given = planned.get(CLUSTER.tls()).get(attribute);
+        let (text, given) = match given {
+            Value::String(text) => (text.as_str(), true),
+            Value::Unknown => return None,
+            _ => (stored(prior, kind).known(AUTHORITY.certificate())?, false),
+        };
+        let at = CLUSTER.tls().to_path().join(attribute);
+        let changes = |field| prior.get(CLUSTER.tls()).get(field) != planned.get(CLUSTER.tls()).get(field);
+        let replaced = changes(attribute) || changes(TLS.ca_rotation()) || !prior.get(CLUSTER.rotation()).is_null();
+        match parse_all(text) {
+            Ok(all) => {
+                let present = stored(prior, kind).get(AUTHORITY.certificate());
+                let runs = present.as_str().map(tidy) == Some(tidy(text));
+                if given || !replaced {
+                    diagnostics.append(authority(kind, &all[0], (given, runs), now, &at));
+                }
+                Some(all)
+            }
+            Err(error) => {
+                diagnostics.push(Diagnostic::error(format!("{attribute} can't be used"), sentence(&error)).at(at));
+                None
+            }
+        }
+    });
+    if let [Some(peers), Some(clients)] = &bundles {
+        let before = |attribute| prior.get(CLUSTER.tls()).get(attribute) == planned.get(CLUSTER.tls()).get(attribute);
+        let known = !prior.is_null() && KINDS.iter().all(|(_, attribute)| before(*attribute));
+        diagnostics.append(common(peers, clients, known));
+        if !known && !diagnostics.has_errors() {
+            diagnostics.append(swapped(prior, peers, clients));
+        }
+    }
+    diagnostics
+}
+
+/// The authority that one kind has now can't become that of the other kind: certificates that it signed are still in use.
+fn swapped(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
+    let present = |kind: Field<Authority>| {
+        let text = stored(prior, kind).known(AUTHORITY.certificate());
+        text.and_then(|text| parse_all(text).ok()).unwrap_or_default()
+    };
+    let (of_peers, of_clients) = (present(AUTHORITIES.peer()), present(AUTHORITIES.client()));
+    let is_in =
+        |one: &CertificateInfo, all: &[CertificateInfo]| all.iter().any(|other| other.public_key == one.public_key);
+    let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]
+        .into_iter()
+        .find_map(|(now, own, others)| now.iter().find(|one| is_in(one, others) && !is_in(one, own)));
+    let refused = was_others.map(|one| Diagnostic::from(SharedRefusal::AuthoritySwapped { subject: &one.subject }));
+    refused.into_iter().collect()
+}
+
+fn sentence(error: &CertificateError) -> String {
+    let text = error.to_string();
+    let mut letters = text.chars();
+    let first = letters
+        .next()
+        .map(|letter| letter.to_uppercase().to_string())
+        .unwrap_or_default();
+    format!("{first}{}.", letters.as_str())
+}
+
+/// `given`: by the user; `runs`: the cluster has it already.
+fn authority(
+    kind: Field<Authority>,
+    first: &CertificateInfo,
+    (given, runs): (bool, bool),
+    now: OffsetDateTime,
+    at: &Path,
+) -> Diagnostics {
+    let subject = &first.subject;
+    let end = first.not_after.format(&Rfc3339).unwrap_or_default();
+    if !first.is_ca {
+        let error = CertificateError::NotACa {
+            subject: subject.clone(),
+        };
+        return Diagnostic::error(format!("{at} can't be used"), sentence(&error))
+            .at(at.clone())
+            .into();
+    }
+    let kind = kind.to_string();
+    if first.not_after <= now {
+        return Diagnostic::from(Warning::AuthorityEnded {
+            subject,
+            kind,
+            end,
+            at,
+            given,
+            runs,
+        })
+        .into();
+    }
+    if first.not_after - now < WARN_BEFORE {
+        let days = (first.not_after - now).whole_days();
+        return Diagnostic::from(Warning::AuthorityEndsSoon {
+            subject,
+            kind,
+            end,
+            at,
+            given,
+            days,
+        })
+        .into();
+    }
+    Diagnostics::new()
+}
+
+/// Members trust every certificate of a bundle, and what those signed. (Go takes an intermediate one for a root, too.)
+fn common(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -> Diagnostics {
+    let signs =
+        |one: &CertificateInfo, other: &CertificateInfo| one.public_key == other.public_key || other.was_signed_by(one);
+    let pairs = peers
+        .iter()
+        .flat_map(|peer| clients.iter().map(move |client| (peer, client)));
+    let mut reasons = pairs.filter_map(|(peer, client)| {
+        if peer.public_key == client.public_key {
+            Some(format!("{} is in both", peer.subject))
+        } else if signs(peer, client) {
+            Some(format!(
+                "{}, which peers would trust, signed {}, which clients have",
+                peer.subject, client.subject
+            ))
+        } else if signs(client, peer) {
+            Some(format!(
+                "{}, which clients would trust, signed {}, which peers have",
+                client.subject, peer.subject
+            ))
+        } else {
+            None
+        }
+    });
+    let Some(reason) = reasons.next() else {
+        return unseen_issuer(peers, clients);
+    };
+    let severity = if known { Severity::Warning } else { Severity::Error };
+    Diagnostic::from(Warning::AuthorityInCommon { reason, severity }).into()
+}
+
+/// An authority for clients may lead to that for peers through one that is in neither bundle. A client can send that one along.
+fn unseen_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
+    // That authority and the one for clients are between.
+    let leads_far = |peer: &&CertificateInfo| peer.path_length.is_none_or(|between| between >= 2);
+    let possible = clients.iter().find_map(|client| {
+        if client.was_signed_by(client) || clients.iter().any(|other| client.was_signed_by(other)) {
+            return None;
+        }
+        // Both were signed by the same one: it is above that for peers, not below.
+        let peer = peers
+            .iter()
+            .filter(leads_far)
+            .find(|peer| peer.issuer != client.issuer)?;
+        Some((client, peer))
+    });
+    let Some((client, peer)) = possible else {
+        return Diagnostics::new();
+    };
+    Diagnostic::from(Warning::AuthorityOfUnknownIssuer { client, peer }).into()
+}
+
+/// Refuses keys that are not the authority's. `keys` is one PEM block or several, of which one has to fit. A member has them in `attribute`, the
+/// provider's configuration in `certificate_authorities`.
+pub fn key(
+    cluster: &Value,
+    kind: Field<Authority>,
+    keys: Option<&str>,
+    attribute: Option<Field<String>>,
+) -> Option<Diagnostic> {
+    let keys = keys?;
+    let name = cluster.known(CLUSTER.name())?;
+    let certificate = stored(cluster, kind).known(AUTHORITY.certificate())?;
+    let next = stored(cluster, kind).known(AUTHORITY.next_certificate());
+    let flaw = flaw(keys);
+    let keys = PrivateKeyPem::new(keys.to_owned()).each();
+    // The last reason, if none of them fits.
+    let fits = |certificate: &str| {
+        let mut why = None;
+        for key in &keys {
+            match Ca::from_pem(certificate, key) {
+                Ok(_) => return Ok(()),
+                Err(error) => why = Some(error),
+            }
+        }
+        Err(why)
+    };
+    let why = match [Some(certificate), next]
+        .into_iter()
+        .flatten()
+        .map(fits)
+        .collect::<Result<Vec<()>, _>>()
+    {
+        Ok(_) => return None,
+        Err(Some(error)) => sentence(&error),
+        Err(None) => flaw.map_or_else(
+            || "It is not in PEM form.".to_owned(),
+            |flaw| format!("It can't be read: {flaw}."),
+        ),
+    };
+    let (given, summary) = match attribute {
+        Some(attribute) => (attribute.to_string(), "A key of the member does not fit"),
+        None => (
+            format!("The provider's certificate_authorities.{name}.{kind}_private_key"),
+            "A key of the provider's configuration does not fit",
+        ),
+    };
+    let way = match next {
+        Some(_) => {
+            "The authorities are being replaced, so write both keys there, one PEM block after the other. Then apply again."
+        }
+        None => "Write the key of that authority there, and apply again.",
+    };
+    let text = format!(
+        "{given} does not fit the authority for {kind}s of the cluster {name}. {why} Nothing was changed. {way}"
+    );
+    let diagnostic = Diagnostic::error(summary, text).coded(Some(Code::AuthorityKeyMismatch.into()));
+    Some(match attribute {
+        Some(attribute) => diagnostic.at(attribute),
+        None => diagnostic,
+    })
+}
+
+fn stored(cluster: &Value, kind: Field<Authority>) -> &Value {
+    cluster.get(CLUSTER.certificate_authorities()).get(kind)
+}

@@ -1,0 +1,193 @@
+//! A cluster's configuration. `etcd_member` takes the same, through its `cluster`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::etcd::certificates::Serial;
+
+use super::server::{self, ServerModel};
+pub use crate::config::schema::cluster::{Authorities, Authority, ClusterModel, RestoreModel, TlsModel};
+use crate::config::schema::cluster::{CLUSTER, TLS};
+use crate::core::topology::{ClusterName, Domain, Scheme, Topology, ViewError};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+
+/// The key of the warning that this server was not written to. The cluster's update warns, or else the member's.
+pub fn not_written(server: &str) -> String {
+    format!("{server} was not written to")
+}
+
+impl Authority {
+    /// The certificates that members and clients trust, in PEM.
+    pub fn trusted(&self) -> &str {
+        self.trusted.as_deref().unwrap_or(&self.certificate)
+    }
+}
+
+impl std::fmt::Debug for Authority {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Authority(key: {})", self.private_key.is_some())
+    }
+}
+
+/// Reads a time in RFC 3339.
+pub fn time_of(text: &str) -> Option<time::OffsetDateTime> {
+    time::OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()
+}
+
+/// Reads `tls.certificate_lifetime`.
+pub fn certificate_lifetime(text: &str) -> Option<time::Duration> {
+    time::Duration::try_from(crate::config::schema::durations::MEMBER_LIFETIME.parse(text).ok()?).ok()
+}
+
+impl ClusterModel {
+    /// The name in its snapshots, and the time before which snapshots with that name are another cluster's.
+    pub fn own_snapshots(&self) -> (&str, Option<time::OffsetDateTime>) {
+        (&self.name, self.founded_empty_at.as_deref().and_then(time_of))
+    }
+
+    /// `None` if the members' certificates last as long as their authority.
+    pub fn certificate_lifetime(&self) -> Option<time::Duration> {
+        certificate_lifetime(self.tls.as_ref()?.certificate_lifetime.as_deref()?)
+    }
+
+    /// The further names and addresses in the members' certificates for clients.
+    pub fn extra_names(&self) -> Vec<String> {
+        let names = self
+            .tls
+            .iter()
+            .flat_map(|tls| tls.extra_names.iter().flatten().flatten());
+        names.map(|name| name.to_ascii_lowercase()).collect()
+    }
+
+    /// The servers that found it, or did.
+    pub fn founders(&self) -> BTreeSet<String> {
+        let named = self.founders.as_ref().map(|names| names.iter().cloned().collect());
+        named.unwrap_or_else(|| self.servers.keys().cloned().collect())
+    }
+
+    pub fn tls_enabled(&self) -> bool {
+        self.tls.as_ref().and_then(|tls| tls.enabled).unwrap_or(true)
+    }
+
+    /// The serial numbers of the certificates that are accepted no more.
+    pub fn revoked(&self) -> BTreeSet<Serial> {
+        let listed = self.tls.iter().flat_map(|tls| tls.revoked.iter().flatten());
+        listed.flatten().filter_map(|text| Serial::read(text).ok()).collect()
+    }
+
+    /// Its server of this name.
+    ///
+    /// # Errors
+    /// If it has none.
+    pub fn server(&self, name: &str) -> Result<&ServerModel, ViewError> {
+        self.servers.get(name).ok_or_else(|| ViewError::UnknownServer {
+            name: name.to_owned(),
+            known: self.servers.keys().cloned().collect::<Vec<_>>().join(", "),
+        })
+    }
+
+    /// The token; empty only while it is not known yet.
+    pub fn token(&self) -> &str {
+        self.token.as_deref().unwrap_or_default()
+    }
+}
+
+/// The topology of a cluster block or of a member's `cluster`, below `at`. `None` while something that it needs
+/// is unknown, or where there are errors.
+pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
+    let name = parse(block, CLUSTER.name(), at, diagnostics, ClusterName::parse);
+    let servers_at = at.join(CLUSTER.servers());
+    let mut servers = Vec::new();
+    let mut complete = block.known(CLUSTER.servers()).is_some();
+    for (key, value) in block.known(CLUSTER.servers()).into_iter().flatten() {
+        let server_at = servers_at.key(key);
+        match server::to_topology(value, &server_at, diagnostics) {
+            Some(server) => servers.push((key.clone(), server)),
+            None => complete = false,
+        }
+    }
+    let scheme = match block.get(CLUSTER.tls()) {
+        Value::Unknown => return None,
+        tls if tls.get(TLS.enabled()).is_unknown() => return None,
+        tls if tls.known(TLS.enabled()) == Some(false) => Scheme::Http,
+        _ => Scheme::Https,
+    };
+    let domain = match block.get(CLUSTER.domain()) {
+        Value::String(_) => parse(block, CLUSTER.domain(), at, diagnostics, Domain::parse)?,
+        // Only a plan has it unknown, and only where the configuration leaves it to the default.
+        _ => Domain::of_cluster(name.as_ref()?),
+    };
+    if !complete {
+        return None;
+    }
+    let keys: BTreeMap<String, String> = servers
+        .iter()
+        .map(|(key, server)| (server.name.as_str().to_owned(), key.clone()))
+        .collect();
+    let misnamed: Vec<_> = servers
+        .iter()
+        .filter(|(key, server)| key != server.name.as_str())
+        .cloned()
+        .collect();
+    match Topology::new(
+        name?,
+        domain,
+        scheme,
+        servers.into_iter().map(|(_, server)| server).collect(),
+    ) {
+        Ok(topology) => {
+            for (key, server) in &misnamed {
+                diagnostics.push(
+                    Diagnostic::error(
+                        "A server's key is not its name",
+                        format!(
+                            "The server under the key {key:?} is named {:?}. Use the name as the key, since members and \
+                             addresses are looked up by it.",
+                            server.name.as_str()
+                        ),
+                    )
+                    .at(servers_at.key(key)),
+                );
+            }
+            misnamed.is_empty().then_some(topology)
+        }
+        Err(errors) => {
+            for error in errors {
+                let path = error.place().map_or_else(
+                    || servers_at.clone(),
+                    |(server, field)| {
+                        let name = server.as_str();
+                        servers_at
+                            .key(keys.get(name).map_or(name, String::as_str))
+                            .join(server::field(field))
+                    },
+                );
+                diagnostics.push(Diagnostic::error("These servers can't form a cluster", error.to_string()).at(path));
+            }
+            None
+        }
+    }
+}
+
+/// The topology of a block's `cluster`.
+pub fn topology_in(block: &Value, cluster: Field<ClusterModel>, diagnostics: &mut Diagnostics) -> Option<Topology> {
+    topology(block.get(cluster), &cluster.to_path(), diagnostics)
+}
+
+fn parse<T>(
+    block: &Value,
+    name: Field<String>,
+    at: &Path,
+    diagnostics: &mut Diagnostics,
+    parse: impl Fn(&str) -> Result<T, crate::core::topology::NameError>,
+) -> Option<T> {
+    match parse(block.known(name)?) {
+        Ok(parsed) => Some(parsed),
+        Err(error) => {
+            diagnostics.push(Diagnostic::error(format!("Invalid {name}"), error.to_string()).at(at.join(name)));
+            None
+        }
+    }
+}

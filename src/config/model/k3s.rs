@@ -1,0 +1,230 @@
+//! A k3s cluster as a configuration has it: `etcd_k3s_cluster`, and the `cluster` of `etcd_k3s_server`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use crate::config::model::cluster::{self, ClusterModel};
+use crate::config::model::server;
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
+pub use crate::config::schema::k3s::{Datastore, K3sClusterModel, POOL};
+use crate::config::schema::server::SERVER;
+use crate::core::topology::{Pool, ServerName, Topology, Translation};
+use crate::plugin::declare::object;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+
+pub const DATA: &str = "/var/lib/rancher/k3s";
+/// Where k3s listens for other servers, agents and `kubectl`.
+pub const API_PORT: u16 = 6443;
+
+/// Whether two values of `datastore` are the same etcd, as far as they tell. Either only ports and files differ. Or members come and go, while
+/// one stays and the authority stays. The members of one cluster have names in one domain.
+pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
+    let hosts = |datastore: &Value| -> BTreeSet<String> {
+        let endpoints = datastore.known(DATASTORE.endpoint()).unwrap_or_default();
+        let host = |endpoint: &str| match endpoint.rsplit_once(':') {
+            Some((host, port)) if port.parse::<u16>().is_ok() => host.to_owned(),
+            _ => endpoint.to_owned(),
+        };
+        { endpoints.split(',') }.map(|endpoint| host(endpoint.trim())).collect()
+    };
+    let (old, new) = (hosts(before), hosts(after));
+    let same_authority = before.known(DATASTORE.ca_file()).is_some()
+        && before.get(DATASTORE.ca_file()) == after.get(DATASTORE.ca_file());
+    let members = old.union(&new).filter(|host| *host != "https://127.0.0.1");
+    let domains: BTreeSet<Option<&str>> = members
+        .map(|host| Some(host.strip_prefix("https://")?.split_once('.')?.1))
+        .collect();
+    let named = |domain: &Option<&str>| domain.is_some_and(|domain| domain.contains(char::is_alphabetic));
+    let overlap = !old.is_disjoint(&new) && domains.len() == 1 && domains.iter().all(named);
+    // The endpoints of new servers may be unknown. Terraform plans again when it knows them.
+    let members_change = same_authority && (overlap || after.get(DATASTORE.endpoint()).is_unknown());
+    before.is_null() == after.is_null() && (old == new || members_change)
+}
+
+impl K3sClusterModel {
+    /// The ID; empty only while it is not known yet.
+    pub fn id(&self) -> &str {
+        self.id.as_deref().unwrap_or_default()
+    }
+
+    /// The service that is started after the translation.
+    pub fn service(&self) -> &str {
+        self.service.as_deref().unwrap_or("k3s.service")
+    }
+
+    /// The name, servers and ID of its etcd, for the code that both kinds of cluster share. A client for it needs `EtcdClient::by_address`.
+    pub fn as_etcd(&self) -> ClusterModel {
+        ClusterModel {
+            founded_empty_at: None,
+            name: format!("k3s-{}", self.name),
+            servers: self.servers.clone(),
+            token: self.id.clone(),
+            tls: None,
+            heartbeat_interval: None,
+            election_timeout: None,
+            founders: None,
+            certificate_authorities: None,
+            preflight: None,
+            restore: None,
+            adopted_from: None,
+        }
+    }
+}
+
+/// The topology of a cluster block, or of a server's `cluster`. `None` while something is unknown, or where there are errors.
+pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
+    // Members of k3s have no DNS names, so the domain doesn't matter.
+    let as_cluster = object!(CLUSTER {
+        name: block.get(K3S_CLUSTER.name()).clone(),
+        servers: block.get(K3S_CLUSTER.servers()).clone()
+    });
+    let topology = cluster::topology(&as_cluster, at, diagnostics)?;
+    if let Some(server) = topology.servers().values().find(|server| server.outbound_only)
+        && has_etcd(block) == Some(false)
+    {
+        let detail = "Pods and agents can't reach an API server there. With a datastore, give this server only an etcd_member. Leave it out of the k3s cluster.";
+        let place = at
+            .join(K3S_CLUSTER.servers())
+            .key(server.name.as_str())
+            .join(SERVER.outbound_only());
+        diagnostics.push(Diagnostic::error("An outbound_only server in a k3s cluster", detail).at(place));
+        return None;
+    }
+    let mut servers = topology.servers().values();
+    if let Some(server) = servers.find(|server| server.public_name().is_some()) {
+        let detail = "k3s servers need an IP address as public_address: Kubernetes gives it to nodes and pods.";
+        let place = at
+            .join(K3S_CLUSTER.servers())
+            .key(server.name.as_str())
+            .join(SERVER.public_address());
+        diagnostics.push(Diagnostic::error("A name as address in a k3s cluster", detail).at(place));
+        return None;
+    }
+    Some(topology)
+}
+
+/// Whether k3s runs etcd itself; `None` while that is not known.
+pub fn has_etcd(block: &Value) -> Option<bool> {
+    match block.get(K3S_CLUSTER.datastore()) {
+        Value::Unknown => None,
+        datastore => Some(datastore.is_null()),
+    }
+}
+
+/// The translation of a cluster block with the addresses that were given before. `None` where there are errors.
+pub fn translation(
+    block: &Value,
+    topology: &Topology,
+    assigned: &Value,
+    at: &Path,
+    diagnostics: &mut Diagnostics,
+) -> Option<Translation> {
+    let pool = match block.get(K3S_CLUSTER.pool()) {
+        Value::Unknown => return None,
+        pool => Pool::parse(pool.as_str().unwrap_or(POOL)),
+    };
+    let pool = match pool {
+        Ok(pool) => pool,
+        Err(error) => {
+            diagnostics.push(Diagnostic::error("Invalid pool", error.to_string()).at(at.join(K3S_CLUSTER.pool())));
+            return None;
+        }
+    };
+    let assigned: BTreeMap<ServerName, Ipv4Addr> = { assigned.as_map().into_iter().flatten() }
+        .filter_map(|(name, address)| Some((ServerName::parse(name).ok()?, address.as_str()?.parse().ok()?)))
+        .collect();
+    let ports = join_ports(block);
+    match Translation::new(topology, pool, &assigned, &ports) {
+        Ok(translation) => Some(translation),
+        Err(errors) => {
+            for error in errors {
+                let path = match error.place() {
+                    None => at.join(K3S_CLUSTER.pool()),
+                    Some((server, field)) => at
+                        .join(K3S_CLUSTER.servers())
+                        .key(server.as_str())
+                        .join(server::field(field)),
+                };
+                let summary = "These addresses can't be translated";
+                diagnostics.push(Diagnostic::error(summary, error.to_string()).at(path));
+            }
+            None
+        }
+    }
+}
+
+fn join_ports(block: &Value) -> Vec<u16> {
+    match block.known(K3S_CLUSTER.join_ports()) {
+        Some(ports) => { ports.iter() }
+            .filter_map(|port| u16::try_from(port.as_i64()?).ok())
+            .collect(),
+        None => vec![API_PORT],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_port_is_the_same_datastore() {
+        let at = |endpoint: &str| Value::object([("endpoint", endpoint.into())]);
+        let before = at("https://127.0.0.1:2379");
+        for (same, after) in [
+            (true, at("https://127.0.0.1:2389")),
+            (true, at("https://127.0.0.1:2379, https://127.0.0.1:2389")),
+            (false, at("https://10.0.0.2:2379")),
+            (false, at("postgres://k3s@127.0.0.1:5432/k3s")),
+            (false, Value::Null),
+        ] {
+            assert_eq!(is_same_datastore(&before, &after), same);
+        }
+    }
+
+    #[test]
+    fn members_come_and_go_under_one_authority() {
+        let at =
+            |endpoint: Value, authority: &str| Value::object([("endpoint", endpoint), ("ca_file", authority.into())]);
+        let before = at("https://a1.main:2379,https://b1.main:2379".into(), "ca");
+        for (same, after) in [
+            (true, at("https://a1.main:2379,https://c1.main:2379".into(), "ca")),
+            (false, at("https://a1.main:2379,https://x1.other:2379".into(), "ca")),
+            (true, at(Value::Unknown, "ca")),
+            (false, at("https://a1.main:2379,https://c1.main:2379".into(), "other")),
+            (false, at("https://a1.main:2379,http://c1.main:2379".into(), "ca")),
+            (false, at("https://a1.other:2379".into(), "ca")),
+        ] {
+            assert_eq!(is_same_datastore(&before, &after), same, "{after:?}");
+        }
+    }
+
+    #[test]
+    fn pods_need_more_than_links_lead_to() {
+        let server = |name: &str, more: Vec<(&'static str, Value)>| {
+            let mut server = Value::object([
+                ("name", name.into()),
+                ("network", name.into()),
+                ("private_address", "10.0.0.1".into()),
+            ]);
+            for (attribute, value) in more {
+                server.set(attribute, value);
+            }
+            server
+        };
+        let home = server("b1", vec![("outbound_only", true.into()), ("peer_port", 2390.into())]);
+        let office = server("a1", vec![("public_address", "203.0.113.1".into())]);
+        let servers = Value::object([("a1", office), ("b1", home)]);
+        let cluster = Value::object([
+            ("name", "main".into()),
+            ("servers", servers),
+            ("datastore", Value::object([("endpoint", "x".into())])),
+        ]);
+        let mut diagnostics = Diagnostics::new();
+        assert!(topology(&cluster, &Path::root(), &mut diagnostics).is_none());
+        let said: Vec<&str> = diagnostics.iter().map(|one| one.summary.as_str()).collect();
+        assert_eq!(said, ["An outbound_only server in a k3s cluster"]);
+    }
+}

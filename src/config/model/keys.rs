@@ -1,0 +1,92 @@
+//! The private keys of a cluster's certificate authorities.
+
+use super::cluster::Authorities;
+use crate::ambient::clock;
+use crate::config::schema::member::MEMBER;
+use crate::etcd::api::TlsMaterial;
+use crate::etcd::certificates::{Ca, CertificateError, Leaf, LeafRequest, PrivateKeyPem, ROOT};
+use crate::host::Secret;
+use time::Duration;
+
+/// How long the certificate is valid that the provider shows to members during one run.
+pub const RUN_LIFETIME: Duration = Duration::hours(24);
+
+#[derive(Debug, thiserror::Error)]
+pub enum KeyError {
+    /// Its key or its certificate is wrong.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    /// A private key is needed and not there.
+    #[error(
+        "the private key of the authority for {0} is needed to issue a certificate, and is missing. Give it to the provider \
+         (certificate_authorities) or to the member ({1})"
+    )]
+    NoKey(&'static str, &'static str),
+}
+
+/// The private keys of the authorities, as far as they are known.
+#[derive(Clone, Default)]
+pub struct Keys {
+    pub peer: Option<PrivateKeyPem>,
+    pub client: Option<PrivateKeyPem>,
+}
+
+impl Keys {
+    pub(crate) fn client_ca(&self, certificate: &str) -> Result<Ca, KeyError> {
+        let keys = self.client.as_ref();
+        authority(
+            certificate,
+            keys.ok_or(KeyError::NoKey("clients", MEMBER.client_ca_private_key_wo().as_str()))?,
+        )
+    }
+
+    /// A certificate issued for this run, to talk to the members with.
+    ///
+    /// # Errors
+    /// If the key is missing or not the certificate's.
+    pub fn for_this_run(&self, authorities: &Authorities) -> Result<TlsMaterial, KeyError> {
+        let request = LeafRequest::operator(ROOT).with_lifetime(RUN_LIFETIME);
+        let leaf = self.issue(&authorities.client.certificate, &request)?;
+        Ok(TlsMaterial {
+            ca_pem: authorities.client.trusted().to_owned(),
+            cert_pem: leaf.cert_pem,
+            key_pem: Secret::new(leaf.key_pem.expose()),
+        })
+    }
+
+    /// A certificate of the authority for clients.
+    ///
+    /// # Errors
+    /// If the key is missing or not the certificate's.
+    pub fn issue(&self, certificate: &str, request: &LeafRequest) -> Result<Leaf, KeyError> {
+        Ok(self.client_ca(certificate)?.issue(request, clock::now())?)
+    }
+
+    pub(crate) fn peer_ca(&self, certificate: &str) -> Result<Ca, KeyError> {
+        let keys = self.peer.as_ref();
+        authority(
+            certificate,
+            keys.ok_or(KeyError::NoKey("peers", MEMBER.peer_ca_private_key_wo().as_str()))?,
+        )
+    }
+}
+
+/// The authority of this certificate. Of several keys, as they are given while one authority takes the place of another, it is
+/// the one that fits.
+fn authority(certificate: &str, keys: &PrivateKeyPem) -> Result<Ca, KeyError> {
+    let each = keys.each();
+    if each.len() < 2 {
+        return Ok(Ca::from_pem(certificate, keys)?);
+    }
+    let mut last = None;
+    for key in each {
+        match Ca::from_pem(certificate, &key) {
+            Ok(ca) => return Ok(ca),
+            Err(error) => last = Some(error),
+        }
+    }
+    Err(last.map_or(
+        KeyError::NoKey("this certificate", "*_ca_private_key_wo"),
+        KeyError::from,
+    ))
+}

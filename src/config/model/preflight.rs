@@ -1,0 +1,57 @@
+//! The attribute `preflight`: which checks run, and when.
+
+use std::collections::BTreeSet;
+
+use super::founding::STRANDED;
+use super::server::{is_elsewhere, is_reached_otherwise};
+use crate::config::schema::cluster::CLUSTER;
+pub use crate::config::schema::cluster::PreflightModel;
+use crate::config::schema::server::SERVER;
+use crate::core::membership::preflight::{CHECKS, PEER_PORTS, ROUND_TRIPS};
+use crate::plugin::value::{Value, from_value};
+
+impl PreflightModel {
+    /// Reads it from a configuration or a plan.
+    pub fn of(block: &Value) -> Self {
+        from_value(&block.get(CLUSTER.preflight()).unknown_as_null()).unwrap_or_default()
+    }
+
+    /// Whether the user wants the check of this name.
+    pub fn is_on(&self, check: &str) -> bool {
+        debug_assert!(CHECKS.iter().any(|known| known.name == check));
+        self.switches.get(check) != Some(&Some(false))
+    }
+
+    /// Whether servers dial each other.
+    pub fn dials(&self) -> bool {
+        self.is_on(PEER_PORTS.name)
+    }
+
+    /// Whether what is measured decides on etcd's timing.
+    pub fn times(&self) -> bool {
+        self.dials() && self.is_on(ROUND_TRIPS.name)
+    }
+}
+
+/// The servers whose members are to listen for peers at another port than before.
+pub fn at_another_port(prior: &Value, planned: &Value) -> BTreeSet<String> {
+    let servers = planned.known(CLUSTER.servers()).into_iter().flatten();
+    let moved = servers.filter(|(name, server)| {
+        let before = prior.get(CLUSTER.servers()).entry(name);
+        let port = |block: &Value| block.known(SERVER.peer_port());
+        !before.is_null() && !is_elsewhere(before, server) && port(before) != port(server)
+    });
+    moved.map(|(name, _)| name.clone()).collect()
+}
+
+/// The servers that a plan needs a preflight for: all of them where the cluster is to be founded, else those that come. `None` while
+/// that is not known.
+pub fn fresh(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
+    let servers = planned.known(CLUSTER.servers())?;
+    let founds = prior.is_null() || prior.known(CLUSTER.founding()) == Some(STRANDED);
+    let fresh = servers.iter().filter(|(name, server)| {
+        let before = prior.get(CLUSTER.servers()).entry(name);
+        founds || before.is_null() || is_elsewhere(before, server) || is_reached_otherwise(before, server)
+    });
+    Some(fresh.map(|(name, _)| name.clone()).collect())
+}

@@ -1,0 +1,40 @@
+//! The attribute `cluster` of what belongs to a cluster: the whole object, which Terraform does not store, and the text that shows its changes.
+
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::member::MEMBER;
+use crate::plugin::declare::attributes;
+use crate::plugin::schema::{Attribute, Remembered};
+
+attributes! {
+    /// The attributes next to a remembered `cluster`.
+    pub struct Reference as REFERENCE {
+        /// `cluster` as a plan shows it: its name, its number of servers, and a digest of the object.
+        cluster_revision: String [computed, use_state],
+        /// The value of `cluster` from a state of an older provider version, until the next refresh. Null otherwise.
+        cluster_carried_over: String [computed, sensitive],
+    }
+}
+
+const NEXT_TO_IT: Remembered = Remembered {
+    title: CLUSTER.name().as_str(),
+    revision: REFERENCE.cluster_revision().as_str(),
+    carried: REFERENCE.cluster_carried_over().as_str(),
+};
+
+/// The attributes of a resource, of which `cluster` is remembered outside of plans, with those that belong to it.
+pub fn remember_cluster(attributes: Vec<Attribute>) -> Vec<Attribute> {
+    let remember = |one: Attribute| {
+        if one.name == MEMBER.cluster().as_str() {
+            one.remembered(NEXT_TO_IT)
+        } else {
+            one
+        }
+    };
+    let next = REFERENCE.attributes();
+    attributes.into_iter().map(remember).chain(next).collect()
+}
+
+/// Whether this attribute only accompanies `cluster`.
+pub fn accompanies(attribute: &str) -> bool {
+    [NEXT_TO_IT.revision, NEXT_TO_IT.carried].contains(&attribute)
+}

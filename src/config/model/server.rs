@@ -1,0 +1,271 @@
+//! A server's configuration, and its conversion for the topology.
+
+use std::net::IpAddr;
+
+use crate::config::schema::server::SERVER;
+pub use crate::config::schema::server::{CLIENT_PORT, PEER_PORT, ServerModel};
+use crate::core::topology::{Address, AddressField, NetworkName, Server, ServerField, ServerName};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
+
+impl ServerModel {
+    /// The address to connect to by SSH, unless `ssh.host` says otherwise.
+    pub fn ssh_address(&self) -> &str {
+        self.public_address.as_deref().unwrap_or(&self.private_address)
+    }
+}
+
+/// The attribute that an error of the topology is about.
+pub fn field(field: ServerField) -> Field {
+    match field {
+        ServerField::Name => SERVER.name().any(),
+        ServerField::Address(AddressField::Private) => SERVER.private_address().any(),
+        ServerField::Address(AddressField::Public) => SERVER.public_address().any(),
+        ServerField::Address(AddressField::Egress(_)) => SERVER.egress_addresses().any(),
+        ServerField::PeerPort => SERVER.peer_port().any(),
+        ServerField::ClientPort => SERVER.client_port().any(),
+        ServerField::OutboundOnly => SERVER.outbound_only().any(),
+    }
+}
+
+/// The attributes that say where a server is, and which key it shows.
+pub fn places() -> [Field; 6] {
+    [
+        SERVER.private_address().any(),
+        SERVER.public_address().any(),
+        SERVER.ssh().host().any(),
+        SERVER.ssh().port().any(),
+        SERVER.ssh().bastion().host().any(),
+        SERVER.ssh().host_key().any(),
+    ]
+}
+
+/// Whether a server is to be at another place than it was, by its addresses or the way to it, or to show another key. Then it may be
+/// another machine. The same if its instance or its revision changes.
+pub fn is_elsewhere(prior: &Value, planned: &Value) -> bool {
+    let differs = |name: &Field| prior.get(name) != planned.get(name);
+    let moved = places().iter().any(differs) || differs(&SERVER.machine_revision().any());
+    !prior.is_null() && (moved || has_another_instance_id(prior, planned))
+}
+
+/// Whether the user says that the machine is new. An ID that is only added or taken away says nothing.
+pub fn has_another_instance_id(prior: &Value, planned: &Value) -> bool {
+    let (before, after) = (prior.get(SERVER.instance_id()), planned.get(SERVER.instance_id()));
+    !before.is_null() && !after.is_null() && before != after
+}
+
+/// Whether its member is to be reached in another way from other networks: by a link, or no longer by one.
+pub fn is_reached_otherwise(prior: &Value, planned: &Value) -> bool {
+    let is = |server: &Value, name: &Field<bool>| server.known(name) == Some(true);
+    let ways = [SERVER.outbound_only(), SERVER.ssh_link()];
+    !prior.is_null() && ways.iter().any(|name| is(prior, name) != is(planned, name))
+}
+
+/// Whether two servers, as far as both are known, are at the same place: the same way in, or the same private address of one network.
+pub fn is_at(one: &Value, other: &Value) -> bool {
+    let known = |value: &Value| value.as_str().map(str::to_owned);
+    let way = |server: &Value| {
+        let (host, public) = (server.get(SERVER.ssh().host()), server.get(SERVER.public_address()));
+        let parts = [
+            host,
+            public,
+            server.get(SERVER.ssh().port()),
+            server.get(SERVER.ssh().bastion().host()),
+        ];
+        if parts.iter().any(|part| part.is_unknown()) {
+            return None;
+        }
+        let host = known(host).or_else(|| known(public));
+        Some((
+            host.or_else(|| known(server.get(SERVER.private_address())))?,
+            server.known(SERVER.ssh().port()),
+            known(server.get(SERVER.ssh().bastion().host())),
+        ))
+    };
+    let private = |server: &Value| {
+        Some((
+            known(server.get(SERVER.network()))?,
+            known(server.get(SERVER.private_address()))?,
+        ))
+    };
+    let same_way = way(one).is_some_and(|one| way(other) == Some(one));
+    same_way || private(one).is_some_and(|one| private(other) == Some(one))
+}
+
+/// Where a server is, as a person reads it.
+pub fn place_of(server: &ServerModel) -> String {
+    let mut text = format!("private_address = \"{}\"", server.private_address);
+    if let Some(public) = &server.public_address {
+        text.push_str(&format!(", public_address = \"{public}\""));
+    }
+    if let Some(host) = server.ssh.as_ref().and_then(|ssh| ssh.host.as_ref()) {
+        text.push_str(&format!(", ssh.host = \"{host}\""));
+    }
+    text
+}
+
+/// The pinned key of the bastion in the plan of a server that stays where it is. It stays too, also where there is none, so that nothing
+/// becomes unknown for other changes.
+pub fn planned_bastion_key(prior: &Value, planned: &Value) -> Value {
+    let bastion = SERVER.ssh().bastion();
+    if prior.get(bastion) == planned.get(bastion) {
+        prior.get(SERVER.bastion_host_key()).clone()
+    } else {
+        Value::Unknown
+    }
+}
+
+/// Reads the server, as far as the topology needs it, from a value that may have unknowns. `None` where something
+/// is unknown; problems are put on the attribute below `at`.
+pub fn to_topology(value: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Server> {
+    let mut fields = Fields {
+        value,
+        at,
+        diagnostics,
+        complete: true,
+    };
+    let name = fields.parse(SERVER.name(), |text| {
+        ServerName::parse(text).map_err(|error| error.to_string())
+    });
+    let network = fields.parse(SERVER.network(), |text| {
+        NetworkName::parse(text).map_err(|error| error.to_string())
+    });
+    let private_address = fields.parse(SERVER.private_address(), parse_address);
+    let public_address = fields.parse(SERVER.public_address(), str::parse);
+    let egress_addresses = fields.addresses(SERVER.egress_addresses());
+    let outbound_only = fields.flag(SERVER.outbound_only());
+    let ssh_link = fields.flag(SERVER.ssh_link());
+    let peer_port = fields.port(SERVER.peer_port(), PEER_PORT);
+    let client_port = fields.port(SERVER.client_port(), CLIENT_PORT);
+    if !fields.complete {
+        return None;
+    }
+    Some(Server {
+        name: name?,
+        network: network?,
+        private_address: private_address?,
+        public_address,
+        egress_addresses,
+        outbound_only,
+        ssh_link,
+        peer_port: peer_port?,
+        client_port: client_port?,
+    })
+}
+
+fn parse_address(text: &str) -> Result<IpAddr, String> {
+    text.parse()
+        .map_err(|_| Address::slip(text).unwrap_or_else(|| format!("{text:?} is not an IPv4 or IPv6 address")))
+}
+
+struct Fields<'a> {
+    value: &'a Value,
+    at: &'a Path,
+    diagnostics: &'a mut Diagnostics,
+    complete: bool,
+}
+
+impl Fields<'_> {
+    fn parse<T>(&mut self, name: Field<String>, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+        let value = self.value.get(name);
+        self.complete &= !value.is_unknown();
+        match parse(value.as_str()?) {
+            Ok(parsed) => Some(parsed),
+            Err(problem) => {
+                self.wrong(self.at.join(name), problem);
+                None
+            }
+        }
+    }
+
+    fn addresses(&mut self, name: Field<Vec<Value>>) -> Vec<IpAddr> {
+        let value = self.value.get(name);
+        self.complete &= value.is_wholly_known();
+        let mut addresses = Vec::new();
+        for (position, item) in (0i64..).zip(value.as_list().unwrap_or_default()) {
+            match item.as_str().map(parse_address) {
+                Some(Ok(address)) => addresses.push(address),
+                Some(Err(problem)) => self.wrong(self.at.join(name).index(position), problem),
+                None => {}
+            }
+        }
+        addresses
+    }
+
+    fn flag(&mut self, name: Field<bool>) -> bool {
+        let value = self.value.get(name);
+        self.complete &= !value.is_unknown();
+        value.as_bool() == Some(true)
+    }
+
+    fn port(&mut self, name: Field<i64>, default: i64) -> Option<u16> {
+        let value = self.value.get(name);
+        self.complete &= !value.is_unknown();
+        let number = match value {
+            Value::Null => Some(default),
+            Value::Unknown => return None,
+            // Terraform's numbers may be fractions, or larger than any that is counted here.
+            number => number.as_i64(),
+        };
+        let port = number
+            .and_then(|number| u16::try_from(number).ok())
+            .filter(|port| *port > 0);
+        if port.is_none() {
+            let number = number.map_or("this number".to_owned(), |number| number.to_string());
+            self.wrong(
+                self.at.join(name),
+                format!("{number} is not a port: it has to be between 1 and 65535"),
+            );
+        }
+        port
+    }
+
+    fn wrong(&mut self, path: Path, problem: String) {
+        self.complete = false;
+        self.diagnostics
+            .push(Diagnostic::error("Invalid server", problem).at(path));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_address_is_another_place_and_another_user_is_not() {
+        let server = |address: &str, user: &str| {
+            Value::object([
+                ("private_address", address.into()),
+                ("ssh", Value::object([("user", user.into())])),
+            ])
+        };
+        let before = server("10.0.0.1", "admin");
+        assert!(is_elsewhere(&before, &server("10.0.0.2", "admin")));
+        assert!(!is_elsewhere(&before, &server("10.0.0.1", "root")));
+        assert!(!is_elsewhere(&Value::Null, &before));
+    }
+
+    #[test]
+    fn the_key_of_a_bastion_is_planned_again_unless_the_bastion_is_another() {
+        let server = |bastion: Value, pinned: Value, port: i64| {
+            Value::object([
+                ("client_port", port.into()),
+                ("ssh", Value::object([("bastion", bastion)])),
+                ("bastion_host_key", pinned),
+            ])
+        };
+        let door = |key: &str| Value::object([("host", "door".into()), ("host_key", key.into())]);
+        let before = server(door("one"), "door one".into(), 2379);
+        let same = server(door("one"), Value::Unknown, 2378);
+        assert_eq!(planned_bastion_key(&before, &same), "door one".into());
+        let other = server(door("two"), Value::Unknown, 2379);
+        assert_eq!(planned_bastion_key(&before, &other), Value::Unknown);
+        let none = server(Value::Null, Value::Null, 2379);
+        assert_eq!(
+            planned_bastion_key(&none, &server(Value::Null, Value::Unknown, 1)),
+            Value::Null
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! The attributes of the provider block.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::ssh_settings::{SshConfig, provider_attributes};
+use crate::etcd::scheduled::bucket::Part;
+use crate::host::Secret;
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+use crate::store::s3::Settings;
+use crate::store::stores::Stores;
+
+attributes! {
+    /// The provider block.
+    pub struct Provider as PROVIDER {
+        /// How servers are reached.
+        ssh: SshConfig [nested(provider_attributes())],
+        /// Whether a refresh continues if no server of a cluster can be reached, as after losing all machines. Also whether a plan continues if a
+        /// server refuses the login. By default both fail, since nothing would be known of the cluster or of that server. Also from
+        /// `ETCD_ALLOW_UNREACHABLE`. Default: false.
+        allow_unreachable: bool,
+        /// Private keys of your own certificate authorities, by the name of the cluster. Their certificates are in the cluster's `tls`. Provider
+        /// configurations are never stored.
+        certificate_authorities: BTreeMap<String, AuthorityKeys>,
+        /// How this machine reaches snapshots whose paths begin with `s3://`.
+        s3: Store,
+        /// Private keys of age, one on each line. Only a `restore` from an encrypted snapshot needs them. Also from `ETCD_AGE_IDENTITY`.
+        age_identity: String [sensitive],
+    }
+
+    /// The attribute `s3`.
+    pub struct Store as S3 {
+        /// The store's URL, with `https://` and without a bucket. Also from `AWS_ENDPOINT_URL_S3`. Default: Amazon S3.
+        endpoint: String [check(|value| part(value, S3.endpoint(), Part::Endpoint))],
+        /// The store's region. Also from `AWS_REGION`. Default: `us-east-1`.
+        region: String [check(|value| part(value, S3.region(), Part::Region))],
+        /// The ID of the key. Also from `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or instance profile of this machine.
+        access_key: String [check(|value| part(value, S3.access_key(), Part::AccessKey))],
+        /// The key itself. Also from `AWS_SECRET_ACCESS_KEY`.
+        secret_key: String [sensitive],
+        /// The token of a temporary key. Also from `AWS_SESSION_TOKEN`.
+        session_token: String [sensitive],
+        /// The authority that signed the store's certificate, in PEM. Mozilla's list of authorities is trusted too.
+        ca_certificate: String,
+    }
+
+    /// The private keys of certificate authorities that were given to the provider.
+    #[derive(Clone, Default, Deserialize)]
+    pub struct AuthorityKeys {
+        /// The private key of the authority for peers, in PEM.
+        pub peer_private_key: Option<String> [sensitive],
+        /// The private key of the authority for clients, in PEM.
+        pub client_private_key: Option<String> [sensitive],
+    }
+}
+
+fn part(value: &Value, field: Field<String>, part: Part) -> Option<Diagnostic> {
+    let detail = format!("`{field}` can't be used: {}.", part.check(value.as_str()?).err()?);
+    Some(Diagnostic::error("Invalid S3 configuration", detail))
+}
+
+/// The stores of snapshots, by the provider's configuration and the environment.
+pub fn stores(config: &Value, stop: CancellationToken) -> Stores {
+    let (s3, identity) = (config.get(PROVIDER.s3()), config.get(PROVIDER.age_identity()));
+    let text = |name: Field<String>| s3.known(name).map(str::to_owned);
+    let settings = Settings {
+        endpoint: text(S3.endpoint()),
+        region: text(S3.region()),
+        access_key: text(S3.access_key()),
+        secret_key: text(S3.secret_key()).map(Secret::from),
+        session_token: text(S3.session_token()).map(Secret::from),
+        ca_certificate: text(S3.ca_certificate()),
+    };
+    let inherited = || {
+        std::env::var("ETCD_AGE_IDENTITY")
+            .ok()
+            .filter(|text| !text.is_empty())
+            .map(Secret::from)
+    };
+    Stores::new(
+        (s3.is_wholly_known() && !identity.is_unknown()).then_some(settings),
+        identity.as_str().map(Secret::from).or_else(inherited),
+        !identity.is_unknown(),
+        stop,
+    )
+}

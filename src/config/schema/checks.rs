@@ -1,0 +1,58 @@
+//! Checks of single attributes that several declarations use.
+
+use std::ops::RangeBounds;
+
+use crate::config::schema::durations::SNAPSHOT_AGE;
+use crate::etcd::snapshot::encryption::is_recipient;
+use crate::input;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+pub(super) fn whole_number(
+    value: &Value,
+    range: impl RangeBounds<i64>,
+    summary: &str,
+    detail: &str,
+) -> Option<Diagnostic> {
+    let fits = value.as_i64().is_some_and(|number| range.contains(&number));
+    (!fits).then(|| Diagnostic::error(summary, detail))
+}
+
+pub(super) fn on_destroy(value: &Value, keep: &str, delete: &str) -> Option<Diagnostic> {
+    let choice = value.as_str().filter(|choice| ![keep, delete].contains(choice))?;
+    let text = format!("{choice:?} is neither {keep:?} nor {delete:?}.");
+    Some(Diagnostic::error("Invalid on_destroy", text))
+}
+
+pub(super) fn max_age(value: &Value) -> Option<Diagnostic> {
+    SNAPSHOT_AGE.check(value, "Invalid max_age")
+}
+
+pub(super) fn age_recipients(value: &Value) -> Option<Diagnostic> {
+    let all = value.as_list()?;
+    let good = |one: &Value| one.is_unknown() || one.as_str().is_some_and(is_recipient);
+    // The value is not repeated: it may be the private key.
+    let text = "It needs one or more public keys that begin with age1. `age-keygen -y KEY_FILE` prints the public key.";
+    (all.is_empty() || !all.iter().all(good)).then(|| Diagnostic::error("Invalid age_recipients", text))
+}
+
+pub(crate) fn port(value: &Value) -> Option<Diagnostic> {
+    let text = "It has to be a whole number from 1 to 65535.";
+    whole_number(value, 1..=65535, "Invalid port", text)
+}
+
+/// The value is not repeated: it may be a private key.
+pub(crate) fn path(value: &Value) -> Option<Diagnostic> {
+    let text =
+        "It has the contents of a file, and the path of the file is needed. Take `file(…)` away from around the path.";
+    input::is_no_path(value.as_str()?).then(|| Diagnostic::error("Invalid path", text))
+}
+
+/// Checks the contents of a file with keys or certificates. An empty text is left to its reader, for which it may mean that nothing is set.
+pub(crate) fn contents(value: &Value) -> Option<Diagnostic> {
+    let flaw = input::flaw(value.as_str()?).filter(|flaw| *flaw != input::Flaw::Empty)?;
+    Some(Diagnostic::error(
+        "Invalid key or certificate",
+        format!("This value can't be read: {flaw}."),
+    ))
+}

@@ -1,0 +1,92 @@
+//! The `timeouts` attribute that the resources share.
+
+use std::time::Duration;
+
+use super::durations::WAIT;
+use crate::plugin::declare::attributes;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::field::Field;
+use crate::plugin::schema::Attribute;
+use crate::plugin::value::Value;
+
+const INVALID: &str = "Invalid time-out";
+
+attributes! {
+    /// Each block describes the operations that it has.
+    pub struct Timeouts as TIMEOUTS {
+        create: String [check(check)],
+        update: String [check(check)],
+        delete: String [check(check)],
+    }
+}
+
+/// The schema of `timeouts` with these operations, for `like`.
+pub fn attribute(operations: &[(Field<String>, &'static str)]) -> Attribute {
+    let described = operations
+        .iter()
+        .map(|(operation, text)| operation.attribute().describe(text));
+    TIMEOUTS
+        .input("How long operations may take, as durations such as `90s` or `10m`, from `1s` to `7d`.")
+        .nested(described.collect())
+}
+
+/// A time-out, or the default if it is not set.
+///
+/// # Errors
+/// If it is no duration within bounds.
+pub fn read(block: &Value, field: Field<String>, default: Duration) -> Result<Duration, Diagnostic> {
+    block
+        .known(field)
+        .map_or(Ok(default), |text| WAIT.read(text, INVALID, field.to_path()))
+}
+
+/// Checks that a time-out is a duration within bounds.
+pub fn check(value: &Value) -> Option<Diagnostic> {
+    WAIT.check(value, INVALID)
+}
+
+/// The time-out of an operation, or its default.
+pub fn get(block: &Value, operation: Field<String>, default: Duration) -> Duration {
+    read(block, operation, default).unwrap_or(default)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::schema::cluster::CLUSTER;
+    use crate::plugin::diagnostics::Diagnostics;
+
+    fn validate(config: &Value) -> Diagnostics {
+        crate::plugin::schema::check(&CLUSTER.attributes(), config)
+    }
+
+    #[test]
+    fn durations_are_read_and_nonsense_is_named() {
+        let block = |text: &str| Value::object([("timeouts", Value::object([("create", text.into())]))]);
+        assert_eq!(
+            get(&block("90s"), CLUSTER.timeouts().create(), Duration::ZERO),
+            Duration::from_secs(90)
+        );
+        assert_eq!(
+            get(&block("90s"), CLUSTER.timeouts().delete(), Duration::from_secs(5)),
+            Duration::from_secs(5)
+        );
+        let wrong = validate(&block("soon"));
+        assert!(
+            wrong
+                .iter()
+                .next()
+                .unwrap()
+                .detail
+                .starts_with("\"soon\" is not a duration")
+        );
+        assert!(validate(&block("10m")).is_empty());
+        let long = validate(&block("584554530872y"));
+        assert!(long.iter().next().unwrap().detail.contains("from 1s to 7d"));
+        // One of a state that was written before there were bounds.
+        assert_eq!(
+            get(&block("584554530872y"), CLUSTER.timeouts().create(), Duration::ZERO),
+            Duration::ZERO
+        );
+    }
+}

@@ -1,0 +1,431 @@
+//! From what the user wrote about SSH to a connection.
+
+mod credentials;
+mod openssh;
+mod openssh_paths;
+mod schema;
+
+use std::num::NonZeroU16;
+use std::time::Duration;
+
+use crate::config::schema::durations::{CONNECT, KEEP_ALIVE, Range};
+use crate::config::schema::server::SERVER;
+pub use crate::config::schema::server::{BastionOverrides, SshOverrides};
+use crate::host::platform::{system_known_hosts, with_home};
+use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, Sudo, Target};
+use crate::input::{self, Flaw};
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+use openssh::{Asked, HostSettings, Jump};
+
+pub use schema::{SSH, SshConfig, provider_attributes};
+
+/// The most machines that one `ProxyJump` may lead to by the next.
+const MOST_JUMPS: usize = 8;
+
+/// The host keys that a server's state has pinned.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pins<'a> {
+    /// The server's own, as a line such as `ssh-ed25519 AAAA…`.
+    pub server: Option<&'a str>,
+    /// Its bastion's, as in [`ShownKeys`].
+    pub bastion: Option<&'a str>,
+}
+
+/// The host keys that a server and its bastion showed, as the server's state pins them.
+#[derive(Clone, Debug, Default)]
+pub struct ShownKeys {
+    /// The server's own, as a line such as `ssh-ed25519 AAAA…`.
+    pub server: String,
+    /// Its bastion's, as in a known_hosts file, with the name that it is right for: at another place another key may be.
+    pub bastion: Option<String>,
+    /// Its `machine_revision`, if an import has asked for it.
+    pub machine: Option<String>,
+}
+
+impl ShownKeys {
+    /// The host keys of a connected server and its bastion.
+    pub fn of(host: &Host) -> Self {
+        let bastion = host.target().bastion.as_deref().zip(host.bastion_key());
+        Self {
+            server: host.host_key().line(),
+            bastion: bastion.map(|(at, key)| format!("{} {}", at.known_name(), key.line())),
+            machine: None,
+        }
+    }
+
+    /// The same with the machine's identity. An imported block then has its servers as `etcd_server` has them.
+    ///
+    /// # Errors
+    /// If the script can't run.
+    pub async fn with_machine(host: &Host) -> Result<Self, RunError> {
+        Ok(Self {
+            machine: Some(host.machine_identity().await?),
+            ..Self::of(host)
+        })
+    }
+
+    /// Writes them into a server's attributes.
+    pub fn pin(&self, server: &mut Value) {
+        server.set(SERVER.host_key(), self.server.as_str());
+        server.set(SERVER.bastion_host_key(), self.bastion.clone());
+        if let Some(machine) = &self.machine {
+            server.set(SERVER.machine_revision(), machine.as_str());
+        }
+    }
+}
+
+/// Why the SSH configuration is of no use.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The private key file can't be read.
+    #[error("the private key file {path} can't be read: {source}")]
+    KeyFile {
+        /// The path, with the home folder put in.
+        path: String,
+        source: std::io::Error,
+    },
+    /// A path has the contents of a file. They are not repeated.
+    #[error("ssh.{name} (or {variable}) has the contents of a file, and needs its path{}", if **name == SSH.private_key_file() { ". The text of a key belongs in ssh.private_key (or ETCD_SSH_PRIVATE_KEY)" } else { "" })]
+    NoPath {
+        /// The attribute of `ssh`.
+        name: Box<Field<String>>,
+        variable: &'static str,
+    },
+    /// The text of the private key is damaged in a usual way.
+    #[error("ssh.private_key (or ETCD_SSH_PRIVATE_KEY) can't be read: {0}{hint}", hint = if *.0 == Flaw::Path { ", or set ssh.private_key_file" } else { "" })]
+    KeyText(Flaw),
+    /// An attribute or environment variable has a value that it can't have.
+    #[error("{name} is {value:?}, which is {problem}")]
+    Value {
+        /// Attribute or variable.
+        name: &'static str,
+        value: String,
+        problem: &'static str,
+    },
+    /// OpenSSH's client can't say how it would connect to a machine.
+    #[error("ssh.config_file: `ssh -G {host}` failed: {detail}")]
+    OpenSsh { host: String, detail: String },
+    /// An attribute has a duration that it can't have.
+    #[error("ssh.{name}: {problem}")]
+    Duration {
+        /// The attribute of `ssh`.
+        name: Box<Field<String>>,
+        problem: String,
+    },
+}
+
+impl SshConfig {
+    /// Fills in what the configuration leaves out from `ETCD_SSH_*`, as `variable` gives it.
+    ///
+    /// # Errors
+    /// If a variable or attribute has a value that it can't have.
+    pub fn with_environment(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<Self, ConfigError> {
+        let text = |slot: &mut Option<String>, name: &str| {
+            if slot.is_none() {
+                *slot = variable(name).filter(|value| !value.is_empty());
+            }
+        };
+        // A file of variables may have Windows' line ends. A password keeps every character.
+        let word = |slot: &mut Option<String>, name: &str| {
+            if slot.is_none() {
+                let value = variable(name).map(|value| value.trim().to_owned());
+                *slot = value.filter(|value| !value.is_empty());
+            }
+        };
+        word(&mut self.user, "ETCD_SSH_USER");
+        if self.private_key.is_none() && self.private_key_file.is_none() {
+            text(&mut self.private_key, "ETCD_SSH_PRIVATE_KEY");
+            word(&mut self.private_key_file, "ETCD_SSH_PRIVATE_KEY_FILE");
+        }
+        text(&mut self.private_key_passphrase, "ETCD_SSH_PRIVATE_KEY_PASSPHRASE");
+        text(&mut self.password, "ETCD_SSH_PASSWORD");
+        word(&mut self.known_hosts_file, "ETCD_SSH_KNOWN_HOSTS_FILE");
+        word(&mut self.config_file, "ETCD_SSH_CONFIG_FILE");
+        word(&mut self.host_key_checking, "ETCD_SSH_HOST_KEY_CHECKING");
+        if self.port.is_none() {
+            self.port = parsed("ETCD_SSH_PORT", "no port number", &variable)?.map(NonZeroU16::get);
+        }
+        if self.agent.is_none() {
+            self.agent = parsed("ETCD_SSH_AGENT", "neither true nor false", &variable)?;
+        }
+        if self.identities_only.is_none() {
+            self.identities_only = parsed("ETCD_SSH_IDENTITIES_ONLY", "neither true nor false", &variable)?;
+        }
+        let mut sudo = self.sudo.take().unwrap_or_default();
+        text(&mut sudo.password, "ETCD_SSH_SUDO_PASSWORD");
+        self.sudo = Some(sudo);
+        self.check_paths_and_key()?;
+        if let Some(mode) = self
+            .host_key_checking
+            .as_deref()
+            .filter(|mode| !["strict", "accept_new"].contains(mode))
+        {
+            return Err(ConfigError::Value {
+                name: "ssh.host_key_checking",
+                value: mode.to_owned(),
+                problem: "neither \"strict\" nor \"accept_new\"",
+            });
+        }
+        for (name, value, range) in [
+            (SSH.keep_alive(), &self.keep_alive, KEEP_ALIVE),
+            (SSH.connect_timeout(), &self.connect_timeout, CONNECT),
+        ] {
+            if let Some(Err(problem)) = value.as_deref().map(|value| range.parse(value)) {
+                return Err(ConfigError::Duration {
+                    name: Box::new(name),
+                    problem,
+                });
+            }
+        }
+        Ok(self)
+    }
+
+    fn check_paths_and_key(&self) -> Result<(), ConfigError> {
+        for (name, variable, path) in [
+            (
+                SSH.private_key_file(),
+                "ETCD_SSH_PRIVATE_KEY_FILE",
+                &self.private_key_file,
+            ),
+            (
+                SSH.known_hosts_file(),
+                "ETCD_SSH_KNOWN_HOSTS_FILE",
+                &self.known_hosts_file,
+            ),
+            (SSH.config_file(), "ETCD_SSH_CONFIG_FILE", &self.config_file),
+        ] {
+            if path.as_deref().is_some_and(input::is_no_path) {
+                let name = Box::new(name);
+                return Err(ConfigError::NoPath { name, variable });
+            }
+        }
+        // With another credential the login may work all the same, and only its error names the flaw.
+        let is_alone = self.private_key_file.is_none() && self.password.is_none() && self.config_file.is_none();
+        match self.private_key.as_deref().and_then(input::flaw) {
+            Some(flaw) if flaw != Flaw::Empty && is_alone && self.agent != Some(true) => {
+                Err(ConfigError::KeyText(flaw))
+            }
+            _ => self.bastion.as_deref().map_or(Ok(()), Self::check_paths_and_key),
+        }
+    }
+
+    /// Checks the credentials. A key file that is not there yet may be made by the same apply, so only an attempt to connect says that it is missing.
+    pub fn faults(&self) -> Option<ConfigError> {
+        let of = |ssh: &Self| match ssh.credentials(None) {
+            Err(ConfigError::KeyFile { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error @ ConfigError::KeyFile { .. }) => Some(error),
+            _ => None,
+        };
+        of(self).or_else(|| of(self.bastion.as_deref()?))
+    }
+
+    /// The host of `bastion`.
+    pub fn bastion_host(&self) -> Option<&str> {
+        self.bastion.as_ref()?.host.as_deref()
+    }
+
+    /// How long one attempt to connect may take.
+    pub fn connect_timeout(&self) -> Duration {
+        duration(self.connect_timeout.as_deref(), CONNECT)
+    }
+
+    /// How to connect to a server. Its own settings win over the provider's.
+    ///
+    /// # Errors
+    /// If a private key file can't be read, or an attribute has a value that it can't have.
+    pub fn target(&self, own: &SshOverrides, address: &str, pins: Pins<'_>) -> Result<Target, ConfigError> {
+        let bastion = match (&self.bastion, &own.bastion) {
+            (None, None) => None,
+            (ours, theirs) => {
+                let ours = ours.as_deref().cloned().unwrap_or_default();
+                let theirs = theirs.clone().unwrap_or_default();
+                let merged = ours.inherit(self);
+                // The provider's key is that of the provider's bastion.
+                let key_of_provider = merged.host_key.clone().filter(|_| theirs.host.is_none());
+                let host = theirs.host.or(merged.host.clone()).unwrap_or_default();
+                let key = theirs.host_key.or(key_of_provider);
+                let mut bastion = merged.machine(host, theirs.port, theirs.user, key, 1)?;
+                bastion.sudo = Sudo::No;
+                bastion.key_origin.is_of_bastion = true;
+                pin_bastion(&mut bastion, pins.bastion)?;
+                Some(Box::new(bastion))
+            }
+        };
+        let host = own.host.clone().unwrap_or_else(|| address.to_owned());
+        let key = own.host_key.clone().or_else(|| pins.server.map(str::to_owned));
+        let mut target = self.machine(host, own.port, own.user.clone(), key, 0)?;
+        target.key_origin.is_in_state = own.host_key.is_none();
+        if bastion.is_some() {
+            target.bastion = bastion;
+            target.proxy_command = None;
+        } else if let Some(bastion) = &mut target.bastion {
+            pin_bastion(bastion, pins.bastion)?;
+        }
+        Ok(target)
+    }
+
+    /// The last of the machines that `ProxyJump` names, each behind the one before it. `so_far` counts those that led here.
+    fn jumps(&self, jumps: &[Jump], so_far: usize) -> Result<Option<Box<Target>>, ConfigError> {
+        let mut hop = Self {
+            config_file: self.config_file.clone(),
+            openssh: self.openssh.clone(),
+            ..Self::default().inherit(self)
+        };
+        (hop.user, hop.port) = (None, None);
+        let mut reached: Option<Box<Target>> = None;
+        for (position, jump) in jumps.iter().enumerate() {
+            let is_last = position + 1 == jumps.len();
+            // Only the machine before the server is pinned in a state.
+            hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && so_far == 0);
+            let mut machine = hop.machine(jump.host.clone(), jump.port, jump.user.clone(), None, so_far + 1)?;
+            machine.sudo = Sudo::No;
+            machine.key_origin.is_of_bastion = true;
+            if position > 0 {
+                machine.bastion = reached.take();
+                machine.proxy_command = None;
+            }
+            reached = Some(Box::new(machine));
+        }
+        Ok(reached)
+    }
+
+    /// A machine's settings from the configuration of OpenSSH's client, if `config_file` is set.
+    fn openssh(&self, host: &str, port: Option<u16>, user: Option<&str>) -> Result<Option<HostSettings>, ConfigError> {
+        let Some(file) = &self.config_file else { return Ok(None) };
+        let asked = Asked {
+            host: host.to_owned(),
+            user: user.map(str::to_owned),
+            port,
+        };
+        self.openssh.about(file, &asked).map(Some)
+    }
+
+    /// A bastion inherits the settings of the servers. But a password goes to the machine that it is for and to no other, and a bastion
+    /// that has credentials of its own gets no others.
+    fn inherit(mut self, from: &Self) -> Self {
+        let has_own = self.private_key.is_some()
+            || self.private_key_file.is_some()
+            || self.password.is_some()
+            || self.agent == Some(true);
+        if !has_own {
+            self.private_key.clone_from(&from.private_key);
+            self.private_key_file.clone_from(&from.private_key_file);
+            self.private_key_passphrase = self
+                .private_key_passphrase
+                .or_else(|| from.private_key_passphrase.clone());
+            self.agent = self.agent.or(from.agent);
+            self.identities_only = self.identities_only.or(from.identities_only);
+        }
+        self.user = self.user.or_else(|| from.user.clone());
+        self.port = self.port.or(from.port);
+        self.known_hosts_file = self.known_hosts_file.or_else(|| from.known_hosts_file.clone());
+        self.host_key_checking.clone_from(&from.host_key_checking);
+        self.keep_alive.clone_from(&from.keep_alive);
+        self.config_file.clone_from(&from.config_file);
+        self.openssh = from.openssh.clone();
+        self
+    }
+
+    /// Resolves one machine. Its own settings come first, then the provider's `ssh`, then OpenSSH's configuration. `jumps` led here.
+    fn machine(
+        &self,
+        host: String,
+        port: Option<u16>,
+        user: Option<String>,
+        pinned: Option<String>,
+        jumps: usize,
+    ) -> Result<Target, ConfigError> {
+        let (port, user) = (port.or(self.port), user.or_else(|| self.user.clone()));
+        let said = self.openssh(&host, port, user.as_deref())?;
+        if let Some(file) = said.as_ref().and_then(|said| said.revoked_host_keys.as_ref()) {
+            return Err(ConfigError::OpenSsh {
+                host,
+                detail: format!(
+                    "RevokedHostKeys is {file}, and the provider can't read such a list. Write each of its keys as a line `@revoked * <key>` into \
+                     your known_hosts file. Then set `RevokedHostKeys none` for this host"
+                ),
+            });
+        }
+        let known_hosts = match (&self.known_hosts_file, &said) {
+            (Some(file), _) => vec![with_home(file)],
+            (None, Some(said)) => said.known_hosts.clone(),
+            (None, None) => vec![with_home("~/.ssh/known_hosts"), system_known_hosts()],
+        };
+        let policy = if self.host_key_checking.as_deref() == Some("accept_new") {
+            HostKeyPolicy::AcceptNew { known_hosts, pinned }
+        } else {
+            HostKeyPolicy::Strict { known_hosts, pinned }
+        };
+        let credentials = self.credentials(said.as_ref())?;
+        let said = said.unwrap_or(HostSettings {
+            host,
+            ..HostSettings::default()
+        });
+        if jumps > MOST_JUMPS {
+            return Err(ConfigError::OpenSsh {
+                host: said.host,
+                detail: "its ProxyJump leads back to itself".to_owned(),
+            });
+        }
+        let user = user.or(said.user).unwrap_or_else(|| "root".to_owned());
+        let mut target = Target::new(said.host, user, policy);
+        target.port = port.or(said.port).unwrap_or(22);
+        target.credentials = credentials;
+        target.bastion = self.jumps(&said.jumps, jumps)?;
+        target.proxy_command = said.proxy_command;
+        target.known_as = said.known_as;
+        target.key_origin.file_is_named = self.known_hosts_file.is_some();
+        target.keep_alive = duration(self.keep_alive.as_deref(), KEEP_ALIVE);
+        let sudo = self.sudo.clone().unwrap_or_default();
+        target.sudo = if sudo.enabled == Some(false) {
+            Sudo::No
+        } else {
+            Sudo::Yes {
+                password: sudo.password.or_else(|| self.password.clone()).map(Secret::new),
+            }
+        };
+        Ok(target)
+    }
+}
+
+/// Pins the key that a server's state has for this bastion, unless the configuration gives one.
+fn pin_bastion(bastion: &mut Target, line: Option<&str>) -> Result<(), ConfigError> {
+    let Some(line) = line else { return Ok(()) };
+    let parts = line.trim().split_once(' ');
+    let Some((name, key)) = parts.filter(|(_, key)| HostKey::from_line(key).is_some()) else {
+        return Err(ConfigError::Value {
+            name: SERVER.bastion_host_key().as_str(),
+            value: line.to_owned(),
+            problem: "not a known_hosts line, such as \"bastion.example.com ssh-ed25519 AAAA…\"",
+        });
+    };
+    if name == bastion.known_name() {
+        bastion.key_origin.is_in_state = bastion.host_keys.pinned().is_none();
+        bastion.host_keys.pin_if_open(key);
+    }
+    Ok(())
+}
+
+fn parsed<T: std::str::FromStr>(
+    name: &'static str,
+    problem: &'static str,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<Option<T>, ConfigError> {
+    let Some(value) = variable(name).filter(|value| !value.is_empty()) else {
+        return Ok(None);
+    };
+    value
+        .trim()
+        .parse()
+        .map(Some)
+        .map_err(|_| ConfigError::Value { name, value, problem })
+}
+
+fn duration(text: Option<&str>, range: Range) -> Duration {
+    text.and_then(|text| range.parse(text).ok())
+        .unwrap_or(Duration::from_secs(15))
+}
+
+#[cfg(test)]
+mod tests;

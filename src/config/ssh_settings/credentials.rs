@@ -1,0 +1,153 @@
+//! The keys, agents and passwords that a machine is offered.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::openssh::{Agent, HostSettings};
+use super::openssh_paths::beside;
+use super::{ConfigError, SshConfig};
+use crate::host::platform::{has_agent, with_home};
+use crate::host::{Credential, Identity, Secret};
+use crate::input;
+
+/// ssh looks for these and some more, if its configuration names no key.
+const USUAL_KEYS: [&str; 3] = ["id_rsa", "id_ecdsa", "id_ed25519"];
+
+struct GivenKey {
+    text: String,
+    /// From the file of the same name that ends in `.pub`.
+    public_beside: Option<Identity>,
+    certificates: Vec<String>,
+}
+
+/// Whether a certificate is one for this key. Its text ends in the key's own comment, so only the key's algorithm and wire form tell.
+fn certifies(certificate: &str, key: Option<&Identity>) -> bool {
+    key.is_none_or(|key| key.is_certified_by(certificate))
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    input::decode(&std::fs::read(path)?).map_err(|flaw| io::Error::new(io::ErrorKind::InvalidData, flaw))
+}
+
+impl GivenKey {
+    fn read(path: &Path, certificates: impl Iterator<Item = PathBuf>) -> io::Result<Self> {
+        let text = read_text(path)?;
+        let public = read_text(&beside(path, ".pub")).ok();
+        let public_beside = public.as_deref().and_then(Identity::of_public);
+        let identity = Identity::of_private(&text).or_else(|| Identity::of_public(&text));
+        let identity = identity.or_else(|| public_beside.clone());
+        let certificates = certificates.filter_map(|file| read_text(&file).ok());
+        Ok(Self {
+            certificates: { certificates.filter(|certificate| certifies(certificate, identity.as_ref())) }.collect(),
+            text,
+            public_beside,
+        })
+    }
+}
+
+/// The keys of ssh's configuration, and the files that could not be read, each with the reason.
+fn identity_files(said: &HostSettings) -> (Vec<GivenKey>, Vec<String>) {
+    let (mut keys, mut unread) = (Vec::new(), Vec::new());
+    let names = |name: &&str| said.identity_files.iter().any(|path| path.ends_with(name));
+    let are_usual = USUAL_KEYS.iter().all(names);
+    let mut missing = Vec::new();
+    for path in &said.identity_files {
+        let read = |file: &Path| GivenKey::read(file, said.certificates_of(path));
+        // With only the public key there, an agent has the private one.
+        match read(path).or_else(|error| read(&beside(path, ".pub")).map_err(|_| error)) {
+            Ok(key) => keys.push(key),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => missing.push(path.display().to_string()),
+            Err(error) => unread.push(format!("IdentityFile {} can't be read: {error}", path.display())),
+        }
+    }
+    if !missing.is_empty() && (keys.is_empty() || !are_usual) {
+        unread.push(format!("IdentityFile: there is no file {}", missing.join(", ")));
+    }
+    let absent = said.certificate_files.iter().filter(|path| !path.exists());
+    unread.extend(absent.map(|path| format!("CertificateFile: there is no file {}", path.display())));
+    (keys, unread)
+}
+
+impl SshConfig {
+    /// The credentials to offer a machine, in order. `said` has its settings from the configuration of OpenSSH's client.
+    pub(super) fn credentials(&self, said: Option<&HostSettings>) -> Result<Vec<Credential>, ConfigError> {
+        let mut credentials = Vec::new();
+        let mut named = Vec::new();
+        let mut agents = false;
+        let (of_ssh, unread) = said.map(identity_files).unwrap_or_default();
+        let mut certificates = Vec::new();
+        for key in self.keys()?.into_iter().chain(of_ssh) {
+            certificates.extend(key.certificates.iter().filter_map(|text| Identity::of_public(text)));
+            if let Some(public) = Identity::of_public(&key.text) {
+                named.push(public);
+                agents = true;
+                continue;
+            }
+            named.extend(Identity::of_private(&key.text).or(key.public_beside));
+            credentials.push(Credential::PrivateKey {
+                key: Secret::new(key.text),
+                passphrase: self.private_key_passphrase.clone().map(Secret::new),
+                certificates: key.certificates,
+            });
+        }
+        let wrong = |name, value: bool, problem| ConfigError::Value {
+            name,
+            value: value.to_string(),
+            problem,
+        };
+        let nothing_else = credentials.is_empty() && self.password.is_none();
+        let (socket, there) = match said.map(|said| &said.agent) {
+            Some(Agent::None) => (None, false),
+            Some(Agent::At(socket)) => (Some(socket.clone()), true),
+            Some(Agent::OfSession) => (None, has_agent()),
+            None => (None, nothing_else && has_agent()),
+        };
+        let agent = self.agent.unwrap_or(agents || there);
+        if agents && !agent {
+            let problem =
+                "not possible with a public key as private_key or private_key_file: only an agent can sign with it";
+            return Err(wrong("ssh.agent", agent, problem));
+        }
+        if agent {
+            let only = self.identities_only.or(said.map(|said| said.identities_only));
+            let only = only.unwrap_or(agents).then(|| named.clone());
+            match only {
+                // ssh's configuration may allow named keys alone, and this machine have none of them.
+                Some(none) if none.is_empty() && said.is_some() && self.identities_only.is_none() => {}
+                Some(none) if none.is_empty() => {
+                    let problem = "not possible with the agent unless a key is named. Give private_key_file: an OpenSSH private key, a public key, or a \
+                                   key with its .pub file next to it";
+                    return Err(wrong("ssh.identities_only", true, problem));
+                }
+                only => {
+                    let first = certificates.into_iter().chain(named).collect();
+                    credentials.push(Credential::Agent { socket, first, only });
+                }
+            }
+        }
+        if let Some(password) = &self.password {
+            credentials.push(Credential::Password(Secret::new(password.clone())));
+        }
+        credentials.extend(unread.into_iter().map(Credential::Missing));
+        Ok(credentials)
+    }
+
+    /// The keys that are given, by their text or by a file.
+    fn keys(&self) -> Result<Vec<GivenKey>, ConfigError> {
+        let mut keys = Vec::new();
+        keys.extend(self.private_key.as_deref().map(|text| GivenKey {
+            text: input::tidy(text),
+            public_beside: None,
+            certificates: Vec::new(),
+        }));
+        if let Some(file) = &self.private_key_file {
+            let path = with_home(file);
+            let key = GivenKey::read(&path, std::iter::once(beside(&path, "-cert.pub")));
+            keys.push(key.map_err(|source| ConfigError::KeyFile {
+                path: path.display().to_string(),
+                source,
+            })?);
+        }
+        Ok(keys)
+    }
+}

@@ -1,0 +1,342 @@
+//! Reads a machine's settings from the configuration files of OpenSSH's client. `ssh -G` reads them, so `Host`, `Match` and `Include`
+//! work as in ssh.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::ConfigError;
+use super::openssh_paths::{self as paths, beside};
+use crate::host::platform::with_home;
+use crate::host::said::one_line;
+
+/// The file that ssh reads by itself, together with the machine's.
+const USUAL: &str = "~/.ssh/config";
+
+/// The settings that `ssh` would use to connect to a machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct HostSettings {
+    pub(super) host: String,
+    pub(super) user: Option<String>,
+    pub(super) port: Option<u16>,
+    pub(super) identity_files: Vec<PathBuf>,
+    pub(super) certificate_files: Vec<PathBuf>,
+    pub(super) identities_only: bool,
+    pub(super) agent: Agent,
+    pub(super) known_hosts: Vec<PathBuf>,
+    /// The file with keys that are never right, which the provider can't read.
+    pub(super) revoked_host_keys: Option<String>,
+    pub(super) known_as: Option<String>,
+    /// The machines to jump over, the first one first.
+    pub(super) jumps: Vec<Jump>,
+    pub(super) proxy_command: Option<String>,
+}
+
+/// Which ssh-agent ssh would ask.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Agent {
+    /// The one that `SSH_AUTH_SOCK` names.
+    #[default]
+    OfSession,
+    At(PathBuf),
+    None,
+}
+
+/// One machine of `ProxyJump`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Jump {
+    pub(super) host: String,
+    pub(super) user: Option<String>,
+    pub(super) port: Option<u16>,
+}
+
+/// A machine, as ssh is asked for it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Asked {
+    pub(super) host: String,
+    pub(super) user: Option<String>,
+    pub(super) port: Option<u16>,
+}
+
+/// The answers of ssh, cached: each costs a process.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Answers(Arc<Mutex<HashMap<Asked, HostSettings>>>);
+
+impl Answers {
+    /// A machine's settings in the configuration `file`.
+    ///
+    /// # Errors
+    /// [`ConfigError::OpenSsh`] if there is no ssh here, or it refuses the file or the name.
+    pub(super) fn about(&self, file: &str, asked: &Asked) -> Result<HostSettings, ConfigError> {
+        let answers = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = answers().get(asked) {
+            return Ok(known.clone());
+        }
+        let answer = ask(file, asked, None)?;
+        let mut settings = HostSettings::read(&answer, asked);
+        settings.find_keys_as_ssh_does(&answer, |option| ask(file, asked, Some(option)).ok());
+        answers().insert(asked.clone(), settings.clone());
+        Ok(settings)
+    }
+}
+
+fn ask(file: &str, asked: &Asked, option: Option<&str>) -> Result<String, ConfigError> {
+    let mut ssh = Command::new("ssh");
+    ssh.arg("-G");
+    if file != USUAL {
+        ssh.arg("-F").arg(with_home(file));
+    }
+    if let Some(option) = option {
+        ssh.arg("-o").arg(option);
+    }
+    if let Some(port) = asked.port {
+        ssh.arg("-p").arg(port.to_string());
+    }
+    if let Some(user) = &asked.user {
+        ssh.arg("-l").arg(user);
+    }
+    let failed = |detail: String| ConfigError::OpenSsh {
+        host: asked.host.clone(),
+        detail,
+    };
+    let output = ssh.arg("--").arg(&asked.host).output();
+    let output = output.map_err(|error| failed(format!("the program ssh can't be started: {error}")))?;
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        return Err(failed(one_line(said.trim())));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+impl HostSettings {
+    /// Reads what `ssh -G` prints: a keyword in small letters and its value on each line.
+    fn read(text: &str, asked: &Asked) -> Self {
+        let mut read = Self {
+            host: asked.host.clone(),
+            ..Self::default()
+        };
+        for (keyword, value) in text.lines().filter_map(|line| line.split_once(' ')) {
+            let given = || Some(value.to_owned()).filter(|value| value != "none");
+            match keyword {
+                "hostname" => read.host = value.trim_matches(['[', ']']).to_owned(),
+                "user" => read.user = given(),
+                "port" => read.port = value.parse().ok(),
+                "identityfile" => read.identity_files.extend(given().map(|path| with_home(&path))),
+                "certificatefile" => read.certificate_files.extend(given().map(|path| with_home(&path))),
+                "identitiesonly" => read.identities_only = value == "yes",
+                "identityagent" => {
+                    read.agent = match value {
+                        "none" => Agent::None,
+                        "SSH_AUTH_SOCK" => Agent::OfSession,
+                        path => match path.strip_prefix('$').filter(|name| !name.starts_with('{')) {
+                            Some(name) => std::env::var_os(name).map_or(Agent::None, |path| Agent::At(path.into())),
+                            None => Agent::At(with_home(&with_variables(path))),
+                        },
+                    }
+                }
+                "userknownhostsfile" | "globalknownhostsfile" => {
+                    // The user's own come first: new keys go there.
+                    let at = if keyword == "userknownhostsfile" {
+                        0
+                    } else {
+                        read.known_hosts.len()
+                    };
+                    read.known_hosts.splice(at..at, paths::split(value, Path::is_file));
+                }
+                "revokedhostkeys" => read.revoked_host_keys = given(),
+                "hostkeyalias" => read.known_as = given(),
+                "proxyjump" => {
+                    read.jumps = given()
+                        .iter()
+                        .flat_map(|list| list.split(',').map(Jump::read))
+                        .collect()
+                }
+                "proxycommand" => read.proxy_command = given(),
+                _ => {}
+            }
+        }
+        let expanded = |text: &str| read.expanded(text, &asked.host);
+        let files = |files: &[PathBuf]| {
+            files
+                .iter()
+                .map(|file| with_variables(&expanded(&file.to_string_lossy())).into())
+                .collect()
+        };
+        let (keys, certificates) = (files(&read.identity_files), files(&read.certificate_files));
+        let proxy_command = read.proxy_command.as_deref().map(expanded);
+        (read.identity_files, read.certificate_files, read.proxy_command) = (keys, certificates, proxy_command);
+        read
+    }
+
+    /// ssh knows further tokens and `~user`, and takes the home folder from the user database and not from `HOME`. So it is asked for the paths
+    /// of keys and certificates that are not found otherwise.
+    fn find_keys_as_ssh_does(&mut self, answer: &str, ask: impl FnOnce(&str) -> Option<String>) {
+        let written = |keyword: &'static str| {
+            let values = answer.lines().filter_map(move |line| line.strip_prefix(keyword));
+            values.filter(|value| *value != "none")
+        };
+        let is_there = |path: &Path| path.exists() || beside(path, ".pub").exists();
+        let ours = self.identity_files.iter_mut().chain(&mut self.certificate_files);
+        let (missing, texts): (Vec<&mut PathBuf>, Vec<&str>) = ours
+            .zip(written("identityfile ").chain(written("certificatefile ")))
+            .filter(|(path, text)| text.contains(['~', '%']) && !is_there(path))
+            .unzip();
+        if missing.is_empty() {
+            return;
+        }
+        let found = paths::expanded(&ask(&paths::option_to_expand(&texts)).unwrap_or_default());
+        for (path, found) in missing.into_iter().zip(found) {
+            if is_there(&found) {
+                *path = found;
+            }
+        }
+    }
+
+    /// Puts in the common tokens of ssh_config(5). Others stay as they are.
+    fn expanded(&self, line: &str, name: &str) -> String {
+        let port = self.port.unwrap_or(22).to_string();
+        let mut text = String::new();
+        let mut rest = line.chars();
+        while let Some(next) = rest.next() {
+            if next != '%' {
+                text.push(next);
+                continue;
+            }
+            match rest.next() {
+                Some('h') => text.push_str(&self.host),
+                Some('n') => text.push_str(name),
+                Some('p') => text.push_str(&port),
+                Some('r') => text.push_str(self.user.as_deref().unwrap_or("root")),
+                Some('d') => text.push_str(&with_home("~/").to_string_lossy()),
+                Some('k') => text.push_str(self.known_as.as_deref().unwrap_or(name)),
+                Some('u') => text.extend(
+                    ["USER", "LOGNAME", "USERNAME"]
+                        .into_iter()
+                        .find_map(|name| std::env::var(name).ok()),
+                ),
+                Some('%') | None => text.push('%'),
+                Some(other) => text.extend(['%', other]),
+            }
+        }
+        text
+    }
+
+    /// The certificate for a key: the one beside it, or one of `CertificateFile`.
+    pub(super) fn certificates_of<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
+        std::iter::once(beside(key, "-cert.pub")).chain(self.certificate_files.iter().cloned())
+    }
+}
+
+/// Replaces each `${NAME}` in a path by that environment variable. If it is not set, the text stays, and names no file.
+fn with_variables(path: &str) -> String {
+    let mut pieces = path.split("${");
+    let first = pieces.next().unwrap_or_default().to_owned();
+    pieces.fold(first, |text, piece| {
+        let replaced = piece
+            .split_once('}')
+            .and_then(|(name, rest)| Some(std::env::var(name).ok()? + rest));
+        text + &replaced.unwrap_or_else(|| format!("${{{piece}"))
+    })
+}
+
+impl Jump {
+    /// `[user@]host[:port]`, or the same as `ssh://…`. An IPv6 address with a port is in brackets.
+    fn read(text: &str) -> Self {
+        let text = text.trim().trim_start_matches("ssh://").trim_end_matches('/');
+        let (user, place) = match text.rsplit_once('@') {
+            Some((user, place)) => (Some(user.to_owned()), place),
+            None => (None, text),
+        };
+        let (host, port) = match place.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            Some((host, rest)) => (host, rest.strip_prefix(':')),
+            None => match place.split_once(':') {
+                Some((host, port)) if !port.contains(':') => (host, Some(port)),
+                _ => (place, None),
+            },
+        };
+        Self {
+            host: host.to_owned(),
+            user,
+            port: port.and_then(|port| port.parse().ok()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn asked(host: &str) -> Asked {
+        Asked {
+            host: host.to_owned(),
+            user: None,
+            port: None,
+        }
+    }
+
+    #[test]
+    fn the_answer_of_ssh_is_read() {
+        let text = "host inner\nuser admin\nhostname 10.0.0.5\nport 2222\nidentitiesonly yes\nidentityagent none\nhostkeyalias known\n\
+                    identityfile /keys/with space/key\nidentityfile none\ncertificatefile /keys/c-cert.pub\n\
+                    userknownhostsfile /k/one /k/two\nrevokedhostkeys /k/lost\nproxyjump me@b1:2200,[fd00::1]:22,ssh://b3,fd00::2\n";
+        let read = HostSettings::read(text, &asked("inner"));
+        let jump = |host: &str, user: Option<&str>, port| Jump {
+            host: host.to_owned(),
+            user: user.map(str::to_owned),
+            port,
+        };
+        let wanted = HostSettings {
+            host: "10.0.0.5".to_owned(),
+            user: Some("admin".to_owned()),
+            port: Some(2222),
+            identity_files: vec!["/keys/with space/key".into()],
+            certificate_files: vec!["/keys/c-cert.pub".into()],
+            identities_only: true,
+            agent: Agent::None,
+            known_hosts: vec!["/k/one".into(), "/k/two".into()],
+            revoked_host_keys: Some("/k/lost".to_owned()),
+            known_as: Some("known".to_owned()),
+            jumps: vec![
+                jump("b1", Some("me"), Some(2200)),
+                jump("fd00::1", None, Some(22)),
+                jump("b3", None, None),
+                jump("fd00::2", None, None),
+            ],
+            proxy_command: None,
+        };
+        assert_eq!(read, wanted);
+    }
+
+    #[test]
+    fn paths_get_their_variables() {
+        let path = std::env::var("PATH").unwrap();
+        let text = "hostkeyalias known\nidentityfile ${PATH}/%k\ncertificatefile ${NOT_SET}/c\nidentityagent $PATH\nproxycommand x ${PATH}";
+        let read = HostSettings::read(text, &asked("inner"));
+        assert_eq!(read.identity_files, [PathBuf::from(format!("{path}/known"))]);
+        assert_eq!(read.certificate_files, [PathBuf::from("${NOT_SET}/c")]);
+        assert_eq!(read.agent, Agent::At(path.into()));
+        assert_eq!(read.proxy_command.as_deref(), Some("x ${PATH}"));
+        assert_eq!(
+            HostSettings::read("identityagent $NOT_SET", &asked("a")).agent,
+            Agent::None
+        );
+    }
+
+    #[test]
+    fn a_proxy_command_gets_its_tokens() {
+        let text = "user admin\nhostname 10.0.0.5\nport 2222\nproxycommand nc -x p%% %h %p %r %n %C\n";
+        let read = HostSettings::read(text, &asked("inner"));
+        assert_eq!(
+            read.proxy_command.as_deref(),
+            Some("nc -x p% 10.0.0.5 2222 admin inner %C")
+        );
+        assert_eq!(
+            HostSettings::read("proxycommand none\nproxyjump none", &asked("a")),
+            HostSettings {
+                host: "a".to_owned(),
+                ..HostSettings::default()
+            }
+        );
+    }
+}

@@ -1,0 +1,64 @@
+//! The files that `ssh -G` means. It prints several paths on one line without quotes, and leaves `~` and tokens in the paths of keys.
+
+use std::path::{Path, PathBuf};
+
+use crate::host::platform::with_home;
+
+/// Separates the paths that ssh is asked to expand.
+const BETWEEN: &str = " /| ";
+
+/// Splits a line of paths, which may have spaces in them. The longest run of words that names a file is one path.
+pub(super) fn split(line: &str, is_file: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
+    let words: Vec<&str> = line.split(' ').collect();
+    let path = |from: usize, to: usize| with_home(&words[from..to].join(" "));
+    let end_of_file = |from: usize| (from + 1..=words.len()).rev().find(|to| is_file(&path(from, *to)));
+    let begins = |at: &usize| path(*at, at + 1).is_absolute() || end_of_file(*at).is_some();
+    let (mut paths, mut from) = (Vec::new(), 0);
+    while from < words.len() {
+        let to = end_of_file(from).or_else(|| (from + 1..words.len()).find(begins));
+        let to = to.unwrap_or(words.len());
+        paths.push(path(from, to));
+        from = to;
+    }
+    paths.retain(|path| path != Path::new("none"));
+    paths
+}
+
+/// An option that makes `ssh -G` print these paths expanded. It does that for the known_hosts files alone, from OpenSSH 8.4 on.
+pub(super) fn option_to_expand(paths: &[&str]) -> String {
+    let quoted = paths
+        .iter()
+        .map(|path| format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"")));
+    format!("UserKnownHostsFile={}", quoted.collect::<Vec<_>>().join(BETWEEN))
+}
+
+/// The paths in the answer to [`option_to_expand`].
+pub(super) fn expanded(answer: &str) -> Vec<PathBuf> {
+    let line = answer.lines().find_map(|line| line.strip_prefix("userknownhostsfile "));
+    line.map_or_else(Vec::new, |line| line.split(BETWEEN).map(PathBuf::from).collect())
+}
+
+/// The file beside a key, such as `id_ed25519.pub`.
+pub(super) fn beside(key: &Path, ending: &str) -> PathBuf {
+    let mut name = key.as_os_str().to_owned();
+    name.push(ending);
+    name.into()
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_with_spaces_stay_whole() {
+        let there = ["/home/John Doe/known", "/a  b /c", "near"];
+        for wanted in [
+            &["/home/John Doe/known", "/home/John Doe/known2"][..],
+            &["/not there/known", "near", "/a  b /c", "/etc/ssh/known"],
+        ] {
+            let paths = split(&wanted.join(" "), |path| there.iter().any(|one| Path::new(one) == path));
+            assert_eq!(paths, wanted.iter().map(PathBuf::from).collect::<Vec<_>>());
+        }
+        assert!(split("none", |_| false).is_empty());
+    }
+}

@@ -1,0 +1,83 @@
+//! The attributes of the provider's `ssh`.
+
+use serde::Deserialize;
+
+use super::openssh::Answers;
+use crate::config::schema::checks;
+use crate::plugin::declare::attributes;
+use crate::plugin::schema::Attribute;
+
+attributes! {
+    /// How the provider logs in to servers, or to their bastion. Environment variables are already merged in.
+    #[derive(Clone, Default, Deserialize)]
+    pub struct SshConfig as SSH {
+        /// User to log in as. Default: `root`. Environment: `ETCD_SSH_USER`.
+        pub(super) user: Option<String>,
+        /// Port of the SSH server. Default: 22. Environment: `ETCD_SSH_PORT`.
+        pub(super) port: Option<u16> [check(checks::port)],
+        /// A private key in PEM or OpenSSH form. Environment: `ETCD_SSH_PRIVATE_KEY`.
+        pub(super) private_key: Option<String> [sensitive],
+        /// A file with a private key, or with a public key whose private key the agent has. `~` is your home. Environment:
+        /// `ETCD_SSH_PRIVATE_KEY_FILE`.
+        pub(super) private_key_file: Option<String>,
+        /// The passphrase of the private key. Environment: `ETCD_SSH_PRIVATE_KEY_PASSPHRASE`.
+        pub(super) private_key_passphrase: Option<String> [sensitive],
+        /// The user's password. Environment: `ETCD_SSH_PASSWORD`.
+        pub(super) password: Option<String> [sensitive],
+        /// Whether to ask the ssh-agent at `SSH_AUTH_SOCK`. Default: true if there is an agent and no key or password is given. Also true if the
+        /// given key is a public one. Environment: `ETCD_SSH_AGENT`.
+        pub(super) agent: Option<bool>,
+        /// Whether the agent may offer only the key that `private_key` or `private_key_file` names, and none of its others. Default: true where
+        /// that is a public key, false otherwise. Environment: `ETCD_SSH_IDENTITIES_ONLY`.
+        pub(super) identities_only: Option<bool>,
+        /// The known host keys. Default: `~/.ssh/known_hosts` and `/etc/ssh/ssh_known_hosts`. Environment: `ETCD_SSH_KNOWN_HOSTS_FILE`.
+        pub(super) known_hosts_file: Option<String>,
+        /// A configuration file of OpenSSH's client, such as `~/.ssh/config`. It gives what neither `ssh` nor the server's `ssh` sets. Environment:
+        /// `ETCD_SSH_CONFIG_FILE`.
+        pub(super) config_file: Option<String>,
+        /// `strict` (the default): a host key has to be in `known_hosts_file` or given as `ssh.host_key` of the server. `accept_new`: the first key
+        /// seen is believed and pinned in the server's state, and so is that of its bastion. Environment: `ETCD_SSH_HOST_KEY_CHECKING`.
+        pub(super) host_key_checking: Option<String>,
+        /// How long one attempt to connect may take, from `2s` to `1h`, such as `15s` (the default).
+        pub(super) connect_timeout: Option<String>,
+        /// How often the provider sends a keep-alive message, from `2s` to `1h`, such as `15s` (the default). It closes the connection after three
+        /// without an answer.
+        pub(super) keep_alive: Option<String>,
+        /// How the user becomes root.
+        pub(super) sudo: Option<SudoConfig>,
+        /// Name or IP address of the bastion.
+        pub(super) host: Option<String> [required],
+        /// Its host key, as a line such as `ssh-ed25519 AAAA…`. Only this key is right then.
+        pub(super) host_key: Option<String>,
+        /// A machine to jump over. It never gets the password of `ssh`. It gets the key and agent of `ssh` only if it has no credentials of its
+        /// own.
+        pub(super) bastion: Option<Box<SshConfig>>,
+    } + {
+        #[serde(skip)]
+        pub(super) openssh: Answers,
+    }
+
+    /// The attribute `sudo`.
+    #[derive(Clone, Default, Deserialize)]
+    pub struct SudoConfig {
+        /// Whether to use sudo where the user is not root. Default: true.
+        pub(super) enabled: Option<bool>,
+        /// The user's password, where sudo asks for one; sent over standard input. Environment: `ETCD_SSH_SUDO_PASSWORD`.
+        pub(super) password: Option<String> [sensitive],
+    }
+}
+
+/// The attributes of the provider's `ssh`. Only the bastion has a host, and it lacks the general settings.
+pub fn provider_attributes() -> Vec<Attribute> {
+    let bastion = SSH.attributes_without(&[
+        SSH.config_file().any(),
+        SSH.host_key_checking().any(),
+        SSH.connect_timeout().any(),
+        SSH.keep_alive().any(),
+        SSH.sudo().any(),
+        SSH.bastion().any(),
+    ]);
+    let mut all = SSH.attributes_without(&[SSH.host().any(), SSH.host_key().any(), SSH.bastion().any()]);
+    all.push(SSH.bastion().attribute().nested(bastion));
+    all
+}

@@ -1,0 +1,112 @@
+//! PURE. Decides the next step from the observed and the desired state. No I/O and no clock: a property test can drive every decision through
+//! thousands of clusters.
+//!
+//! * [`damage`]: damage to one member's data, and its repair.
+//! * [`founding`]: whether a cluster may be founded, decided once for all its servers.
+//! * [`member`]: the next step of one member.
+//! * [`identity`]: the IDs that etcd will compute, before it does.
+//! * [`incarnation`]: which of several objects of Terraform's a thing belongs to.
+//! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
+//! * [`leaving`]: how a member leaves.
+//! * [`health`]: the health of a whole cluster.
+//! * [`sockets`]: by which address a peer is seen to come.
+//! * [`pairs`]: which directed pairs of members are connected.
+//! * [`recovery`]: whether a cluster that lost its quorum may go on from one member's data.
+//! * [`refounding`]: whether a plan makes a cluster in a founded one's place.
+//! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
+//! * [`upkeep`]: defragmentation, who is to lead, how much history is kept.
+//! * [`preflight`]: the checks before the first change.
+//! * [`whereabouts`]: which machine answers for which server.
+//! * [`vacating`]: whether a server may leave the map of servers.
+
+pub mod damage;
+pub mod founding;
+pub mod health;
+pub mod identity;
+pub mod incarnation;
+pub mod k3s;
+pub mod leaving;
+pub mod lost;
+pub mod member;
+pub mod member_list;
+pub mod pairs;
+pub mod phase;
+pub mod preflight;
+pub mod reboot;
+pub mod recovery;
+pub mod refounding;
+pub mod replacing;
+pub mod snapshot;
+pub mod sockets;
+pub mod unmounted;
+pub mod upkeep;
+pub mod vacating;
+pub mod whereabouts;
+
+/// How many voters a cluster of `voters` needs to commit: more than half.
+pub fn quorum(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+/// The voters of a cluster, as far as they were seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SeenVoters {
+    pub all: usize,
+    /// How many are known to take part.
+    pub well: usize,
+    /// How many have servers that were not reached.
+    pub unreached: usize,
+    /// Whether a member that answered knows a leader; `None` if none was asked for it.
+    pub leader: Option<bool>,
+}
+
+impl SeenVoters {
+    /// Whether they have a quorum; `None` if those that were not reached may hold one, or complete it.
+    pub fn have_quorum(&self) -> Option<bool> {
+        let needed = quorum(self.all);
+        if self.well >= needed {
+            return Some(true);
+        }
+        if self.well + self.unreached < needed {
+            return Some(false);
+        }
+        // The others may have a quorum. A leader that lost its quorum steps down only after an election timeout.
+        self.leader
+    }
+}
+
+/// Whether a voter may pause: the healthy others must be a quorum. With one or two voters, every pause interrupts the quorum. Then all must be
+/// healthy before it.
+pub fn may_pause(voters: usize, others_healthy: usize) -> bool {
+    others_healthy >= quorum(voters) || (voters <= 2 && others_healthy + 1 == voters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{SeenVoters, quorum};
+
+    #[test]
+    fn a_quorum_is_more_than_half() {
+        let pairs: Vec<_> = (1..=7).map(|voters| (voters, quorum(voters))).collect();
+        assert_eq!(pairs, [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)]);
+    }
+
+    #[test]
+    fn unreachable_servers_are_no_lost_quorum() {
+        let seen = |well, unreached, leader| {
+            let all = 3;
+            let voters = SeenVoters {
+                all,
+                well,
+                unreached,
+                leader,
+            };
+            voters.have_quorum()
+        };
+        assert_eq!(seen(1, 1, Some(true)), Some(true), "its leader has a quorum");
+        assert_eq!(seen(0, 2, Some(false)), Some(false), "there is none for it");
+        assert_eq!(seen(1, 0, Some(true)), Some(false), "it has not stepped down yet");
+        assert_eq!([seen(2, 1, None), seen(1, 1, None)], [Some(true), None]);
+        assert_eq!([seen(0, 2, None), seen(0, 1, None)], [None, Some(false)]);
+    }
+}

@@ -1,0 +1,33 @@
+//! No other process has the ports of a member.
+
+use super::{Check, Judge, Note, Server, Severity, Verdict};
+use crate::core::membership::founding::port_taken;
+
+/// Other code asks whether the user has switched it off.
+pub const CHECK: Check = Check {
+    name: "ports",
+    description: "Whether the peer port and the client port have to be free. Default: true.",
+    probe: None,
+    judge: Judge::EachServer(judge),
+};
+
+fn judge(name: &str, server: &Server, verdict: &mut Verdict) {
+    for (port, process) in &server.ports_taken {
+        verdict.note(Finding::Taken(name, *port, process));
+    }
+}
+
+enum Finding<'a> {
+    /// A server, the port, and the process that has it.
+    Taken(&'a str, u16, &'a str),
+}
+
+impl From<Finding<'_>> for Note {
+    fn from(Finding::Taken(name, port, process): Finding<'_>) -> Self {
+        Self::new(
+            "port-taken",
+            Severity::Error,
+            format!("{name}: {}", port_taken(port, process)),
+        )
+    }
+}

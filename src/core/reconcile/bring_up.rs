@@ -1,0 +1,329 @@
+//! Brings a member up: observe, let [`crate::core::membership::member`] decide, perform one step, and observe again. [`etcd`] and [`k3s`] share this loop,
+//! and add their own operations.
+
+mod backend;
+pub mod etcd;
+pub mod k3s;
+mod waiting;
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+pub use backend::{Backend, Pairs};
+
+use super::limits::{Limits, PATIENCE, Waited};
+use super::ports::survey_under_lock;
+use super::session::{Restarting, Session};
+use super::turn::{Late, Turn};
+use crate::core::membership::damage::Damage;
+use crate::core::membership::member::{Cluster, Desired, MemberRefusal, Memory, Service, Start, Step};
+
+/// Replaces [`PATIENCE`] if the members that are not healthy do not run, or their servers are unreachable.
+const SHORT_PATIENCE: Duration = Duration::from_secs(10);
+/// How often to look again at members that are not healthy.
+const AGAIN: Duration = Duration::from_secs(1);
+/// How often to look whether others were restarted, or the member answers.
+const SOON: Duration = Duration::from_millis(100);
+/// How long the directed pairs may take to connect once the member answers.
+const VERIFY: Duration = Duration::from_secs(60);
+/// The first and the longest pause between two looks at the directed pairs. Each look is a connection to every member, and many clusters may be
+/// looked at at once.
+const LOOKS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// How often one run writes the files of a running member. A server that never reports them as right would keep the loop going.
+pub const MOST_INSTALLS: u8 = 3;
+
+/// A member that is to be there.
+#[derive(Clone, Debug)]
+pub struct DesiredState {
+    pub server: String,
+    pub member: Desired,
+}
+
+pub struct Up<B: Backend> {
+    /// The last observed state of its server.
+    pub seen: B::Seen,
+    /// Its own status, if it was asked.
+    pub status: Option<B::Status>,
+    /// The result of its verification, if this run verified it.
+    pub verified: Option<B::Verified>,
+}
+
+#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "member-")]
+pub enum Obstacle<E> {
+    /// A rule forbids the next step. With what is wrong with the member's data, if that is the reason.
+    Refused(MemberRefusal, Option<Damage>),
+    /// The member of this server did not come back from its restart.
+    #[strum(serialize = "restarts-halted")]
+    Halted(String),
+    /// Its turn did not come.
+    #[strum(serialize = "turn-timeout")]
+    Late(Late),
+    /// Terraform asked to stop. `runs`: the member's process has been started.
+    #[strum(serialize = "interrupted")]
+    Stopped { runs: bool },
+    #[strum(serialize = "step-failed")]
+    Step(E),
+}
+
+impl<E> Obstacle<E> {
+    /// A refusal has the more exact code.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Refused(refusal, _) => refusal.into(),
+            other => other.into(),
+        }
+    }
+}
+
+impl<E> From<E> for Obstacle<E> {
+    fn from(error: E) -> Self {
+        Self::Step(error)
+    }
+}
+
+/// The decisions and operations in which etcd and k3s differ.
+#[async_trait]
+trait Kind<B: Backend>: Send {
+    type Operation: Debug + Send;
+    /// Whether a connection between members may be missing until another member was restarted.
+    const RESTARTS_RECONNECT: bool;
+    /// Whether Terraform gets a state for a running member if it asks to stop.
+    const HAS_STATE_IF_STOPPED: bool;
+
+    /// Completes the observed state, and asks [`crate::core::membership`] for the next step.
+    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step<Self::Operation>, Obstacle<B::Error>>;
+    async fn perform(&mut self, run: &mut Run<'_, B>, operation: Self::Operation) -> Result<(), Obstacle<B::Error>>;
+}
+
+async fn bring_up<B: Backend, K: Kind<B>>(
+    kind: K,
+    backend: &B,
+    session: &Arc<Session>,
+    desired: &DesiredState,
+    limits: &Limits,
+) -> Result<Up<B>, Obstacle<B::Error>> {
+    let mut seen = backend.observe().await?;
+    // The delete of another object may be at work on it: it began before this one was known.
+    if session.departures.until_not_removing(&desired.server).await {
+        seen = backend.observe().await?;
+    }
+    let owner = backend.owner(&seen);
+    let there = backend.observed(&seen);
+    let ours = !there.bare && there.token.as_ref() == Some(&desired.member.token);
+    let claimed = ours && backend.claim(owner.as_ref()).await?;
+    let memory = Memory {
+        copied: backend.copied(&seen, None),
+        ..Memory::default()
+    };
+    let mut run = Run {
+        backend,
+        session,
+        desired,
+        limits,
+        seen,
+        memory,
+        status: None,
+        survey: None,
+        scope: None,
+        turn: None,
+        restarting: None,
+        restarted: false,
+        began_empty: false,
+        installs: 0,
+        patience: None,
+    };
+    let outcome = run.reconcile(kind).await;
+    if let (Err(_), true, Some(restarting)) = (&outcome, run.restarted, &run.restarting) {
+        restarting.fail();
+    }
+    run.end_turn().await;
+    let stays = match &outcome {
+        Ok(_) => true,
+        Err(Obstacle::Stopped { runs: true }) => K::HAS_STATE_IF_STOPPED,
+        Err(Obstacle::Step(error)) => backend.left_running(error),
+        Err(_) => false,
+    };
+    if !stays {
+        backend.restore_owner(owner.as_ref()).await;
+    } else if claimed {
+        // Also if Terraform asked to stop: the delete of the object before it may come when the server is down.
+        backend.record_owner_in_cluster(run.status.as_ref()).await;
+    }
+    let verified = outcome?;
+    Ok(Up {
+        seen: run.seen,
+        status: run.status,
+        verified,
+    })
+}
+
+/// One run, with what it has and remembers.
+struct Run<'a, B: Backend> {
+    backend: &'a B,
+    session: &'a Arc<Session>,
+    desired: &'a DesiredState,
+    limits: &'a Limits,
+    seen: B::Seen,
+    memory: Memory,
+    status: Option<B::Status>,
+    /// The survey from this member's turn. It is valid for one change of the member list.
+    survey: Option<B::Survey>,
+    /// The servers whose members answered before: those are to be connected afterwards.
+    scope: Option<BTreeSet<String>>,
+    /// Held from the first look that a change rests on to the end of that change.
+    turn: Option<Turn<B::Lock>>,
+    /// Says to the others of this process that the member waits to be restarted.
+    restarting: Option<Restarting>,
+    restarted: bool,
+    /// The run started it without data, so it has no other member's.
+    began_empty: bool,
+    installs: u8,
+    patience: Option<Patience>,
+}
+
+/// Until when a refusal that may pass is waited for.
+struct Patience {
+    until: Instant,
+    waited: Waited,
+}
+
+impl<B: Backend> Run<'_, B> {
+    async fn reconcile<K: Kind<B>>(&mut self, mut kind: K) -> Result<Option<B::Verified>, Obstacle<B::Error>> {
+        let backend = self.backend;
+        loop {
+            if self.limits.stopped() {
+                return Err(self.stopped());
+            }
+            let step = kind.decide(self).await?;
+            tracing::debug!(server = self.desired.server, ?step, "next step");
+            match step {
+                Step::Verify => return self.verify(K::RESTARTS_RECONNECT).await.map(Some),
+                Step::Leave | Step::Done => return Ok(None),
+                Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
+                Step::LookAtCluster => self.look().await?,
+                Step::LetOthersFirst => self.let_others_first().await?,
+                Step::AwaitHealth => {
+                    let answered = self.await_health().await;
+                    self.unless_stale(answered).await?;
+                }
+                Step::Perform(operation) => kind.perform(self, operation).await?,
+                Step::Install(start) => {
+                    // It changes no list, and others that are to make the quorum may wait for their turn.
+                    if matches!(start, Start::Resume | Start::AsItIs) {
+                        self.end_turn().await;
+                    }
+                    let started = self.install(start).await;
+                    self.unless_stale(started).await?;
+                }
+                Step::SetAside => {
+                    backend.set_aside().await?;
+                    self.seen = backend.observe().await?;
+                    (self.memory.cluster, self.memory.returned, self.memory.stale) = (None, false, false);
+                }
+                Step::MoveLeader => {
+                    if let Some(survey) = self.use_survey() {
+                        backend.move_leader(&survey).await;
+                    }
+                    self.memory.leader_moves += 1;
+                }
+                Step::RemoveOld | Step::PromoteOther | Step::RemoveOther => self.change_list(step).await?,
+                Step::Promote => {
+                    self.look().await?;
+                    self.change_list(step).await?;
+                    self.memory.answers = None;
+                }
+            }
+        }
+    }
+
+    /// Only the leader knows how much of the log a member has acknowledged. If data from another machine has less, etcd ends at the leader's
+    /// first heartbeat. That is no failure of the run: the member joins again.
+    async fn unless_stale(&mut self, outcome: Result<(), Obstacle<B::Error>>) -> Result<(), Obstacle<B::Error>> {
+        if !matches!(outcome, Err(Obstacle::Step(_))) || !self.memory.returned || !self.backend.was_set_back().await {
+            return outcome;
+        }
+        (self.memory.cluster, self.memory.stale) = (None, true);
+        Ok(())
+    }
+
+    /// The survey for one change. The next change needs a new one.
+    fn use_survey(&mut self) -> Option<B::Survey> {
+        self.memory.cluster = None;
+        self.survey.take()
+    }
+
+    /// Tells the other members of this process that this one waits for its restart.
+    fn announce_restart(&mut self) {
+        if self.restarting.is_none() {
+            self.restarting = Some(self.session.restarts.begin_waiting(&self.desired.server));
+        }
+    }
+
+    fn others_wait(&self) -> bool {
+        self.restarting.as_ref().is_some_and(Restarting::others_wait)
+    }
+
+    async fn install(&mut self, start: Start) -> Result<(), Obstacle<B::Error>> {
+        self.installs += u8::from(matches!(start, Start::No | Start::Restart));
+        if self.installs > MOST_INSTALLS {
+            return Err(self.backend.still_differs_error(&self.seen).into());
+        }
+        match start {
+            Start::Restart | Start::Snapshot => self.may_restart()?,
+            Start::Found | Start::Join => self.began_empty = true,
+            Start::Resume | Start::AsItIs | Start::No => {}
+        }
+        let survey = self.survey.take();
+        self.seen = self.backend.install(&self.seen, start, survey.as_ref()).await?;
+        let memory = &mut self.memory;
+        match start {
+            // The same entries are looked for again, now that it can be made to write a snapshot.
+            Start::AsItIs => (memory.old_entries, memory.started_as_it_was) = (None, true),
+            Start::Snapshot => memory.old_entries = Some(false),
+            Start::Restart | Start::Resume => memory.changes_from = None,
+            _ => {}
+        }
+        // The state records the verification of an earlier start, perhaps on another machine.
+        memory.to_be_verified |= start != Start::No;
+        memory.has_cluster |= matches!(start, Start::Restart | Start::Snapshot | Start::Join);
+        (memory.cluster, memory.answers) = (None, None);
+        Ok(())
+    }
+
+    /// After a member that did not come back no other one is restarted.
+    fn may_restart(&mut self) -> Result<(), Obstacle<B::Error>> {
+        self.check_no_restart_failed()?;
+        self.restarted = true;
+        Ok(())
+    }
+
+    fn check_no_restart_failed(&self) -> Result<(), Obstacle<B::Error>> {
+        let failed = self.restarting.as_ref().and_then(Restarting::failed);
+        failed.map_or(Ok(()), |failed| Err(Obstacle::Halted(failed)))
+    }
+
+    async fn change_list<O: Send>(&mut self, step: Step<O>) -> Result<(), Obstacle<B::Error>> {
+        let Some(survey) = &self.use_survey() else {
+            return Ok(());
+        };
+        let (backend, list) = (self.backend, self.backend.list(survey));
+        match (step, list.own, list.never_voted(), list.other_learner()) {
+            (Step::RemoveOld, Some(own), ..) => {
+                backend.disconnect_member(survey).await;
+                backend.remove(survey, own).await?;
+            }
+            (Step::RemoveOther, _, Some(other), _) => backend.remove(survey, other.id).await?,
+            (Step::PromoteOther, .., Some(other)) => backend.promote(survey, other.id).await?,
+            (Step::Promote, Some(own), ..) => backend.promote(survey, own).await?,
+            _ => {}
+        }
+        Ok(())
+    }
+}

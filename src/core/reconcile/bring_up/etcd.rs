@@ -1,0 +1,245 @@
+//! The operations of etcd as a service of its own.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::{DesiredState, Kind, Obstacle, Run, Up};
+use crate::core::membership::member::{
+    Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, Versions,
+    goes_on_out_of_turn, next_step,
+};
+use crate::core::membership::quorum;
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::session::Session;
+
+/// Performs the operations. It decides nothing.
+#[async_trait]
+pub trait Backend: super::Backend {
+    /// Brings the program that a restart needs, if it is not there. Returns what is there then.
+    async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
+    /// Whether the member's log holds entries that the wanted version can't read.
+    async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
+    /// The minor version that the member runs, or ran last.
+    async fn present_minor(&self, seen: &Self::Seen) -> Option<u64>;
+    /// Asks all members about their versions. `from`: the minor version that this member is to go back from.
+    async fn versions(&self, from: Option<u64>) -> Result<Versions, Self::Error>;
+    /// Begins the cluster's downgrade to the wanted version, or cancels the one that has begun.
+    async fn set_downgrade(&self, begins: bool) -> Result<(), Self::Error>;
+    /// Asks other machines about the member whose data the server has.
+    async fn inquire(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Inquiry, Self::Error>;
+    /// Gives the data to the member's user, and writes the cluster's token. `has_quorum`: a quorum has confirmed the data's IDs.
+    async fn write_token(&self, seen: &Self::Seen, has_quorum: bool) -> Result<(), Self::Error>;
+    async fn renew(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
+    /// Stops the member, and leaves everything of it where it is.
+    async fn stop(&self) -> Result<(), Self::Error>;
+    /// Has the member connect to its peers where they are now.
+    async fn redial(&self) -> Result<(), Self::Error>;
+    /// Stops the member's foreign service, and starts the member with the same data.
+    async fn adopt(&self, seen: &Self::Seen, survey: Option<&Self::Survey>) -> Result<Self::Seen, Self::Error>;
+    /// Makes the member's name its peer URL, if the others can connect to it by that. Returns whether that changed anything.
+    async fn rename(&self, survey: &Self::Survey) -> Result<bool, Self::Error>;
+    /// Gives the member the peer URLs again that it had in `survey`.
+    async fn undo_rename(&self, survey: &Self::Survey);
+    /// Writes down that the member was adopted.
+    async fn end_adoption(&self) -> Result<(), Self::Error>;
+    /// Adds the member as a learner, and waits until the others can resolve its name.
+    async fn add_learner(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
+    /// Adds the wanted peer URL to those that the member list has of this member.
+    async fn add_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
+    /// Makes the wanted peer URL the only one.
+    async fn settle_url(&self, survey: &Self::Survey) -> Result<(), Self::Error>;
+}
+
+/// Brings an etcd member up.
+///
+/// # Errors
+/// [`Obstacle`]; another try continues from there.
+pub async fn bring_up<B: Backend>(
+    backend: &B,
+    session: &Arc<Session>,
+    desired: &DesiredState,
+    limits: &Limits,
+) -> Result<Up<B>, Obstacle<B::Error>> {
+    super::bring_up(Etcd, backend, session, desired, limits).await
+}
+
+struct Etcd;
+
+#[async_trait]
+impl<B: Backend> Kind<B> for Etcd {
+    type Operation = Operation;
+    const RESTARTS_RECONNECT: bool = false;
+    const HAS_STATE_IF_STOPPED: bool = true;
+
+    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
+        let observed = run.prepared().await?;
+        run.memory.others_wait = run.others_wait();
+        run.ask_versions().await?;
+        let step = next_step(&observed, &run.memory, &run.desired.member);
+        if step == Step::LookAtCluster && run.glance(&observed).await? {
+            return Ok(next_step(&observed, &run.memory, &run.desired.member));
+        }
+        Ok(step)
+    }
+
+    async fn perform(&mut self, run: &mut Run<'_, B>, operation: Operation) -> Result<(), Obstacle<B::Error>> {
+        let backend = run.backend;
+        match operation {
+            Operation::Renew => run.seen = backend.renew(&run.seen).await?,
+            Operation::Inquire => {
+                run.look().await?;
+                run.memory.inquiry = Some(backend.inquire(&run.seen, run.survey.as_ref()).await?);
+            }
+            Operation::WriteToken => run.write_token().await?,
+            Operation::Stop => {
+                backend.stop().await?;
+                run.seen = backend.observe().await?;
+                run.memory.cluster = None;
+            }
+            Operation::Adopt => {
+                run.may_restart()?;
+                let survey = run.use_survey();
+                run.seen = backend.adopt(&run.seen, survey.as_ref()).await?;
+                run.memory.answers = None;
+            }
+            Operation::BeginDowngrade | Operation::CancelDowngrade => {
+                run.use_survey();
+                backend.set_downgrade(operation == Operation::BeginDowngrade).await?;
+                run.memory.downgrade_set = true;
+            }
+            Operation::Rename => run.rename().await?,
+            Operation::Redial => {
+                backend.redial().await?;
+                run.memory.redialled = true;
+            }
+            Operation::AddLearner => {
+                if let Some(survey) = run.use_survey() {
+                    backend.add_learner(&survey).await?;
+                }
+            }
+            Operation::AddUrl => {
+                if let Some(survey) = run.use_survey().filter(|survey| backend.list(survey).own.is_some()) {
+                    backend.add_url(&survey).await?;
+                    run.memory.added_url = true;
+                }
+            }
+            Operation::SettleUrl => {
+                if let Some(survey) = run.use_survey() {
+                    run.verify(false).await?;
+                    backend.settle_url(&survey).await?;
+                }
+            }
+            Operation::CountFounders => {
+                let started = backend.founders_started().await;
+                run.memory.founders_started = Some(started);
+                // A member that came back may be in a cluster that has few of its founders left.
+                if started < quorum(run.desired.member.founders)
+                    && let Ok(status) = backend.ask(run.memory.returned).await?
+                {
+                    run.answered(status).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<B: Backend> Run<'_, B> {
+    /// The observed state. The program for a restart is brought before this member takes its turn.
+    async fn prepared(&mut self) -> Result<Observed, Obstacle<B::Error>> {
+        let mut observed = self.backend.observed(&self.seen);
+        let restarts = observed.restart_needed && observed.service == Service::Running;
+        if restarts || observed.adoption == Some(Adoption::Runs) {
+            self.announce_restart();
+            if let Some(seen) = self.backend.bring_program(&self.seen).await? {
+                self.seen = seen;
+                observed = self.backend.observed(&self.seen);
+            }
+        } else if observed.last_minor.is_none() {
+            self.memory.changes_from = None;
+            return Ok(observed);
+        }
+        // A member that is adopted keeps its minor version.
+        if observed.adoption.is_some() {
+            self.memory.old_entries = Some(false);
+        } else if self.memory.old_entries.is_none() {
+            let (wanted, present) = (self.desired.member.minor, self.backend.present_minor(&self.seen).await);
+            // A member that has just been started may not answer yet.
+            let present = present.or(self.memory.changes_from);
+            self.memory.changes_from = present.filter(|present| present.abs_diff(wanted) == 1);
+            self.memory.old_entries = Some(self.backend.has_old_entries(&self.seen).await?);
+        }
+        Ok(observed)
+    }
+
+    /// A running member is asked under the lock. A stopped one may start without its turn.
+    async fn ask_versions(&mut self) -> Result<(), Obstacle<B::Error>> {
+        let is_due = self.memory.cluster.is_some() || self.backend.observed(&self.seen).service != Service::Running;
+        self.memory.versions = match self.memory.changes_from.filter(|_| is_due) {
+            Some(from) => Some(
+                self.backend
+                    .versions((from > self.desired.member.minor).then_some(from))
+                    .await?,
+            ),
+            None => None,
+        };
+        Ok(())
+    }
+
+    async fn write_token(&mut self) -> Result<(), Obstacle<B::Error>> {
+        let (backend, has_quorum) = (self.backend, matches!(self.memory.cluster, Some(Cluster::Lives(_))));
+        // It changes no list, and others that are to make the quorum may wait for their turn.
+        self.end_turn().await;
+        let before = backend.observed(&self.seen);
+        if let Some(seen) = backend.bring_program(&self.seen).await? {
+            self.seen = seen;
+        }
+        backend.write_token(&self.seen, has_quorum).await?;
+        self.seen = backend.observe().await?;
+        if backend.observed(&self.seen).token.is_none() {
+            return Err(backend.still_differs_error(&self.seen).into());
+        }
+        self.memory.returned =
+            before.data == Data::Member && before.service != Service::Running && !before.token_damaged;
+        self.memory.has_cluster |= has_quorum;
+        Ok(())
+    }
+
+    /// Looks at the cluster while another member may have the turn, if that is enough for what comes next.
+    async fn glance(&mut self, observed: &Observed) -> Result<bool, Obstacle<B::Error>> {
+        let goes_on = |memory: &Memory, cluster| goes_on_out_of_turn(observed, memory, &self.desired.member, cluster);
+        if self.turn.is_some() || !goes_on(&self.memory, Cluster::NoQuorum) {
+            return Ok(false);
+        }
+        let survey = self.backend.survey(Some(self.desired.server.as_str())).await?;
+        if !goes_on(&self.memory, self.cluster(survey.as_ref())) {
+            return Ok(false);
+        }
+        self.saw(survey.as_ref());
+        Ok(true)
+    }
+
+    /// Makes the member's name its peer URL. If the others do not connect to it by that, it keeps its previous one.
+    async fn rename(&mut self) -> Result<(), Obstacle<B::Error>> {
+        self.look().await?;
+        let Some(survey) = self.use_survey() else {
+            return Err(Obstacle::Refused(MemberRefusal::NoQuorum, None));
+        };
+        if self.backend.list(&survey).own.is_none() {
+            return Err(Obstacle::Refused(MemberRefusal::Unlisted, None));
+        }
+        if self.backend.rename(&survey).await?
+            && let Err(obstacle) = self.verify(false).await
+        {
+            self.backend.undo_rename(&survey).await;
+            return Err(obstacle);
+        }
+        self.backend.end_adoption().await?;
+        self.seen = self.backend.observe().await?;
+        // Its connections are verified once more at the end, with the certificate that stays.
+        self.memory.to_be_verified = true;
+        self.memory.answers = None;
+        Ok(())
+    }
+}

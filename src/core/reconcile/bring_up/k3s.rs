@@ -1,0 +1,177 @@
+//! The operations of k3s.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::{AGAIN, DesiredState, Kind, Obstacle, Run, Up};
+use crate::core::membership::k3s::shared::{Shared, entry};
+use crate::core::membership::k3s::step::{Facts, Operation, Progress, Step, Unlisted, next_step};
+use crate::core::membership::k3s::{Other, Seen};
+use crate::core::membership::member::{Data, MemberRefusal, Service, Start};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::Admin;
+use crate::core::reconcile::session::Session;
+
+/// All servers of a cluster, by their names.
+pub struct ObservedFleet {
+    /// Their data and permits.
+    pub servers: BTreeMap<String, Seen>,
+    /// The options that all must share, as each has them.
+    pub options: BTreeMap<String, Shared>,
+}
+
+/// The scripts on other servers that only k3s needs.
+#[async_trait]
+pub trait Fleet: Admin {
+    async fn observe_all(&self) -> ObservedFleet;
+    /// The other servers that were reached and have k3s.
+    async fn others(&self) -> Vec<Other>;
+    /// Removes the founding permit from a server. Returns whether it was still there.
+    async fn take_permit(&self, holder: &str) -> Result<bool, Self::Error>;
+}
+
+/// Performs the operations. It decides nothing.
+#[async_trait]
+pub trait Backend: super::Backend + Fleet {
+    /// The number of servers with etcd in them. 0 with a `datastore`.
+    fn members(&self) -> usize;
+    /// The desired values of the options that all servers must share.
+    fn options(&self) -> Shared;
+    /// Brings the program and the token, which takes time and needs no turn. Then observes the server.
+    async fn prepare(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
+    /// Fails if the version is too far from that of a running server. Deletes the node password of a previous machine with this name.
+    async fn fit_in(&self, seen: &Self::Seen) -> Result<(), Self::Error>;
+    /// The reason why the member list lacks this server, if it does.
+    fn unlisted(&self, survey: &Self::Survey) -> Unlisted;
+    /// Whether the last survey found a quorum, and no member list that most members confirm.
+    fn is_in_doubt(&self) -> bool;
+    /// Waits until k3s says that it is ready, and marks the server as one of a founded cluster.
+    async fn until_ready(&self) -> Result<(), Self::Error>;
+    /// Notes on the server that k3s was started with its present files. Fails if k3s has ended.
+    async fn note_started(&self) -> Result<(), Self::Error>;
+}
+
+/// Brings a k3s server up.
+///
+/// # Errors
+/// [`Obstacle`]; another try continues from there.
+pub async fn bring_up<B: Backend>(
+    backend: &B,
+    session: &Arc<Session>,
+    desired: &DesiredState,
+    limits: &Limits,
+) -> Result<Up<B>, Obstacle<B::Error>> {
+    let facts = Facts {
+        server: desired.server.clone(),
+        members: backend.members(),
+        ..Facts::default()
+    };
+    super::bring_up(K3s { facts, prepared: false }, backend, session, desired, limits).await
+}
+
+struct K3s {
+    facts: Facts,
+    prepared: bool,
+}
+
+#[async_trait]
+impl<B: Backend> Kind<B> for K3s {
+    type Operation = Operation;
+    // A server whose address changed keeps its stale connections until its restart.
+    const RESTARTS_RECONNECT: bool = true;
+    const HAS_STATE_IF_STOPPED: bool = false;
+
+    async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
+        let (backend, facts) = (run.backend, &mut self.facts);
+        if !std::mem::replace(&mut self.prepared, true) {
+            run.seen = backend.prepare(&run.seen).await?;
+        }
+        let observed = backend.observed(&run.seen);
+        if facts.progress == Progress::Untouched {
+            match observed.restart_needed && observed.service == Service::Running && observed.data == Data::Member {
+                true => run.announce_restart(),
+                // The leader must not wait for it: to join, it may have to wait for the leader's restart.
+                false => run.restarting = None,
+            }
+        }
+        run.memory.others_wait = run.others_wait();
+        facts.unlisted = run
+            .survey
+            .as_ref()
+            .map(|survey| backend.unlisted(survey))
+            .unwrap_or_default();
+        facts.other_learner = run
+            .survey
+            .as_ref()
+            .is_some_and(|survey| backend.list(survey).others().any(|one| !one.voter));
+        facts.in_doubt = backend.is_in_doubt();
+        Ok(next_step(&observed, &run.memory, &run.desired.member, facts))
+    }
+
+    async fn perform(&mut self, run: &mut Run<'_, B>, operation: Operation) -> Result<(), Obstacle<B::Error>> {
+        let (backend, facts) = (run.backend, &mut self.facts);
+        match operation {
+            Operation::TakeTurn => {
+                run.take_turn().await?;
+                run.seen = backend.observe().await?;
+                backend.fit_in(&run.seen).await?;
+                let survey = backend.survey(Some(facts.server.as_str())).await?;
+                run.saw(survey.as_ref());
+                run.survey = survey;
+                (facts.servers, facts.others, facts.entry, facts.locked) = (None, None, None, false);
+            }
+            Operation::LookAtServers => {
+                let mut fleet = backend.observe_all().await;
+                let answers = |name: &String| run.scope.as_ref().is_some_and(|scope| scope.contains(name));
+                fleet.options.retain(|name, _| *name != facts.server && answers(name));
+                facts.entry = Some(entry(
+                    &backend.options(),
+                    &fleet.options,
+                    run.session.restarts.any_waits(),
+                ));
+                facts.servers = Some(fleet.servers);
+            }
+            Operation::LookAtOthers => facts.others = Some(backend.others().await),
+            Operation::Lock => {
+                let before = backend.observed(&run.seen);
+                run.look().await?;
+                run.seen = backend.observe().await?;
+                facts.locked = true;
+                // Another run was at work, or k3s has joined by itself.
+                if backend.observed(&run.seen).data != before.data {
+                    run.memory.cluster = None;
+                }
+            }
+            Operation::Found(holder) => {
+                run.memory.cluster = None;
+                if backend.take_permit(&holder).await? {
+                    run.install(Start::Found).await?;
+                    facts.progress = Progress::Started;
+                }
+            }
+            Operation::Start(start, then) => {
+                run.install(start).await?;
+                (facts.progress, facts.others) = (then, None);
+            }
+            Operation::AwaitReady => {
+                backend.until_ready().await?;
+                facts.progress = Progress::Ready;
+            }
+            Operation::NoteStarted => {
+                backend.note_started().await?;
+                facts.progress = Progress::Left;
+            }
+            Operation::Yield(why) => {
+                run.end_turn().await;
+                if run.limits.remaining() <= AGAIN * 2 {
+                    return Err(Obstacle::Refused(MemberRefusal::K3s(why), None));
+                }
+                facts.yields = facts.yields.saturating_add(1);
+                run.limits.pause(AGAIN).await.map_err(|_| run.stopped())?;
+            }
+        }
+        Ok(())
+    }
+}

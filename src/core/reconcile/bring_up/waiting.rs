@@ -1,0 +1,174 @@
+//! How a member waits: for its turn, for others, for its own answer, and for its connections.
+
+use super::*;
+
+impl<B: Backend> Run<'_, B> {
+    pub(super) fn stopped(&self) -> Obstacle<B::Error> {
+        Obstacle::Stopped {
+            runs: self.backend.observed(&self.seen).service == Service::Running,
+        }
+    }
+
+    /// Waits for the turn among the calls of this process.
+    pub(super) async fn take_turn(&mut self) -> Result<(), Obstacle<B::Error>> {
+        if self.turn.is_none() {
+            let turn = Turn::take(self.session, self.limits.deadline).await;
+            self.turn = Some(turn.map_err(Obstacle::Late)?);
+        }
+        if self.limits.stopped() {
+            return Err(self.stopped());
+        }
+        Ok(())
+    }
+
+    /// Takes the turn and observes the cluster. No other call changes the cluster until the turn ends.
+    pub(super) async fn look(&mut self) -> Result<(), Obstacle<B::Error>> {
+        let (backend, limits) = (self.backend, self.limits);
+        self.take_turn().await?;
+        let turn = self.turn.as_mut().expect("the turn was just taken");
+        let (own, seen) = (Some(self.desired.server.as_str()), &mut self.seen);
+        let observe_again = async move { backend.observe().await.map(|now| *seen = now) };
+        let survey = survey_under_lock(backend, turn, own, limits, observe_again).await?;
+        self.saw(survey.as_ref());
+        self.survey = survey;
+        Ok(())
+    }
+
+    pub(super) fn cluster(&self, survey: Option<&B::Survey>) -> Cluster {
+        survey.map_or(Cluster::NoQuorum, |survey| {
+            let list = self.backend.list(survey);
+            Cluster::Lives(list.lives(self.backend.peer_url(survey), self.backend.data_id(&self.seen)))
+        })
+    }
+
+    pub(super) fn saw(&mut self, survey: Option<&B::Survey>) {
+        self.scope = survey.map(|survey| self.backend.list(survey).answering());
+        self.memory.copied = self.backend.copied(&self.seen, survey);
+        self.memory.cluster = Some(self.cluster(survey));
+        self.memory.inquiry = None;
+    }
+
+    pub(super) async fn end_turn(&mut self) {
+        self.use_survey();
+        if let Some(turn) = self.turn.take() {
+            turn.end().await;
+        }
+    }
+
+    pub(super) async fn let_others_first(&mut self) -> Result<(), Obstacle<B::Error>> {
+        self.end_turn().await;
+        let Some(restarting) = &self.restarting else {
+            return Ok(());
+        };
+        restarting.set_yielding(true);
+        while restarting.others_wait() {
+            self.limits.pause(SOON).await.map_err(|_| self.stopped())?;
+            if Instant::now() >= self.limits.deadline {
+                return Err(Obstacle::Late(Late));
+            }
+        }
+        restarting.set_yielding(false);
+        Ok(())
+    }
+
+    /// Some refusals pass by themselves: others get the turn meanwhile.
+    pub(super) async fn wait_or_refuse(&mut self, refusal: MemberRefusal) -> Result<(), Obstacle<B::Error>> {
+        self.end_turn().await;
+        // It would wait for the one that did not come back.
+        if refusal.may_pass() {
+            self.check_no_restart_failed()?;
+        }
+        let now = Instant::now();
+        let over = self.patience.as_ref().is_some_and(|patience| now >= patience.until);
+        if !refusal.may_pass() || over {
+            let damage = self.memory.copied.take().filter(|_| refusal == MemberRefusal::Copied);
+            return Err(Obstacle::Refused(refusal, damage));
+        }
+        let mut patience = match self.patience.take() {
+            Some(patience) => patience,
+            None => {
+                let stay_down = self
+                    .backend
+                    .others_stay_down(&refusal, &self.session.departures.coming())
+                    .await;
+                let time = if stay_down { SHORT_PATIENCE } else { PATIENCE };
+                Patience {
+                    until: self.limits.deadline.min(now + time),
+                    waited: Waited::from_now(),
+                }
+            }
+        };
+        tracing::debug!(%refusal, "not yet");
+        // A stale connection may be the reason for the wait.
+        patience
+            .waited
+            .run_if_due(self.backend.close_stale_connections(None))
+            .await;
+        self.patience = Some(patience);
+        self.limits.pause(AGAIN).await.map_err(|_| self.stopped())
+    }
+
+    pub(super) async fn answered(&mut self, status: B::Status) {
+        if !self.began_empty {
+            self.memory.copied = self.backend.answers_as_another(&status).await;
+        }
+        self.memory.answers = Some(self.backend.answer(&status));
+        self.status = Some(status);
+    }
+
+    /// Waits until the member answers as one of a cluster with a leader. After a restart a voter has to have caught up too: only then may the next
+    /// one be restarted.
+    pub(super) async fn await_health(&mut self) -> Result<(), Obstacle<B::Error>> {
+        let (backend, began) = (self.backend, Instant::now());
+        let mut waited = Waited::from_now();
+        loop {
+            let last = match backend.ask(self.restarted || self.memory.returned).await? {
+                Ok(status) => {
+                    self.answered(status).await;
+                    return Ok(());
+                }
+                Err(last) => last,
+            };
+            if !backend.runs().await? {
+                return Err(backend.exited_error().await.into());
+            }
+            // etcd waits on a stale connection as long as the kernel does, and sends into it meanwhile.
+            waited.run_if_due(backend.close_stale_connections(None)).await;
+            self.pause_running(SOON).await?;
+            if Instant::now() >= self.limits.deadline {
+                return Err(backend.no_answer_error(began.elapsed(), last).await.into());
+            }
+        }
+    }
+
+    /// Waits until every member reaches every other one, as far as they answered before. If it `yields`, members that wait for a restart get
+    /// the turn first.
+    pub(super) async fn verify(&mut self, yields: bool) -> Result<B::Verified, Obstacle<B::Error>> {
+        let (backend, began) = (self.backend, Instant::now());
+        let mut until = self.limits.deadline.min(began + VERIFY);
+        let (mut pause, longest) = LOOKS;
+        let (mut waited, mut last) = (Waited::from_now(), None);
+        loop {
+            let missing = match backend.pairs(self.scope.as_ref(), last.take()).await? {
+                Pairs::Connected(verified) => return Ok(verified),
+                Pairs::Missing(missing) => missing,
+            };
+            if yields && self.session.restarts.only_others_wait(&self.desired.server) {
+                self.end_turn().await;
+                until = self.limits.deadline.min(Instant::now() + VERIFY);
+            }
+            if Instant::now() >= until {
+                return Err(backend.not_connected_error(began.elapsed(), missing).await.into());
+            }
+            last = Some(missing);
+            waited.run_if_due(backend.close_stale_connections(None)).await;
+            self.pause_running(pause).await?;
+            pause = (pause * 2).min(longest);
+        }
+    }
+
+    async fn pause_running(&self, time: Duration) -> Result<(), Obstacle<B::Error>> {
+        let paused = self.limits.pause(time).await;
+        paused.map_err(|_| Obstacle::Stopped { runs: true })
+    }
+}

@@ -1,0 +1,348 @@
+//! The servers of a cluster get their views and, if it is new, the right to found it. All servers are observed, and everything is decided,
+//! before the first one is written to.
+
+mod decide;
+mod remove;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::clear::{Clear, Failure, Left};
+use super::ports::Admin;
+use super::session::Session;
+use crate::core::membership::founding::{self, Holding};
+use crate::core::membership::k3s;
+use crate::core::membership::preflight::{Findings, Verdict};
+use crate::core::membership::vacating::{self, Vacating};
+use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
+
+/// Performs the steps, on all servers at once. Its [`Admin`] asks the cluster as it was, and may need a certificate from [`Backend::observe`].
+#[async_trait]
+pub trait Backend: Clear + Admin<Error = String> {
+    /// The answers of all servers.
+    type Look: Send + Sync;
+    /// A snapshot that a cluster is founded from.
+    type Snapshot: Send + Sync;
+
+    /// Reads the snapshot that the cluster is to be founded from. `None` if it is to be founded empty. An error says why it can't be used.
+    async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, String>;
+    /// Observes all servers, also those that leave. The servers of [`Change::fresh`] and [`Change::moved`] listen for the preflight from now on.
+    async fn observe(&self, leave: &BTreeSet<String>) -> Self::Look;
+    /// Extracts the facts that the decisions need.
+    fn fleet(&self, look: &Self::Look) -> ObservedFleet;
+    /// Asks whether the member of another server answers at the new public address of one that moved.
+    async fn answered_by_others(&self, look: &Self::Look, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
+    /// Tries the network between the servers, and the disks of those that are `fresh`.
+    async fn preflight(&self, look: &Self::Look, fresh: &BTreeSet<String>) -> Findings;
+    /// Runs checks of the backend's own, last before the first write. Returns whether they pass. The backend keeps the reasons.
+    async fn last_checks(&self) -> bool {
+        true
+    }
+    /// Ends what listens for the preflight.
+    async fn end_preflight(&self, look: &Self::Look);
+    /// Brings the snapshot to all servers. Returns those that it could not be brought to.
+    async fn bring(&self, snapshot: &Self::Snapshot) -> BTreeMap<String, String>;
+    /// Writes the view of each server, with the right to found the cluster if there is one. Ends what listens for the preflight, if the
+    /// servers were observed.
+    async fn write(
+        &self,
+        look: Option<&Self::Look>,
+        permit: Option<Permit<'_, Self::Snapshot>>,
+    ) -> BTreeMap<String, Result<(), Failure>>;
+}
+
+/// The right to found the cluster.
+pub struct Permit<'a, S> {
+    /// The servers that get it: all for etcd, one for k3s.
+    pub founders: &'a BTreeSet<String>,
+    /// The snapshot to found it from.
+    pub snapshot: Option<&'a S>,
+}
+
+impl<S> Clone for Permit<'_, S> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<S> Copy for Permit<'_, S> {}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observed {
+    /// For the decision on founding.
+    pub holding: Holding,
+    pub runs: bool,
+    pub machine: Machine,
+    /// Where data of a previous cluster of this name is, which was set aside.
+    pub aside: Vec<String>,
+}
+
+impl Observed {
+    /// Files of another cluster of the same name are no member's of the one with this token.
+    pub fn compare_token(&mut self, own: &str) {
+        if let Some(other) = self.holding.token.as_ref().filter(|token| *token != own) {
+            self.holding.founded = false;
+            self.machine.other_token = Some(other.clone());
+            self.machine.member = None;
+        }
+    }
+}
+
+/// The observed state of each server, or why it could not be observed.
+pub type Each = BTreeMap<String, Result<Observed, String>>;
+
+#[derive(Clone, Debug, Default)]
+pub struct ObservedFleet {
+    /// The servers that the cluster is to have.
+    pub staying: Each,
+    /// Those that leave it.
+    pub leaving: Each,
+    /// The data and permits of k3s on the servers that stay. Empty for [`Kind::Etcd`].
+    pub k3s: BTreeMap<String, k3s::Seen>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// etcd as a service of its own. All servers found it together.
+    Etcd,
+    /// k3s with etcd in it. One server founds it.
+    K3s {
+        /// Whether a refresh saw that the permit is gone, and that no server has data.
+        stranded: bool,
+    },
+    /// k3s with a `datastore`. It has no member list.
+    K3sWithoutEtcd,
+}
+
+/// A cluster that is to be made or changed.
+#[derive(Clone, Debug)]
+pub struct Change {
+    pub kind: Kind,
+    pub token: String,
+    /// The servers that it is to have. Their machines are not known yet.
+    pub servers: BTreeMap<String, Server>,
+    /// The cluster as the state has it. `None` if it is new.
+    pub before: Option<Before>,
+    /// The servers that come, or are at another place now.
+    pub fresh: BTreeSet<String>,
+    /// Those whose members are to listen for peers at another port.
+    pub moved: BTreeSet<String>,
+}
+
+/// A cluster as its state has it.
+#[derive(Clone, Debug)]
+pub struct Before {
+    pub servers: BTreeSet<String>,
+    /// The servers that found it, as far as its state knows.
+    pub founders: BTreeSet<String>,
+    /// Whether its state says that there never was a quorum.
+    pub stranded: bool,
+    /// Whether this change recovers it. Then no member list counts, and the user has accepted what is lost.
+    pub recovers: bool,
+}
+
+/// Why nothing was changed on any server.
+#[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "change-")]
+pub enum Obstacle {
+    #[strum(serialize = "snapshot-unusable")]
+    Snapshot(String),
+    /// Servers are at the machines or addresses of others.
+    #[strum(serialize = "servers-misplaced")]
+    Misplaced(BTreeMap<String, Vec<Misplaced>>),
+    /// The cluster can't be founded.
+    Founding(BTreeMap<String, Vec<founding::FoundingRefusal>>),
+    Vacating(BTreeMap<String, vacating::VacatingRefusal>),
+    /// The preflight refuses: see [`Established::verdict`] and [`Backend::last_checks`].
+    #[strum(serialize = "preflight-failed")]
+    Preflight,
+}
+
+/// The outcome of creating or changing a cluster.
+pub struct Established<S> {
+    pub obstacle: Option<Obstacle>,
+    /// Whether anything was written on any server.
+    pub wrote: bool,
+    /// Whether the cluster was seen to be founded, by whatever servers.
+    pub founded: bool,
+    /// Whether permits were due, and some server may not have got its own.
+    pub stranded: bool,
+    /// The servers that found it together. `None` if that was not to be decided.
+    pub founders: Option<BTreeSet<String>>,
+    /// Data of a previous cluster of this name, which the empty one that is founded now does not have.
+    pub aside: BTreeMap<String, Vec<String>>,
+    pub findings: Findings,
+    pub verdict: Verdict,
+    /// The snapshot that it is founded from, if it was brought to the servers.
+    pub restored: Option<S>,
+    /// Servers that the snapshot could not be brought to.
+    pub not_brought: BTreeMap<String, String>,
+    /// Servers that were not reached, and may not have their view yet.
+    pub unwritten: BTreeMap<String, Failure>,
+    pub failed: BTreeMap<String, Failure>,
+    /// The outcome for each server that leaves.
+    pub left: Vec<(String, Left)>,
+}
+
+impl<S> Default for Established<S> {
+    fn default() -> Self {
+        Self {
+            obstacle: None,
+            wrote: false,
+            founded: false,
+            stranded: false,
+            founders: None,
+            aside: BTreeMap::new(),
+            findings: Findings::default(),
+            verdict: Verdict::default(),
+            restored: None,
+            not_brought: BTreeMap::new(),
+            unwritten: BTreeMap::new(),
+            failed: BTreeMap::new(),
+            left: Vec::new(),
+        }
+    }
+}
+
+/// Observes all servers, decides, tries the network and the disks, and only then writes: views and, if the cluster is to be founded, the right
+/// to do so. Then it takes the cluster off the servers that leave. If only views are to be written, a server that can't be reached does not
+/// keep the others from theirs. `within`: how long to wait for the cluster's lock.
+pub async fn establish<B: Backend>(
+    backend: &B,
+    session: &Session,
+    change: &Change,
+    within: Duration,
+) -> Established<B::Snapshot> {
+    let mut done = Established::default();
+    let establishing = Establishing {
+        backend,
+        session,
+        change,
+        within,
+    };
+    if let Err(obstacle) = establishing.run(&mut done).await {
+        done.obstacle = Some(obstacle);
+    }
+    done
+}
+
+struct Establishing<'a, B> {
+    backend: &'a B,
+    session: &'a Session,
+    change: &'a Change,
+    within: Duration,
+}
+
+/// The kind of change to make on the servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DesiredState {
+    Found,
+    /// Found a cluster that was not seen to be founded yet, if its servers have not done so.
+    FoundAgain,
+    Views,
+}
+
+/// The decisions that the writing steps follow.
+struct Decided<S> {
+    permits: bool,
+    snapshot: Option<S>,
+    /// Whether members may have a vote.
+    votes: bool,
+    vacating: BTreeMap<String, Vacating>,
+}
+
+impl<B: Backend> Establishing<'_, B> {
+    async fn run(&self, done: &mut Established<B::Snapshot>) -> Result<(), Obstacle> {
+        let before = self.change.before.as_ref();
+        let founded = match before {
+            None => Some(false),
+            Some(before) if before.recovers => None,
+            Some(_) => self.backend.founded().await,
+        };
+        done.founded = founded == Some(true);
+        let desired = match before {
+            None => DesiredState::Found,
+            Some(before) if before.recovers || done.founded => DesiredState::Views,
+            Some(_) => match self.change.kind {
+                Kind::Etcd | Kind::K3s { stranded: true } => DesiredState::FoundAgain,
+                Kind::K3s { stranded: false } | Kind::K3sWithoutEtcd => DesiredState::Views,
+            },
+        };
+        let mut snapshot = None;
+        if desired == DesiredState::Found {
+            snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
+        }
+        let leave: BTreeSet<String> = { before.iter() }
+            .flat_map(|before| before.servers.iter())
+            .filter(|name| !self.change.servers.contains_key(*name))
+            .cloned()
+            .collect();
+        if desired == DesiredState::Views
+            && self.change.kind == Kind::Etcd
+            && leave.is_empty()
+            && self.change.fresh.is_empty()
+            && self.change.moved.is_empty()
+        {
+            self.write(desired, None, None, done).await;
+            return Ok(());
+        }
+        let look = self.backend.observe(&leave).await;
+        let decided = match self.decide((desired, founded), &look, snapshot, done).await {
+            Ok(decided) => decided,
+            Err(obstacle) => {
+                self.backend.end_preflight(&look).await;
+                return Err(obstacle);
+            }
+        };
+        if let Some(snapshot) = &decided.snapshot {
+            // From here on there is something to take away again.
+            done.wrote = true;
+            done.not_brought = self.backend.bring(snapshot).await;
+        }
+        if done.not_brought.is_empty() {
+            let snapshot = decided.snapshot.as_ref();
+            let founders = &done.founders.clone().unwrap_or_default();
+            let permit = decided.permits.then_some(Permit { founders, snapshot });
+            self.write(desired, Some(&look), permit, done).await;
+        } else {
+            self.backend.end_preflight(&look).await;
+        }
+        done.stranded = decided.permits && !(done.failed.is_empty() && done.not_brought.is_empty());
+        done.restored = decided.snapshot;
+        done.left = self.remove(&decided.vacating, decided.votes, &look).await;
+        Ok(())
+    }
+
+    /// Extracts the facts that the decisions need.
+    fn fleet(&self, look: &B::Look) -> ObservedFleet {
+        let mut fleet = self.backend.fleet(look);
+        for observed in fleet.staying.values_mut().chain(fleet.leaving.values_mut()).flatten() {
+            observed.compare_token(&self.change.token);
+        }
+        fleet
+    }
+
+    async fn write(
+        &self,
+        desired: DesiredState,
+        look: Option<&B::Look>,
+        permit: Option<Permit<'_, B::Snapshot>>,
+        done: &mut Established<B::Snapshot>,
+    ) {
+        done.wrote = true;
+        for (name, outcome) in self.backend.write(look, permit).await {
+            match outcome {
+                Ok(()) => {}
+                Err(failure) if desired == DesiredState::Views && failure.cause.is_of_the_connection() => {
+                    done.unwritten.insert(name, failure);
+                }
+                Err(failure) => drop(done.failed.insert(name, failure)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

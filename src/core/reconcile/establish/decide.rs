@@ -1,0 +1,246 @@
+//! The decisions before the first write.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Backend, Decided, DesiredState, Each, Established, Establishing, Kind, ObservedFleet, Obstacle};
+use crate::core::membership::founding::{Founding, FoundingRefusal, Seen, found, found_again};
+use crate::core::membership::k3s;
+use crate::core::membership::phase::may_have_had_quorum;
+use crate::core::membership::preflight::judge;
+use crate::core::membership::vacating::{Leaving, Listed, There, Vacating, decide};
+use crate::core::membership::whereabouts::{Misplaced, Server, misplaced, stays_as};
+
+type Places = BTreeMap<String, Server>;
+
+impl<B: Backend> Establishing<'_, B> {
+    /// `founded`: whether the cluster was founded, if its servers say so.
+    pub(super) async fn decide(
+        &self,
+        (desired, founded): (DesiredState, Option<bool>),
+        look: &B::Look,
+        mut snapshot: Option<B::Snapshot>,
+        done: &mut Established<B::Snapshot>,
+    ) -> Result<Decided<B::Snapshot>, Obstacle> {
+        let fleet = self.fleet(look);
+        let places = self.places(&fleet.staying);
+        self.identify(desired, &places, &fleet.staying, look).await?;
+        let permits = match self.change.kind {
+            Kind::Etcd => self.found(desired, &fleet, done)?,
+            Kind::K3s { .. } | Kind::K3sWithoutEtcd => self.found_k3s(desired, &fleet, done)?,
+        };
+        if permits {
+            if desired == DesiredState::FoundAgain {
+                snapshot = self.backend.read_snapshot().await.map_err(Obstacle::Snapshot)?;
+            }
+            if snapshot.is_none() {
+                done.aside = aside(&fleet.staying);
+            }
+        } else {
+            snapshot = None;
+        }
+        // If in doubt, treat the cluster as founded.
+        let votes = founded != Some(false) || done.founded;
+        let vacating = self.vacate(votes, &places, &fleet).await?;
+        self.try_out(&fleet.staying, look, done).await?;
+        if !self.backend.last_checks().await {
+            return Err(Obstacle::Preflight);
+        }
+        Ok(Decided {
+            permits,
+            snapshot,
+            votes,
+            vacating,
+        })
+    }
+
+    /// The servers of the map with the machines that answered.
+    fn places(&self, staying: &Each) -> Places {
+        let mut places = self.change.servers.clone();
+        for (name, server) in &mut places {
+            let seen = staying.get(name).and_then(|seen| seen.as_ref().ok());
+            server.machine = seen.map(|seen| seen.machine.clone());
+        }
+        places
+    }
+
+    /// Refuses servers that are at the machines of others: every view with such an address would be wrong.
+    async fn identify(
+        &self,
+        desired: DesiredState,
+        places: &Places,
+        staying: &Each,
+        look: &B::Look,
+    ) -> Result<(), Obstacle> {
+        let mut wrong = misplaced(places);
+        if desired != DesiredState::Views {
+            // The decision on founding judges servers of other clusters.
+            for wrong in wrong.values_mut() {
+                wrong.retain(|one| !matches!(one, Misplaced::OtherCluster(_)));
+            }
+            wrong.retain(|_, wrong| !wrong.is_empty());
+        }
+        if wrong.is_empty() && self.change.before.is_some() {
+            wrong = self.backend.answered_by_others(look, staying).await;
+        }
+        match wrong.is_empty() {
+            true => Ok(()),
+            false => Err(Obstacle::Misplaced(wrong)),
+        }
+    }
+
+    /// Whether the servers get the right to found the cluster.
+    fn found(
+        &self,
+        desired: DesiredState,
+        fleet: &ObservedFleet,
+        done: &mut Established<B::Snapshot>,
+    ) -> Result<bool, Obstacle> {
+        let servers = seen(&fleet.staying);
+        let decision = match (desired, &self.change.before) {
+            (DesiredState::Views, _) => Founding::Underway,
+            (DesiredState::FoundAgain, Some(before)) => {
+                let mut removed = seen(&fleet.leaving);
+                removed.retain(|name, _| before.founders.contains(name));
+                let (founders, moved) = (&before.founders, !self.change.moved.is_empty());
+                let token = &self.change.token;
+                let had_quorum =
+                    !before.stranded && may_have_had_quorum(token, founders, servers.iter().chain(&removed));
+                let decision = match had_quorum {
+                    true => Founding::Underway,
+                    false => found_again(token, founders, &servers, &removed, moved),
+                };
+                done.founded =
+                    had_quorum || (decision == Founding::Underway && (moved || !servers.keys().eq(founders)));
+                done.founders = Some(before.founders.clone());
+                decision
+            }
+            _ => found(&self.change.token, &servers),
+        };
+        match decision {
+            Founding::Permit(_) => {
+                done.founders = Some(servers.into_keys().collect());
+                Ok(true)
+            }
+            Founding::Underway => Ok(false),
+            Founding::Refused(reasons) => Err(Obstacle::Founding(reasons)),
+        }
+    }
+
+    /// Whether one server gets the right to found a k3s cluster.
+    fn found_k3s(
+        &self,
+        desired: DesiredState,
+        fleet: &ObservedFleet,
+        done: &mut Established<B::Snapshot>,
+    ) -> Result<bool, Obstacle> {
+        let (id, has_etcd) = (&self.change.token, self.change.kind != Kind::K3sWithoutEtcd);
+        done.founded |= !has_etcd || k3s::is_founded(&fleet.k3s);
+        let founder = match k3s::misfits(id, &fleet.k3s, desired == DesiredState::Found) {
+            _ if has_etcd && desired != DesiredState::Views => k3s::found(id, &fleet.k3s).map(Some),
+            misfits if misfits.is_empty() => Ok(None),
+            misfits => Err(misfits),
+        };
+        let reason = |(name, why)| (name, vec![FoundingRefusal::K3s(why)]);
+        let founder = founder.map_err(|all| Obstacle::Founding(all.into_iter().map(reason).collect()))?;
+        done.founders = founder.map(|name| BTreeSet::from([name]));
+        Ok(done.founders.is_some())
+    }
+
+    /// Decides about the servers that leave. `votes`: whether their members may have a vote.
+    async fn vacate(
+        &self,
+        votes: bool,
+        places: &Places,
+        fleet: &ObservedFleet,
+    ) -> Result<BTreeMap<String, Vacating>, Obstacle> {
+        let Some(before) = self.change.before.as_ref().filter(|_| !fleet.leaving.is_empty()) else {
+            return Ok(BTreeMap::new());
+        };
+        let by_list = votes && !before.recovers && self.change.kind != Kind::K3sWithoutEtcd;
+        let survey = match by_list {
+            true => self.backend.survey(None).await.ok().flatten(),
+            false => None,
+        };
+        let list = survey.map(|survey| self.backend.list(&survey));
+        let vacating = fleet.leaving.iter().map(|(name, seen)| {
+            let there = seen.as_ref().ok().map(|seen| There {
+                runs: seen.runs,
+                data: seen.holding.data.clone(),
+                stays_as: stays_as(&seen.machine, places).map(str::to_owned),
+            });
+            let listed = match &list {
+                None => Listed::Unknown,
+                Some(list) => list.id_on(name).map_or(Listed::No, Listed::Yes),
+            };
+            let decision = match (by_list, there) {
+                (true, there) => decide(&Leaving { there, listed }),
+                (false, None) => Vacating::LeftBehind,
+                // A single k3s server may be a whole cluster.
+                (false, there) if self.change.kind != Kind::Etcd => decide(&Leaving { there, listed }),
+                (
+                    false,
+                    Some(There {
+                        stays_as: Some(name), ..
+                    }),
+                ) => Vacating::Stays(name),
+                (false, Some(_)) if votes => Vacating::TakeIfEmpty,
+                (false, Some(_)) => Vacating::Take,
+            };
+            (name.clone(), decision)
+        });
+        let vacating: BTreeMap<String, Vacating> = vacating.collect();
+        let refused = vacating.iter().filter_map(|(name, decision)| match decision {
+            Vacating::Refuse(refusal) => Some((name.clone(), refusal.clone())),
+            _ => None,
+        });
+        let refused: BTreeMap<_, _> = refused.collect();
+        match refused.is_empty() {
+            true => Ok(vacating),
+            false => Err(Obstacle::Vacating(refused)),
+        }
+    }
+
+    /// The preflight of the servers that have nothing of a member yet. One that runs is connected already.
+    async fn try_out(
+        &self,
+        staying: &Each,
+        look: &B::Look,
+        done: &mut Established<B::Snapshot>,
+    ) -> Result<(), Obstacle> {
+        let is_clean = |name: &&String| {
+            let seen = staying.get(*name).and_then(|seen| seen.as_ref().ok());
+            seen.is_some_and(|seen| seen.holding.data.is_none() && !seen.runs)
+        };
+        let fresh: BTreeSet<String> = self.change.fresh.iter().filter(is_clean).cloned().collect();
+        if fresh.is_empty() && self.change.moved.is_empty() {
+            return Ok(());
+        }
+        done.findings = self.backend.preflight(look, &fresh).await;
+        done.verdict = judge(&done.findings);
+        match done.verdict.refuses() {
+            false => Ok(()),
+            true => Err(Obstacle::Preflight),
+        }
+    }
+}
+
+/// The servers in the form that the decision on founding takes.
+fn seen(servers: &Each) -> BTreeMap<String, Seen> {
+    let seen = servers.iter().map(|(name, seen)| {
+        let seen = match seen {
+            Ok(seen) => Seen::Reached(seen.holding.clone()),
+            Err(why) => Seen::Unreached(why.clone()),
+        };
+        (name.clone(), seen)
+    });
+    seen.collect()
+}
+
+/// Where data of a previous cluster was set aside.
+fn aside(servers: &Each) -> BTreeMap<String, Vec<String>> {
+    let aside = servers.iter().filter_map(|(name, seen)| {
+        let aside = &seen.as_ref().ok()?.aside;
+        (!aside.is_empty()).then(|| (name.clone(), aside.clone()))
+    });
+    aside.collect()
+}

@@ -1,0 +1,447 @@
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Mutex, PoisonError};
+
+use super::*;
+use crate::core::membership::member_list::{Entry, MemberList};
+use crate::core::membership::preflight;
+use crate::core::reconcile::clear::{Cause, Cleared, Members};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::turn::Lock;
+
+/// Servers that answer as a test says, and note what is asked of them.
+#[derive(Default)]
+struct Scripted {
+    fleet: ObservedFleet,
+    founded: Option<bool>,
+    members: Option<BTreeMap<String, u64>>,
+    /// Whether another run adds `c1` again before the lock is had.
+    added_again: bool,
+    snapshot: Option<Result<(), String>>,
+    not_brought: BTreeMap<String, String>,
+    findings: Findings,
+    answered: BTreeMap<String, Vec<Misplaced>>,
+    failing: BTreeMap<String, Cause>,
+    calls: Mutex<Vec<String>>,
+}
+
+/// A lock that is never lost.
+struct Locked;
+
+#[async_trait]
+impl Lock for Locked {
+    fn is_lost(&self) -> bool {
+        false
+    }
+
+    async fn release(self) {}
+}
+
+impl Scripted {
+    fn note(&self, call: impl Into<String>) {
+        let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        calls.push(call.into());
+    }
+
+    fn calls(&self) -> Vec<String> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn wrote(&self) -> bool {
+        self.calls().iter().any(|call| call.starts_with("write"))
+    }
+
+    async fn establish(&self, change: &Change) -> Established<()> {
+        establish(self, &Session::default(), change, Duration::from_secs(1)).await
+    }
+}
+
+#[async_trait]
+impl Clear for Scripted {
+    async fn founded(&self) -> Option<bool> {
+        self.founded
+    }
+
+    async fn clear(&self, servers: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+        self.note(format!("clear {members:?}"));
+        servers
+            .iter()
+            .map(|name| (name.clone(), Ok(Cleared::default())))
+            .collect()
+    }
+}
+
+#[async_trait]
+impl Admin for Scripted {
+    type Survey = ();
+    type Lock = Locked;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<()>, String> {
+        self.note("survey");
+        Ok(self.members.as_ref().map(|_| ()))
+    }
+
+    fn list(&self, (): &()) -> MemberList {
+        let mut members = self.members.clone().unwrap_or_default();
+        if self.added_again && self.calls().contains(&"lock".to_owned()) {
+            members.insert("c1".to_owned(), 4);
+        }
+        let entry = |(server, id)| Entry {
+            id,
+            server: Some(server),
+            known: true,
+            voter: true,
+            started: true,
+            healthy: true,
+            minor: None,
+        };
+        MemberList {
+            entries: members.into_iter().map(entry).collect(),
+            ..MemberList::default()
+        }
+    }
+
+    async fn lock(&self, (): &(), _: &Limits) -> Result<Locked, String> {
+        self.note("lock");
+        Ok(Locked)
+    }
+}
+
+#[async_trait]
+impl Backend for Scripted {
+    type Look = ();
+    type Snapshot = ();
+
+    async fn read_snapshot(&self) -> Result<Option<()>, String> {
+        self.note("read snapshot");
+        self.snapshot.clone().transpose()
+    }
+
+    async fn observe(&self, _: &BTreeSet<String>) {
+        self.note("observe");
+    }
+
+    fn fleet(&self, (): &()) -> ObservedFleet {
+        self.fleet.clone()
+    }
+
+    async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+        self.answered.clone()
+    }
+
+    async fn preflight(&self, (): &(), fresh: &BTreeSet<String>) -> Findings {
+        self.note(format!(
+            "preflight {}",
+            fresh.iter().cloned().collect::<Vec<_>>().join(" ")
+        ));
+        self.findings.clone()
+    }
+
+    async fn end_preflight(&self, (): &()) {
+        self.note("end preflight");
+    }
+
+    async fn bring(&self, (): &()) -> BTreeMap<String, String> {
+        self.note("bring");
+        self.not_brought.clone()
+    }
+
+    async fn write(&self, _: Option<&()>, permit: Option<Permit<'_, ()>>) -> BTreeMap<String, Result<(), Failure>> {
+        self.note(if permit.is_some() {
+            "write permits"
+        } else {
+            "write views"
+        });
+        let written = self.fleet.staying.keys().map(|name| {
+            let failed = self.failing.get(name).map(|cause| Failure {
+                cause: *cause,
+                why: "it failed".to_owned(),
+            });
+            (name.clone(), failed.map_or(Ok(()), Err))
+        });
+        written.collect()
+    }
+}
+
+fn names(names: &[&str]) -> BTreeSet<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+/// A change to servers with these names. `before`: the cluster as the state has it, if it is there.
+fn change(servers: &[&str], before: Option<&[&str]>) -> Change {
+    let place = |(number, name): (usize, &&str)| {
+        let server = Server {
+            network: "A".to_owned(),
+            private: address(number),
+            public: None,
+            moved: true,
+            machine: None,
+        };
+        ((*name).to_owned(), server)
+    };
+    Change {
+        kind: Kind::Etcd,
+        token: "t".to_owned(),
+        servers: servers.iter().enumerate().map(place).collect(),
+        before: before.map(|before| Before {
+            servers: names(before),
+            founders: names(before),
+            stranded: false,
+            recovers: false,
+        }),
+        fresh: names(servers)
+            .difference(&names(before.unwrap_or_default()))
+            .cloned()
+            .collect(),
+        moved: BTreeSet::new(),
+    }
+}
+
+fn address(number: usize) -> IpAddr {
+    Ipv4Addr::new(10, 0, 0, u8::try_from(number).unwrap_or(u8::MAX)).into()
+}
+
+/// Servers on which nothing is.
+fn clean(servers: &[&str]) -> Each {
+    let seen = |name: &&str| {
+        let machine = Machine {
+            system: Some((*name).to_owned()),
+            ..Machine::default()
+        };
+        let observed = Observed {
+            machine,
+            ..Observed::default()
+        };
+        ((*name).to_owned(), Ok(observed))
+    };
+    servers.iter().map(seen).collect()
+}
+
+/// Servers whose members run.
+fn running(servers: &[&str]) -> Each {
+    let mut all = clean(servers);
+    for (name, seen) in &mut all {
+        if let Ok(seen) = seen {
+            seen.runs = true;
+            seen.holding.data = Some("/var/lib/etcd/main".to_owned());
+            seen.holding.token = Some("t".to_owned());
+            seen.machine.member = Some(name.clone());
+        }
+    }
+    all
+}
+
+const ALL: [&str; 3] = ["a1", "b1", "c1"];
+
+/// Seen with a network cut off while addresses moved: no server dialled the others where they were, as one server's view was not known.
+#[tokio::test]
+async fn a_server_that_is_cut_off_does_not_keep_the_others_from_their_views() {
+    let mut backend = Scripted {
+        fleet: ObservedFleet {
+            staying: running(&ALL),
+            ..ObservedFleet::default()
+        },
+        founded: Some(true),
+        failing: BTreeMap::from([("b1".to_owned(), Cause::CutOff), ("c1".to_owned(), Cause::Failed)]),
+        ..Scripted::default()
+    };
+    let done = backend.establish(&change(&ALL, Some(&ALL))).await;
+    assert!(done.unwritten.keys().eq(["b1"]) && done.failed.keys().eq(["c1"]));
+    assert_eq!(backend.calls(), ["write views"], "nothing else is to be known");
+    // To found it takes all of them.
+    backend.fleet.staying = clean(&ALL);
+    let done = backend.establish(&change(&ALL, None)).await;
+    assert!(done.unwritten.is_empty() && done.failed.keys().eq(["b1", "c1"]));
+}
+
+#[tokio::test]
+async fn a_cluster_is_founded_after_everything_was_looked_at() {
+    let mut backend = Scripted {
+        fleet: ObservedFleet {
+            staying: clean(&ALL),
+            ..ObservedFleet::default()
+        },
+        snapshot: Some(Ok(())),
+        ..Scripted::default()
+    };
+    let done = backend.establish(&change(&ALL, None)).await;
+    assert_eq!(
+        backend.calls(),
+        [
+            "read snapshot",
+            "observe",
+            "preflight a1 b1 c1",
+            "bring",
+            "write permits"
+        ]
+    );
+    assert!(done.wrote && done.restored.is_some() && done.obstacle.is_none());
+    assert_eq!(done.founders, Some(names(&ALL)));
+    // A server that has no snapshot would found an empty cluster.
+    backend
+        .not_brought
+        .insert("b1".to_owned(), "its disk is full".to_owned());
+    backend.calls = Mutex::default();
+    let done = backend.establish(&change(&ALL, None)).await;
+    assert!(!backend.wrote() && done.wrote && done.not_brought.len() == 1);
+    backend.snapshot = Some(Err("it is damaged".to_owned()));
+    backend.calls = Mutex::default();
+    let done = backend.establish(&change(&ALL, None)).await;
+    assert_eq!(backend.calls(), ["read snapshot"]);
+    assert!(matches!(done.obstacle, Some(Obstacle::Snapshot(_))));
+}
+
+/// Each of these is enough for nothing to be written. The preflight's listeners are stopped.
+#[tokio::test]
+async fn a_refusal_changes_nothing() {
+    let refused = async |backend: &Scripted, change: &Change| {
+        let done = backend.establish(change).await;
+        assert!(!done.wrote && !backend.wrote(), "{:?}", backend.calls());
+        assert_eq!(backend.calls().last().map(String::as_str), Some("end preflight"));
+        done.obstacle.unwrap()
+    };
+    let on = |staying: Each| Scripted {
+        fleet: ObservedFleet {
+            staying,
+            ..ObservedFleet::default()
+        },
+        founded: Some(true),
+        ..Scripted::default()
+    };
+    let mut unreached = clean(&ALL);
+    unreached.insert("b1".to_owned(), Err("no route".to_owned()));
+    let obstacle = refused(&on(unreached), &change(&ALL, None)).await;
+    assert!(matches!(obstacle, Obstacle::Founding(reasons) if reasons.keys().eq(["b1"])));
+
+    let mut swapped = running(&ALL);
+    let (a1, b1) = (swapped["a1"].clone(), swapped["b1"].clone());
+    swapped.extend([("a1".to_owned(), b1), ("b1".to_owned(), a1)]);
+    let mut moved = change(&ALL, Some(&ALL));
+    moved.fresh = names(&["a1", "b1"]);
+    let obstacle = refused(&on(swapped), &moved).await;
+    assert!(matches!(obstacle, Obstacle::Misplaced(wrong) if wrong.keys().eq(["a1", "b1"])));
+
+    let mut answered = on(running(&ALL));
+    let other = Misplaced::AnsweredBy(address(1), "b1".to_owned());
+    answered.answered.insert("a1".to_owned(), vec![other]);
+    let obstacle = refused(&answered, &moved).await;
+    assert!(matches!(obstacle, Obstacle::Misplaced(_)));
+
+    let mut port = on(running(&["a1", "b1"]));
+    port.fleet.staying.extend(clean(&["c1"]));
+    let taken = preflight::Server {
+        ports_taken: vec![(2380, "nginx".to_owned())],
+        ..preflight::Server::default()
+    };
+    port.findings.servers.insert("c1".to_owned(), taken);
+    let obstacle = refused(&port, &change(&ALL, Some(&["a1", "b1"]))).await;
+    assert!(matches!(obstacle, Obstacle::Preflight));
+    assert!(port.calls().contains(&"preflight c1".to_owned()));
+
+    let mut listed = on(running(&["a1", "b1"]));
+    listed.fleet.leaving = clean(&["c1"]);
+    listed.members = Some(BTreeMap::from([("c1".to_owned(), 3)]));
+    let obstacle = refused(&listed, &change(&["a1", "b1"], Some(&ALL))).await;
+    assert!(matches!(obstacle, Obstacle::Vacating(refused) if refused.keys().eq(["c1"])));
+}
+
+/// A leftover member is cleared only under the lock, after the member list is read again.
+#[tokio::test]
+async fn a_server_leaves_after_the_others_have_their_views() {
+    let mut backend = Scripted {
+        fleet: ObservedFleet {
+            k3s: BTreeMap::new(),
+            staying: running(&["a1", "b1"]),
+            leaving: running(&["c1"]),
+        },
+        founded: Some(true),
+        members: Some(BTreeMap::from([("a1".to_owned(), 1), ("b1".to_owned(), 2)])),
+        ..Scripted::default()
+    };
+    let leaves = change(&["a1", "b1"], Some(&ALL));
+    let done = backend.establish(&leaves).await;
+    let calls = [
+        "observe",
+        "survey",
+        "write views",
+        "survey",
+        "lock",
+        "survey",
+        "clear Take",
+    ];
+    assert_eq!(backend.calls(), calls);
+    assert!(matches!(done.left.as_slice(), [(name, Left::Cleared(_))] if name == "c1"));
+    backend.calls = Mutex::default();
+    backend.added_again = true;
+    let done = backend.establish(&leaves).await;
+    assert!(matches!(done.left.as_slice(), [(name, Left::Untouched(_))] if name == "c1"));
+    // The machine stays, under another name.
+    backend.calls = Mutex::default();
+    let mut renamed = change(&["a1", "b1", "d1"], Some(&ALL));
+    renamed.fresh = names(&["d1"]);
+    let mut same = running(&["c1"]).remove("c1").unwrap().unwrap();
+    (same.runs, same.holding, same.machine.member) = (false, Holding::default(), None);
+    backend.fleet.leaving = BTreeMap::from([("c1".to_owned(), Ok(same.clone()))]);
+    backend.fleet.staying.insert("d1".to_owned(), Ok(same));
+    let done = backend.establish(&renamed).await;
+    assert!(done.obstacle.is_none() && done.left.is_empty() && backend.wrote());
+    assert!(!backend.calls().iter().any(|call| call.starts_with("clear")));
+}
+
+#[tokio::test]
+async fn a_founding_that_was_begun_is_found_again() {
+    let mut backend = Scripted {
+        fleet: ObservedFleet {
+            staying: clean(&ALL),
+            ..ObservedFleet::default()
+        },
+        founded: Some(false),
+        snapshot: Some(Ok(())),
+        ..Scripted::default()
+    };
+    let again = change(&ALL, Some(&ALL));
+    // These machines have forgotten the cluster, and may have had its data.
+    assert!(backend.establish(&again).await.founded);
+    assert_eq!(backend.calls(), ["observe", "write views"]);
+    backend.calls.lock().unwrap().clear();
+    for seen in backend.fleet.staying.values_mut().flatten() {
+        seen.holding.token = Some("t".to_owned());
+    }
+    let done = backend.establish(&again).await;
+    assert_eq!(backend.calls(), ["observe", "read snapshot", "bring", "write permits"]);
+    assert!(done.restored.is_some());
+    // The right to found is there still.
+    for seen in backend.fleet.staying.values_mut().flatten() {
+        seen.holding.permit = true;
+    }
+    backend.calls = Mutex::default();
+    backend.establish(&again).await;
+    assert_eq!(backend.calls(), ["observe", "write views"]);
+}
+
+/// A server that does not answer may have a member with a vote.
+#[tokio::test]
+async fn a_cluster_that_may_be_founded_gets_no_new_permits() {
+    let unreached = || Err("no route".to_owned());
+    let mut staying = running(&["a1"]);
+    staying.extend(clean(&["b1"]));
+    staying.insert("c1".to_owned(), unreached());
+    if let Some(Ok(seen)) = staying.get_mut("b1") {
+        seen.holding.permit = true;
+    }
+    let backend = Scripted {
+        fleet: ObservedFleet {
+            k3s: BTreeMap::new(),
+            staying,
+            leaving: BTreeMap::from([("d1".to_owned(), unreached())]),
+        },
+        ..Scripted::default()
+    };
+    let mut leaves = change(&ALL, Some(&["a1", "b1", "c1", "d1"]));
+    if let Some(before) = &mut leaves.before {
+        before.founders = names(&ALL);
+    }
+    let done = backend.establish(&leaves).await;
+    assert!(matches!(done.obstacle, Some(Obstacle::Vacating(refused)) if refused.keys().eq(["d1"])));
+    assert!(!backend.wrote());
+}

@@ -1,0 +1,17 @@
+//! The loops that change a cluster and its members: observe, decide, perform, one step at a time. [`crate::core::membership`] decides. A backend
+//! performs: etcd under systemd, k3s, or the simulated servers of the tests. The tests drive the loops that ship.
+
+pub mod bring_up;
+pub mod clear;
+pub mod establish;
+pub mod leave;
+pub mod limits;
+pub mod list_change;
+pub mod ports;
+pub mod recover;
+pub mod session;
+pub mod turn;
+pub mod upkeep;
+
+#[cfg(test)]
+mod world;

@@ -1,0 +1,55 @@
+//! etcd's admin API. Each caller implements it, since each gets its certificate in another way and has its own errors.
+
+use async_trait::async_trait;
+
+use crate::core::membership::member_list::MemberList;
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::turn::{Lock, Turn};
+
+#[async_trait]
+pub trait Admin: Sync {
+    /// The members' answers, with a client for further requests.
+    type Survey: Send + Sync;
+    type Lock: Lock;
+    /// Why a step could not be performed.
+    type Error: Send;
+
+    /// Asks all members, on behalf of the member on `own`. `None` if no member of a quorum answers.
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Self::Survey>, Self::Error>;
+    /// The member list that a quorum confirms.
+    fn list(&self, survey: &Self::Survey) -> MemberList;
+    async fn lock(&self, survey: &Self::Survey, limits: &Limits) -> Result<Self::Lock, Self::Error>;
+    /// Moves the leadership away from the survey's own member, if it leads. A failure costs an election and nothing more.
+    /// The default is for callers that survey for no member.
+    async fn move_leader(&self, _survey: &Self::Survey) {}
+}
+
+/// Not part of [`Admin`], so that no action can remove a member.
+#[async_trait]
+pub trait RemoveMember: Admin {
+    /// Asks for a member's removal until the member list no longer has it.
+    async fn remove(&self, survey: &Self::Survey, id: u64) -> Result<(), Self::Error>;
+}
+
+/// Surveys the members, and takes the cluster's lock for the turn. Without a quorum there is no lock, and no step runs that needs one.
+///
+/// If the lock is new, another process may just have changed the cluster. Then this surveys again, and runs `observe_again` at the same time.
+///
+/// # Errors
+/// The one of the survey, the lock, or `observe_again`.
+pub async fn survey_under_lock<A: Admin>(
+    admin: &A,
+    turn: &mut Turn<A::Lock>,
+    own: Option<&str>,
+    limits: &Limits,
+    observe_again: impl Future<Output = Result<(), A::Error>>,
+) -> Result<Option<A::Survey>, A::Error> {
+    let Some(early) = admin.survey(own).await? else {
+        return Ok(None);
+    };
+    if !turn.lock(admin.lock(&early, limits)).await? {
+        return Ok(Some(early));
+    }
+    let (survey, observed) = tokio::join!(admin.survey(own), observe_again);
+    survey.and_then(|survey| observed.map(|()| survey))
+}

@@ -1,0 +1,56 @@
+//! A cluster that lost its quorum continues from one survivor, as a new cluster. Every step is safe to repeat.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+
+use super::clear::Failure;
+use crate::core::membership::recovery::{self, Recovery, RecoveryRefusal, Seen, Wanted};
+
+/// Performs the steps. It decides nothing. An error says why a step failed on the survivor.
+#[async_trait]
+pub trait Backend: Sync {
+    /// The process that has read the survivor's log.
+    type Reader: Send;
+
+    /// Observes all servers that the cluster had.
+    async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen>;
+    /// Stops these members for good, and renames their data. Returns the servers on which that failed.
+    async fn fence(&self, wanted: &Wanted, servers: &BTreeSet<String>) -> BTreeMap<String, Failure>;
+    /// Has the survivor apply its log to its database. After a crash, acknowledged writes may be in the log alone.
+    async fn read_log(&self, wanted: &Wanted) -> Result<Self::Reader, String>;
+    /// Makes a cluster of one from the survivor's database, and starts it.
+    async fn remake(&self, wanted: &Wanted, reader: Self::Reader) -> Result<(), String>;
+    /// Waits until the survivor is the leader.
+    async fn until_it_leads(&self, wanted: &Wanted) -> Result<(), String>;
+}
+
+#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "recovery-")]
+pub enum Obstacle {
+    /// Rules forbid it. Nothing was changed.
+    Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
+    /// These members may still run. The survivor was not touched.
+    NotFenced(BTreeMap<String, Failure>),
+    /// A step failed on the survivor.
+    #[strum(serialize = "survivor-failed")]
+    Survivor(String),
+}
+
+/// Recovers a cluster. The other members stop first: with lost servers that come back, they could make a quorum of the old cluster.
+///
+/// # Errors
+/// [`Obstacle`]; another try continues from there.
+pub async fn recover<B: Backend>(backend: &B, wanted: &Wanted) -> Result<(), Obstacle> {
+    let others = match recovery::recover(wanted, &backend.observe(wanted).await) {
+        Recovery::Go(others) => others,
+        Recovery::Refused(reasons) => return Err(Obstacle::Refused(reasons)),
+    };
+    let failed = backend.fence(wanted, &others).await;
+    if !failed.is_empty() {
+        return Err(Obstacle::NotFenced(failed));
+    }
+    let reader = backend.read_log(wanted).await.map_err(Obstacle::Survivor)?;
+    backend.remake(wanted, reader).await.map_err(Obstacle::Survivor)?;
+    backend.until_it_leads(wanted).await.map_err(Obstacle::Survivor)
+}

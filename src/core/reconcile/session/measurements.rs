@@ -1,0 +1,41 @@
+//! The round trips between a cluster's servers, as far as this process has seen them measured.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use super::locked;
+
+#[derive(Default)]
+pub struct Measurements {
+    facts: Mutex<Facts>,
+}
+
+#[derive(Default)]
+struct Facts {
+    round_trip: Option<Duration>,
+    /// The round trips that preflights measured, in ms, by who dials whom.
+    pairs: BTreeMap<(String, String), f64>,
+}
+
+impl Measurements {
+    /// Notes the longest round trip between servers of the cluster.
+    pub fn note_round_trip(&self, round_trip: Duration) {
+        locked(&self.facts).round_trip = Some(round_trip);
+    }
+
+    /// The longest round trip between servers of the cluster, if this process saw it measured.
+    pub fn round_trip(&self) -> Option<Duration> {
+        locked(&self.facts).round_trip
+    }
+
+    /// Notes the round trips between its servers, in ms, by who dials whom.
+    pub fn note_pairs(&self, pairs: BTreeMap<(String, String), f64>) {
+        locked(&self.facts).pairs = pairs;
+    }
+
+    /// The same as the state of the cluster has them, if this process saw that.
+    pub fn pairs(&self) -> BTreeMap<(String, String), f64> {
+        locked(&self.facts).pairs.clone()
+    }
+}

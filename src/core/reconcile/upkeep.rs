@@ -1,0 +1,82 @@
+//! The loops of actions that pause one member after the other. Each step has the cluster's turn, and rests on a survey from within it.
+
+pub mod defragment;
+pub mod restart;
+
+use std::future::ready;
+use std::time::Duration;
+
+use super::limits::{Limits, Stopped};
+use super::ports::{Admin, survey_under_lock};
+use super::session::Session;
+use super::turn::{Late, Turn};
+use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::upkeep::Unsafe;
+
+/// How long after the deadline the wait for the lock may take to name its holder.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Why an action ends early. Its completed steps stay.
+#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "action-")]
+pub enum Obstacle<E> {
+    /// No member of a quorum answers.
+    NoQuorum,
+    /// The turn did not come.
+    #[strum(serialize = "turn-timeout")]
+    Late(Late),
+    #[strum(serialize = "interrupted")]
+    Stopped,
+    /// A rule forbids the restart of this server's member.
+    Refused(String, MemberRefusal),
+    /// An apply has to finish a change of the member list before this server's member restarts.
+    #[strum(serialize = "change-unfinished")]
+    Unfinished(String),
+    /// A rule forbids the next defragmentation.
+    #[strum(serialize = "defragment-unsafe")]
+    Unsafe(Unsafe),
+    #[strum(serialize = "step-failed")]
+    Step(E),
+}
+
+impl<E> Obstacle<E> {
+    /// A refusal has the more exact code.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Refused(_, refusal) => refusal.into(),
+            other => other.into(),
+        }
+    }
+}
+
+impl<E> From<Stopped> for Obstacle<E> {
+    fn from(_: Stopped) -> Self {
+        Self::Stopped
+    }
+}
+
+/// Takes the turn and the lock, and surveys the members. No other call restarts or removes a member until the turn ends.
+///
+/// # Errors
+/// If there is no quorum, or the turn does not come in time.
+pub async fn take_turn<B: Admin>(
+    backend: &B,
+    session: &Session,
+    own: Option<&str>,
+    limits: &Limits,
+) -> Result<(Turn<B::Lock>, B::Survey), Obstacle<B::Error>> {
+    let taken = async {
+        let mut turn = Turn::take(session, limits.deadline).await.map_err(Obstacle::Late)?;
+        let survey = survey_under_lock(backend, &mut turn, own, limits, ready(Ok(()))).await;
+        let Some(survey) = survey.map_err(Obstacle::Step)? else {
+            turn.end().await;
+            return Err(Obstacle::NoQuorum);
+        };
+        Ok((turn, survey))
+    };
+    tokio::select! {
+        biased;
+        _ = limits.pause(limits.remaining() + GRACE) => Err(Obstacle::Stopped),
+        taken = taken => taken,
+    }
+}

@@ -1,0 +1,62 @@
+//! Defragments members on request. [`upkeep::defragment`] decides.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+
+use super::{Obstacle, take_turn};
+use crate::core::membership::upkeep::{self, Member, Next};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::Admin;
+use crate::core::reconcile::session::Session;
+
+/// Performs the steps of a defragmentation. It decides nothing.
+#[async_trait]
+pub trait Backend: Admin {
+    /// The members of the list, and the leader's ID.
+    fn members(&self, survey: &Self::Survey) -> (Vec<Member>, u64);
+    /// Moves the leadership to this member. If that fails, clients wait while the leader is defragmented.
+    async fn move_leader_to(&self, survey: &Self::Survey, id: u64);
+    /// Defragments a member, and waits until it serves again. Returns the bytes that were freed.
+    async fn defragment(&self, survey: &Self::Survey, id: u64) -> Result<u64, Self::Error>;
+}
+
+/// Defragments the members of these servers one at a time, the leader last. Returns the bytes that each one has freed.
+///
+/// # Errors
+/// [`Obstacle`].
+pub async fn defragment<B: Backend>(
+    backend: &B,
+    session: &Session,
+    servers: &BTreeSet<String>,
+    limits: &Limits,
+) -> Result<Vec<u64>, Obstacle<B::Error>> {
+    let (mut done, mut moved, mut freed) = (BTreeSet::new(), false, Vec::new());
+    loop {
+        let (turn, survey) = take_turn(backend, session, None, limits).await?;
+        let (members, leader) = backend.members(&survey);
+        let next = upkeep::defragment(&members, leader, servers, &done, moved);
+        let outcome = match &next {
+            Next::Done => Ok(()),
+            Next::Refuse(why) => Err(Obstacle::Unsafe(why.clone())),
+            Next::MoveLeader(_) => {
+                moved = true;
+                if let Ok(Some(id)) = upkeep::successor(&members, leader, None) {
+                    backend.move_leader_to(&survey, id).await;
+                }
+                Ok(())
+            }
+            Next::Defragment(id) => {
+                done.insert(*id);
+                let bytes = backend.defragment(&survey, *id).await;
+                bytes.map(|bytes| freed.push(bytes)).map_err(Obstacle::Step)
+            }
+        };
+        // Other calls may have the turn between two members.
+        turn.end().await;
+        outcome?;
+        if next == Next::Done {
+            return Ok(freed);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Restarts members on request. The rules are those of a change that restarts them: [`next_step`] decides.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use super::{Obstacle, take_turn};
+use crate::core::membership::member::{Cluster, Desired, Memory, Observed, PeerUrl, Start, Step, next_step};
+use crate::core::membership::member_list::MemberList;
+use crate::core::reconcile::limits::{Limits, PATIENCE, Waited};
+use crate::core::reconcile::ports::Fleet;
+use crate::core::reconcile::session::Session;
+
+/// How often to look again at a cluster that does not allow the restart yet.
+const AGAIN: Duration = Duration::from_millis(200);
+/// How often to look whether the member is back.
+const SOON: Duration = Duration::from_millis(100);
+
+/// Performs the steps of a restart. It decides nothing.
+#[async_trait]
+pub trait Backend: Fleet {
+    /// Why a restarted member does not count as back yet.
+    type Missing: Send;
+
+    async fn restart(&self, server: &str, survey: &Self::Survey) -> Result<(), Self::Error>;
+    /// Whether the member has caught up, and is connected both ways with all that answered `before`.
+    async fn is_back(&self, server: &str, before: &Self::Survey) -> Result<(), Self::Missing>;
+    /// Reports that the member is back.
+    fn report_back(&self, server: &str, after: Duration);
+    /// The error for a member that is not back in time.
+    fn not_back_error(&self, server: &str, last: Self::Missing) -> Self::Error;
+}
+
+/// Restarts the members of these servers one at a time, the leader last. If one does not come back, no other one is restarted.
+///
+/// # Errors
+/// [`Obstacle`].
+pub async fn restart<B: Backend>(
+    backend: &B,
+    session: &Session,
+    mut servers: BTreeSet<String>,
+    limits: &Limits,
+) -> Result<(), Obstacle<B::Error>> {
+    while let Some(server) = next(backend, &servers).await? {
+        if restart_one(backend, session, &server, servers.len() > 1, limits).await? {
+            servers.remove(&server);
+        }
+    }
+    Ok(())
+}
+
+async fn next<B: Backend>(backend: &B, servers: &BTreeSet<String>) -> Result<Option<String>, Obstacle<B::Error>> {
+    if servers.len() < 2 {
+        return Ok(servers.first().cloned());
+    }
+    let survey = backend.survey(None).await.map_err(Obstacle::Step)?;
+    let list = backend.list(&survey.ok_or(Obstacle::NoQuorum)?);
+    let leader = list.entries.iter().find(|one| Some(one.id) == list.leader);
+    let leader = leader.and_then(|one| one.server.as_ref());
+    Ok(servers.iter().find(|server| Some(*server) != leader).cloned())
+}
+
+/// Returns `false` if the member has just become the leader, so that the others come first.
+async fn restart_one<B: Backend>(
+    backend: &B,
+    session: &Session,
+    server: &str,
+    others_wait: bool,
+    limits: &Limits,
+) -> Result<bool, Obstacle<B::Error>> {
+    let patience = limits.deadline.min(Instant::now() + PATIENCE);
+    let mut waited = Waited::from_now();
+    let mut memory = Memory {
+        others_wait,
+        ..Memory::default()
+    };
+    loop {
+        let (turn, survey) = take_turn(backend, session, Some(server), limits).await?;
+        let outcome = match decide(&backend.list(&survey), &mut memory) {
+            Step::Install(Start::Restart) => perform(backend, server, &survey, limits).await.map(|()| Some(true)),
+            Step::LetOthersFirst => Ok(Some(false)),
+            Step::MoveLeader => {
+                memory.leader_moves += 1;
+                backend.move_leader(&survey).await;
+                Ok(None)
+            }
+            Step::Refuse(refusal) if refusal.may_pass() && Instant::now() < patience => Ok(None),
+            Step::Refuse(refusal) => Err(Obstacle::Refused(server.to_owned(), refusal)),
+            _ => Err(Obstacle::Unfinished(server.to_owned())),
+        };
+        turn.end().await;
+        if let Some(restarted) = outcome? {
+            return Ok(restarted);
+        }
+        waited.run_if_due(backend.close_stale_connections(None)).await;
+        limits.pause(AGAIN).await?;
+    }
+}
+
+/// The next step of a member that must restart although its files are up to date.
+fn decide(list: &MemberList, memory: &mut Memory) -> Step {
+    // A member that does not answer counts with the version of the others.
+    let minor = list.own().and_then(|own| own.minor);
+    let desired = Desired {
+        minor: minor.unwrap_or_else(|| list.minors().map_or(0, |(_, newest)| newest)),
+        ..Desired::default()
+    };
+    memory.cluster = Some(Cluster::Lives(list.lives(PeerUrl::Wanted, None)));
+    next_step(&Observed::to_be_restarted(&desired.token), memory, &desired)
+}
+
+/// The turn lasts until the member is back: only then may the next one restart.
+async fn perform<B: Backend>(
+    backend: &B,
+    server: &str,
+    survey: &B::Survey,
+    limits: &Limits,
+) -> Result<(), Obstacle<B::Error>> {
+    let (began, mut waited) = (Instant::now(), Waited::from_now());
+    backend.restart(server, survey).await.map_err(Obstacle::Step)?;
+    while let Err(last) = backend.is_back(server, survey).await {
+        if limits.remaining().is_zero() {
+            return Err(Obstacle::Step(backend.not_back_error(server, last)));
+        }
+        waited.run_if_due(backend.close_stale_connections(None)).await;
+        limits.pause(SOON).await?;
+    }
+    backend.report_back(server, began.elapsed());
+    Ok(())
+}

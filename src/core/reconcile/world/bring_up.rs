@@ -1,0 +1,474 @@
+//! Performs the steps of bringing a member up on simulated servers. The loop is the one that ships: [`crate::core::reconcile::bring_up`].
+
+mod etcd;
+mod k3s;
+mod member;
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::call::{Outcome, Why};
+use super::etcd::{Survey, Violation, World};
+use super::history::{Id, List, Listed, founding_id, url};
+use super::leave::HeldLock;
+use super::machine::{Log, Machine, Ports, Process as Runs, Server, Servers, Wanted};
+use super::shared::Shared;
+use super::turn::{Process, name, own_server, servers};
+use crate::core::membership::damage::{Damage, by_list, copied};
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::member::{
+    Adoption, Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start,
+};
+use crate::core::membership::member_list::MemberList;
+use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
+
+const DEADLINE: Duration = Duration::from_secs(300);
+
+/// A member that is to be there, as its plan has it.
+pub(super) struct BringUp {
+    pub server: Server,
+    pub servers: Servers,
+    pub ports: Ports,
+    pub founders: Servers,
+    pub wanted: Wanted,
+    /// The state has it already.
+    pub existed: bool,
+    /// The object of Terraform's that it is.
+    pub object: Incarnation,
+    /// Its connections are to be verified.
+    pub verify: bool,
+    /// The member list may have another peer URL of it.
+    pub peer_url_differs: bool,
+    /// Others have another address than before.
+    pub peers_moved: bool,
+    /// The last refresh found another member's data.
+    pub suspect: bool,
+}
+
+/// The same while it is brought up.
+pub(super) struct Member<'a> {
+    pub world: &'a Shared,
+    pub process: &'a Process,
+    pub plan: &'a BringUp,
+    pub token: u32,
+    pub k3s: bool,
+    pub limits: Limits,
+    pub last: Mutex<Option<Survey>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Says {
+    id: Id,
+    answer: Answer,
+}
+
+impl BringUp {
+    pub(super) async fn run(&self, world: &Shared, process: &Process, token: u32) -> Outcome {
+        process.session.departures.announce_coming(&name(self.server));
+        let member = Member {
+            world,
+            process,
+            plan: self,
+            k3s: world.lock().k3s,
+            token,
+            limits: process.limits(DEADLINE),
+            last: Mutex::new(None),
+        };
+        let desired = DesiredState {
+            server: name(self.server),
+            member: Desired {
+                ids: world.lock().recorded.get(&self.server).copied(),
+                ..self.desired(token)
+            },
+        };
+        let before = (!self.existed).then(|| process.note_newest(self.server, Some(self.object.clone())));
+        let done = match member.k3s {
+            true => bring_up::k3s::bring_up(&member, &process.session, &desired, &member.limits).await,
+            false => bring_up::etcd::bring_up(&member, &process.session, &desired, &member.limits).await,
+        };
+        if let (Some(before), Err(_)) = (before, &done) {
+            process.note_newest(self.server, before);
+        }
+        match done {
+            Ok(_) => Outcome::Done,
+            Err(Obstacle::Refused(refusal, _)) => Outcome::Failed(Why::Member(refusal)),
+            Err(Obstacle::Halted(_)) => Outcome::Failed(Why::Halted),
+            Err(Obstacle::Late(_)) => {
+                world.lock().note("no turn in time");
+                Outcome::Failed(Why::Late)
+            }
+            Err(Obstacle::Stopped { runs }) => Outcome::Stopped {
+                runs: runs && !member.k3s,
+            },
+            Err(Obstacle::Step(Why::Stopped)) => Outcome::Stopped { runs: false },
+            Err(Obstacle::Step(why)) => Outcome::Failed(why),
+        }
+    }
+
+    fn desired(&self, token: u32) -> Desired {
+        Desired {
+            token: token.to_string(),
+            founders: self.founders.intersection(&self.servers).count(),
+            founder: self.founders.contains(&self.server),
+            verify: self.verify,
+            minor: self.wanted.minor,
+            may_downgrade: true,
+            peers_moved: self.peers_moved,
+            peer_url_differs: self.peer_url_differs,
+            ids: None,
+        }
+    }
+}
+
+#[async_trait]
+impl Admin for Member<'_> {
+    type Survey = Survey;
+    type Lock = HeldLock;
+    type Error = Why;
+
+    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Why> {
+        self.world.moment().await;
+        let survey = self.world.lock().survey(&self.plan.servers, own_server(own));
+        self.last.lock().unwrap().clone_from(&survey);
+        Ok(survey)
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.seen_from(&self.plan.servers)
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
+        self.world.take_lock(self.process, survey, limits).await
+    }
+
+    async fn move_leader(&self, survey: &Survey) {
+        self.world.move_leader(survey, survey.own).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for Member<'_> {
+    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), Why> {
+        let (history, id) = (survey.history, member_id(id));
+        if survey.own == Some(id) {
+            self.world.lock().stop_joining(self.plan.server);
+        }
+        self.until_listed(|world| {
+            world.tell(|| format!("s{} has {id} removed from {:?}", self.plan.server, survey.list.keys()));
+            let locked = self.is_locked(world, survey);
+            world.may_remove(history, id, survey, locked)?;
+            Ok(world.remove(history, id))
+        })
+        .await
+    }
+}
+
+#[async_trait]
+impl Fleet for Member<'_> {
+    async fn close_stale_connections(&self, _: Option<&Survey>) {
+        self.world.close_stale_connections(&self.plan.servers).await;
+    }
+
+    async fn others_stay_down(&self, refusal: &MemberRefusal, coming: &BTreeSet<String>) -> bool {
+        self.world.moment().await;
+        let mut world = self.world.lock();
+        world.tell(|| format!("s{} waits: {refusal:?}", self.plan.server));
+        let takes_part = |machine: &Machine| machine.up && machine.runs() && machine.knows_leader;
+        let stays_down = |server: &Server| {
+            let machine = &world.machines[*server];
+            !machine.up || (!machine.runs() && !coming.contains(&name(*server)))
+        };
+        let mut down = self
+            .plan
+            .servers
+            .iter()
+            .filter(|one| !takes_part(&world.machines[**one]))
+            .peekable();
+        down.peek().is_some() && down.all(stays_down)
+    }
+
+    async fn founders_started(&self) -> usize {
+        self.world.moment().await;
+        let (world, plan) = (self.world.lock(), self.plan);
+        let others = plan.founders.intersection(&plan.servers);
+        let started = others
+            .filter(|other| **other != plan.server)
+            .map(|other| &world.machines[*other])
+            .filter(|machine| machine.up && machine.permit.is_none() && machine.running_log().is_some());
+        1 + started.count()
+    }
+}
+
+#[async_trait]
+impl Backend for Member<'_> {
+    type Seen = Machine;
+    type Status = Says;
+    type NoAnswer = ();
+    type Verified = ();
+    type MissingPairs = ();
+
+    async fn observe(&self) -> Result<Machine, Why> {
+        self.script(|world| Ok(world.machines[self.plan.server].clone())).await
+    }
+
+    fn observed(&self, machine: &Machine) -> Observed {
+        Observed {
+            permit: machine.permit.map(|token| token.to_string()),
+            permit_fits: machine.permit_peers == self.plan.ports,
+            token: machine.token.map(|token| token.to_string()),
+            token_damaged: machine.has_damaged_token(),
+            ids: self.log_head(machine).map(|log| log.ids()),
+            unmounted: machine.missing_mount(),
+            bare: machine.files.is_none() && machine.log.is_none() && machine.process == Runs::Stopped,
+            data: match machine.log {
+                Some(_) if machine.tombstone => Data::Removed,
+                Some(_) => Data::Member,
+                None => Data::Empty,
+            },
+            restored: machine.restores && machine.log.is_some(),
+            service: match machine.process {
+                _ if machine.foreign => Service::Stopped,
+                Runs::Running(_) => Service::Running,
+                Runs::Crashed if self.k3s => Service::Running,
+                Runs::Failed => Service::Failed,
+                Runs::Stopped | Runs::Crashed => Service::Stopped,
+            },
+            installed: self.is_installed(machine),
+            restart_needed: machine.files.is_some_and(|files| files != self.plan.wanted)
+                || machine.restart_pending
+                || (self.k3s && !self.is_installed(machine)),
+            expired: false,
+            authority_ended: false,
+            port_taken: (machine.port_taken && !machine.runs()).then(|| (2380, "nginx".to_owned())),
+            last_minor: machine.last_minor(),
+            adoption: match (machine.foreign, machine.adopting, machine.runs()) {
+                (false, false, _) => None,
+                (true, _, true) => Some(Adoption::Runs),
+                (true, false, false) => Some(Adoption::Stopped),
+                (_, true, false) => Some(Adoption::Begun),
+                (false, true, true) => Some(Adoption::Renaming),
+            },
+            elsewhere: None,
+            other_peer_url: machine.files.is_some_and(|files| files.port != self.plan.wanted.port),
+        }
+    }
+
+    fn owner(&self, machine: &Machine) -> Option<Incarnation> {
+        machine.object.clone()
+    }
+
+    async fn claim(&self, now: Option<&Incarnation>) -> Result<bool, Why> {
+        if now == Some(&self.plan.object) {
+            return Ok(false);
+        }
+        self.script(|world| {
+            world.machines[self.plan.server].give_to(Some(self.plan.object.clone()));
+            Ok(true)
+        })
+        .await
+    }
+
+    async fn record_owner_in_cluster(&self, _: Option<&Says>) {
+        self.world.moment().await;
+        let mut world = self.world.lock();
+        if let Some(log) = world.machines[self.plan.server].log
+            && world.commit(log.history, |_| {})
+        {
+            let objects = &mut world.histories[log.history].objects;
+            objects.insert((log.id, self.plan.server), self.plan.object.clone());
+        } else {
+            world.unrecorded.push(self.plan.object.clone());
+        }
+    }
+
+    async fn restore_owner(&self, before: Option<&Incarnation>) {
+        if self.plan.existed {
+            return;
+        }
+        let given = self.script(|world| {
+            world.machines[self.plan.server].give_to(before.cloned());
+            Ok(())
+        });
+        // A server that is down keeps what it has.
+        let _ = given.await;
+    }
+
+    fn still_differs_error(&self, _: &Self::Seen) -> Why {
+        Why::Late
+    }
+
+    fn left_running(&self, _: &Why) -> bool {
+        false
+    }
+
+    fn peer_url(&self, survey: &Survey) -> PeerUrl {
+        let wanted = self.plan.wanted.port;
+        match survey.own.and_then(|own| survey.list.get(&own)) {
+            Some(own) if own.urls == url(wanted) => PeerUrl::Wanted,
+            Some(own) if own.is_dialled_at(wanted) => PeerUrl::Both,
+            Some(_) => PeerUrl::Other,
+            None => PeerUrl::Wanted,
+        }
+    }
+
+    fn data_id(&self, seen: &Machine) -> Option<u64> {
+        self.log_head(seen).map(|log| log.id.into())
+    }
+
+    /// `backend/etcd/member/copied.rs`.
+    fn copied(&self, seen: &Machine, survey: Option<&Survey>) -> Option<Damage> {
+        let (server, own) = (name(self.plan.server), self.log_head(seen));
+        let Some(survey) = survey else {
+            let world = self.world.lock();
+            let log = own.filter(|log| !self.k3s && world.histories[log.history].token == self.token)?;
+            let founders = self.plan.servers.iter();
+            let founders = founders.map(|server| (founding_id(*server).into(), name(*server)));
+            return copied(&server, log.id.into(), &founders.collect());
+        };
+        let copies = { survey.copies.iter() }
+            .map(|(server, id)| (name(*server), (*id).into()))
+            .collect();
+        let (id, listed) = (own.map(|log| log.id.into()), survey.own.map(Into::into));
+        by_list((&server, seen.runs()), id, listed, &survey.names(), &copies)
+    }
+
+    async fn install(&self, seen: &Machine, start: Start, survey: Option<&Survey>) -> Result<Machine, Why> {
+        let server = self.plan.server;
+        self.script(|world| {
+            world.tell(|| format!("s{server}: {start:?}"));
+            if !matches!(start, Start::No | Start::Found | Start::Join)
+                && let Err(violation) = world.may_start(server, self.last.lock().unwrap().as_ref())
+            {
+                world.violated(violation);
+            }
+            if matches!(start, Start::Restart | Start::Snapshot) {
+                let locked = survey.is_some_and(|survey| self.is_locked(world, survey));
+                if let Err(violation) = world.may_restart(server, survey, self.process.number, locked) {
+                    world.violated(violation);
+                }
+            }
+            let waits = matches!(start, Start::Resume | Start::AsItIs);
+            if waits && self.process.session.try_line_up().is_none() {
+                world.note("started out of turn");
+            }
+            match self.k3s {
+                true => self.start_k3s(world, start)?,
+                false => self.files_and_start(world, seen, start, survey.map(|survey| &survey.list))?,
+            }
+            Ok(world.machines[server].clone())
+        })
+        .await
+    }
+
+    async fn set_aside(&self) -> Result<(), Why> {
+        let server = self.plan.server;
+        self.script(|world| {
+            if let Err(violation) = world.may_take_data(server) {
+                world.violated(violation);
+            }
+            world.note("set aside");
+            let machine = &mut world.machines[server];
+            machine.end(Runs::Stopped);
+            (machine.log, machine.tombstone) = (None, false);
+            if self.k3s {
+                (machine.permit, machine.joining) = (None, None);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn promote(&self, survey: &Survey, id: u64) -> Result<(), Why> {
+        let (history, id) = (survey.history, member_id(id));
+        self.until_listed(|world| {
+            let locked = self.is_locked(world, survey);
+            world.may_add(history, survey, locked)?;
+            Ok(world.promote(history, id))
+        })
+        .await
+    }
+
+    async fn ask(&self, caught_up: bool) -> Result<Result<Says, ()>, Why> {
+        self.world.moment().await;
+        let world = self.world.lock();
+        let machine = &world.machines[self.plan.server];
+        let reads = machine
+            .running_log()
+            .is_some_and(|log| world.reaches_leader(log.history, self.plan.server));
+        let answer = self.answer_now(&world);
+        let answer = answer.filter(|says| !caught_up || says.answer == Answer::Learner || reads);
+        Ok(answer.ok_or(()))
+    }
+
+    fn answer(&self, status: &Says) -> Answer {
+        status.answer
+    }
+
+    async fn answers_as_another(&self, status: &Says) -> Option<Damage> {
+        self.world.moment().await;
+        let survey = self.world.lock().survey(&self.plan.servers, self.plan.server)?;
+        copied(&name(self.plan.server), status.id.into(), &survey.names())
+    }
+
+    /// A server that can't be reached may come back.
+    async fn runs(&self) -> Result<bool, Why> {
+        self.world.moment().await;
+        let world = self.world.lock();
+        let machine = &world.machines[self.plan.server];
+        Ok(!machine.up || machine.runs() || (self.k3s && machine.process == Runs::Crashed))
+    }
+
+    async fn was_set_back(&self) -> bool {
+        let machine = &self.world.lock().machines[self.plan.server];
+        machine.up && machine.is_set_back() && machine.process == Runs::Failed
+    }
+
+    async fn exited_error(&self) -> Why {
+        Why::EndedWhileStarting
+    }
+
+    async fn no_answer_error(&self, _: Duration, (): ()) -> Why {
+        Why::Late
+    }
+
+    /// Every pair of the listed members that answered before, and this one, has to be connected.
+    async fn pairs(&self, scope: Option<&BTreeSet<String>>, _: Option<()>) -> Result<Pairs<(), ()>, Why> {
+        self.world.moment().await;
+        let mut world = self.world.lock();
+        let (own, scope) = (self.plan.server, scope.map(servers));
+        let in_scope = |server: &Server| *server == own || scope.as_ref().is_none_or(|scope| scope.contains(server));
+        if !self.plan.existed && !self.k3s {
+            world.had_quorum.insert(self.token);
+            for server in self.plan.servers.iter().filter(|server| in_scope(server)) {
+                let machine = &mut world.machines[*server];
+                machine.founded |= machine.up && machine.token == Some(self.token);
+            }
+        }
+        let machine = &world.machines[own];
+        let all_connected = machine.running_log().is_some_and(|log| {
+            let listed = world.histories[log.history].list_at(log.length).values();
+            let ours = listed
+                .map(|one| one.server)
+                .filter(|one| self.plan.servers.contains(one));
+            let mut asked = ours.filter(in_scope).filter(|server| world.machines[*server].up);
+            asked.all(|server| world.is_dialled(server) && world.are_connected(own, server))
+        });
+        Ok(match all_connected {
+            true => Pairs::Connected(()),
+            false => Pairs::Missing(()),
+        })
+    }
+
+    async fn not_connected_error(&self, _: Duration, (): ()) -> Why {
+        Why::Pairs
+    }
+}
+
+fn member_id(id: u64) -> Id {
+    Id::try_from(id).unwrap_or(Id::MAX)
+}

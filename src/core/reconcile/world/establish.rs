@@ -1,0 +1,381 @@
+//! Performs the steps of making, changing and destroying a cluster on simulated servers. The loop is the one that ships:
+//! [`crate::core::reconcile::establish`]. All servers are worked on at once, each at its own moment.
+
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+
+use super::call::{Outcome, Why};
+use super::etcd::World;
+use super::machine::{Machine, Ports, Server, Servers};
+use super::shared::Shared;
+use super::turn::{Process, name, servers};
+use crate::core::membership::founding::{Holding, Seen, known};
+use crate::core::membership::phase::Phase;
+use crate::core::membership::{k3s, whereabouts};
+use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Left, Members, clear_all, remaining};
+use crate::core::reconcile::establish::{self, Before, Change, Established, Kind, establish};
+use view::View;
+
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// A change of the cluster that was planned.
+#[derive(Clone, Debug)]
+pub(super) enum Establish {
+    /// Creates the cluster, after clearing the leftovers of a failed create.
+    Create {
+        ports: Ports,
+        cleared: Option<Previous>,
+    },
+    Update {
+        ports: Ports,
+        before: Previous,
+        places: Places,
+        /// Servers whose members are to have another port for peers.
+        moved: Servers,
+    },
+    Delete(Previous),
+}
+
+/// The servers that swap their machines in a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Places {
+    /// Two servers that got each other's addresses.
+    pub swapped: Option<(Server, Server)>,
+}
+
+impl Places {
+    /// The machine at whose address a server is.
+    fn machine(&self, server: Server) -> Server {
+        match self.swapped {
+            Some((one, other)) if server == one => other,
+            Some((one, other)) if server == other => one,
+            _ => server,
+        }
+    }
+}
+
+/// The cluster as its state has it.
+#[derive(Clone, Debug)]
+pub(super) struct Previous {
+    pub token: u32,
+    pub servers: Servers,
+    pub founders: Servers,
+    /// Whether the plan has seen that it is founded.
+    pub founded: bool,
+    /// Whether the refresh has seen that its permits are gone.
+    pub stranded: bool,
+    pub recovers: bool,
+}
+
+/// The outcome that goes into the state.
+#[derive(Debug, Default)]
+pub(super) struct Made {
+    /// The leftovers of a failed create were cleared.
+    pub cleared: bool,
+    pub wrote: bool,
+    pub founded: bool,
+    pub stranded: bool,
+    pub founders: Option<Servers>,
+    /// Servers that don't have their view.
+    pub unwritten: Servers,
+    /// Servers that are still the cluster's.
+    pub remaining: Servers,
+}
+
+/// The servers in the form that the decision on founding takes.
+pub(super) fn seen(world: &World, servers: &Servers, ports: &Ports) -> BTreeMap<String, Seen> {
+    let seen = |server: &Server| match &world.machines[*server] {
+        machine if machine.up => Seen::Reached(holding(machine, ports)),
+        _ => Seen::Unreached("down".to_owned()),
+    };
+    servers.iter().map(|server| (name(*server), seen(server))).collect()
+}
+
+fn holding(machine: &Machine, ports: &Ports) -> Holding {
+    Holding {
+        token: machine.token.map(|token| token.to_string()),
+        permit: machine.permit.is_some() && machine.permit_peers == *ports,
+        data: machine.log.map(|_| "data".to_owned()),
+        founders: Some(machine.founding.keys().copied().map(name).collect())
+            .filter(|founders: &BTreeSet<_>| !founders.is_empty()),
+        founded: machine.founded,
+        ports_taken: Vec::new(),
+        token_damaged: machine.has_damaged_token(),
+        unmounted: machine.missing_mount(),
+    }
+}
+
+/// The phase after a refresh.
+pub(super) fn refreshed(world: &World, phase: Phase, token: u32, founders: &Servers, ports: &Ports) -> Phase {
+    let (token, servers) = (token.to_string(), &ports.keys().copied().collect());
+    match world.k3s {
+        true => phase.refresh_k3s(&token, &world.k3s_on_all(servers)).phase,
+        false => {
+            phase
+                .refresh(&token, &names(founders), &seen(world, servers, ports))
+                .phase
+        }
+    }
+}
+
+/// Whether the cluster was founded, as far as its servers tell.
+pub(super) fn is_known(world: &World, token: u32, founders: &Servers, servers: &Servers) -> Option<bool> {
+    if world.k3s {
+        return k3s::known(&world.k3s_on_all(servers));
+    }
+    known(
+        &token.to_string(),
+        &names(founders),
+        &seen(world, servers, &Ports::new()),
+    )
+}
+
+pub(super) fn names(servers: &Servers) -> BTreeSet<String> {
+    servers.iter().copied().map(name).collect()
+}
+
+impl Establish {
+    pub(super) async fn run(&self, world: &Shared, process: &Process, token: u32) -> (Made, Outcome) {
+        let on = |previous| Cluster::of(previous, world, process);
+        match self {
+            Self::Delete(previous) => (Made::default(), on(previous).delete().await),
+            Self::Create { ports, cleared } => {
+                if let Some(previous) = cleared {
+                    let outcome = on(previous).delete().await;
+                    if !matches!(outcome, Outcome::Done) {
+                        return (Made::default(), outcome);
+                    }
+                }
+                let new = Cluster {
+                    world,
+                    process,
+                    token,
+                    previous: None,
+                };
+                let (made, outcome) = new.establish(ports, &Places::default(), &Servers::new()).await;
+                let cleared = cleared.is_some();
+                (Made { cleared, ..made }, outcome)
+            }
+            Self::Update {
+                ports,
+                before,
+                places,
+                moved,
+            } => on(before).establish(ports, places, moved).await,
+        }
+    }
+}
+
+struct Cluster<'a> {
+    world: &'a Shared,
+    process: &'a Process,
+    token: u32,
+    previous: Option<&'a Previous>,
+}
+
+impl<'a> Cluster<'a> {
+    fn of(previous: &'a Previous, world: &'a Shared, process: &'a Process) -> Self {
+        Self {
+            world,
+            process,
+            token: previous.token,
+            previous: Some(previous),
+        }
+    }
+
+    async fn delete(&self) -> Outcome {
+        let servers = self.previous.map(|previous| names(&previous.servers));
+        outcome(&clear_all(self, &servers.unwrap_or_default()).await)
+    }
+
+    async fn establish(&self, ports: &Ports, places: &Places, moved: &Servers) -> (Made, Outcome) {
+        let servers: &Servers = &ports.keys().copied().collect();
+        let place = |server: &Server| {
+            let place = whereabouts::Server {
+                network: "A".to_owned(),
+                private: address(places.machine(*server)),
+                public: None,
+                moved: false,
+                machine: None,
+            };
+            (name(*server), place)
+        };
+        let before = self.previous;
+        let is_new = |server: &&Server| {
+            before.is_none_or(|before| !before.servers.contains(*server)) || places.machine(**server) != **server
+        };
+        let kind = match self.world.lock().k3s {
+            true => Kind::K3s {
+                stranded: before.is_some_and(|before| before.stranded),
+            },
+            false => Kind::Etcd,
+        };
+        let change = Change {
+            kind,
+            token: self.token.to_string(),
+            servers: servers.iter().map(place).collect(),
+            before: before.map(|before| Before {
+                servers: names(&before.servers),
+                founders: names(&before.founders),
+                stranded: before.stranded,
+                recovers: before.recovers,
+            }),
+            fresh: servers
+                .iter()
+                .filter(|server| kind == Kind::Etcd && is_new(server))
+                .copied()
+                .map(name)
+                .collect(),
+            moved: names(moved),
+        };
+        let view = View {
+            cluster: self,
+            servers,
+            ports,
+            places,
+            change: &change,
+            borrowed: false.into(),
+        };
+        let done = establish(&view, &self.process.session, &change, WITHIN).await;
+        self.world.lock().cluster_changed(&done);
+        let outcome = match &done.obstacle {
+            Some(obstacle) => Outcome::Failed(why(obstacle)),
+            None if !done.failed.is_empty() || !done.not_brought.is_empty() => Outcome::Failed(Why::Unreached),
+            None => outcome(&done.left),
+        };
+        (made(&done), outcome)
+    }
+
+    /// Does something on each server, at its own moment.
+    async fn on_each<T>(
+        &self,
+        names: &BTreeSet<String>,
+        places: &Places,
+        work: impl Fn(Server, &mut World) -> Result<T, Failure>,
+    ) -> BTreeMap<String, Result<T, Failure>> {
+        let work = &work;
+        let all = servers(names).into_iter().map(|server| async move {
+            self.world.moment().await;
+            let failed = |cause| Failure {
+                cause,
+                why: "down".to_owned(),
+            };
+            if self.process.stop.is_cancelled() {
+                return (name(server), Err(failed(Cause::Failed)));
+            }
+            let mut world = self.world.lock();
+            let machine = places.machine(server);
+            let outcome = match world.machines[machine].up {
+                true => work(machine, &mut world),
+                false => Err(failed(Cause::Unreached)),
+            };
+            (name(server), outcome)
+        });
+        join_all(all).await.into_iter().collect()
+    }
+}
+
+/// The server goes down in the middle of a script.
+fn went_down(server: Server, world: &mut World) -> Failure {
+    world.machines[server].go_down();
+    world.faults += 1;
+    world.unsettled = true;
+    Failure {
+        cause: Cause::CutOff,
+        why: "went down".to_owned(),
+    }
+}
+
+fn address(server: Server) -> IpAddr {
+    Ipv4Addr::new(10, 0, 0, u8::try_from(server).unwrap_or(u8::MAX)).into()
+}
+
+fn made(done: &Established<()>) -> Made {
+    let unwritten = done.unwritten.keys().chain(done.failed.keys());
+    Made {
+        cleared: false,
+        wrote: done.wrote,
+        founded: done.founded,
+        stranded: done.stranded,
+        founders: done.founders.as_ref().map(servers),
+        unwritten: servers(unwritten),
+        remaining: servers(&remaining(&done.left)),
+    }
+}
+
+fn why(obstacle: &establish::Obstacle) -> Why {
+    match obstacle {
+        establish::Obstacle::Founding(reasons) => Why::Founding(reasons.values().flatten().cloned().collect()),
+        establish::Obstacle::Vacating(refused) => Why::Vacating(refused.values().cloned().collect()),
+        obstacle => Why::Cluster(format!("{obstacle:?}")),
+    }
+}
+
+/// How it came out that the cluster was taken off servers.
+fn outcome(left: &[(String, Left)]) -> Outcome {
+    let why = left.iter().find_map(|(_, left)| match left {
+        Left::Cleared(cleared) if cleared.runs => Some(Why::StillInUse),
+        Left::Cleared(cleared) if cleared.holds.is_some() => Some(Why::HoldsData),
+        Left::Cleared(_) | Left::Behind(_) => None,
+        Left::Failed(_) => Some(Why::Unreached),
+        Left::Untouched(why) => Some(Why::Cluster(format!("{why:?}"))),
+    });
+    why.map_or(Outcome::Done, Outcome::Failed)
+}
+
+#[async_trait]
+impl Clear for Cluster<'_> {
+    async fn founded(&self) -> Option<bool> {
+        self.world.moment().await;
+        match self.previous {
+            None => Some(false),
+            Some(previous) if previous.founded => Some(true),
+            Some(previous) => is_known(&self.world.lock(), self.token, &previous.founders, &previous.servers),
+        }
+    }
+
+    /// `clear.sh` on each server.
+    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+        let token = self.token;
+        let clear = |server: Server, world: &mut World| {
+            let machine = &world.machines[server];
+            let mut cleared = Cleared::default();
+            if let Some(other) = machine.token.filter(|other| *other != token) {
+                cleared.other = Some(other.to_string());
+                return Ok(cleared);
+            }
+            if members == Members::RefuseRunning && machine.left_running {
+                world.machines[server].rest();
+            }
+            let machine = &world.machines[server];
+            if members != Members::Take && machine.runs() {
+                cleared.runs = true;
+                return Ok(cleared);
+            }
+            let needed = members == Members::RefuseRunning && machine.founded && !machine.resting;
+            if (members == Members::Refuse || needed) && machine.log.is_some() {
+                cleared.holds = Some("data".to_owned());
+                return Ok(cleared);
+            }
+            let cut = std::mem::take(&mut world.machines[server].cut);
+            if !cut || world.chance.once_in(2) {
+                if let Err(violation) = world.may_take_data(server) {
+                    world.violated(violation);
+                }
+                world.machines[server].clear();
+            }
+            if cut {
+                world.note("cut off while it was cleared");
+                return Err(went_down(server, world));
+            }
+            Ok(cleared)
+        };
+        self.on_each(names, &Places::default(), clear).await
+    }
+}

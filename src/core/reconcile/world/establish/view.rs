@@ -1,0 +1,230 @@
+//! A cluster that is made or changed, on simulated servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use async_trait::async_trait;
+
+use super::{Cluster, Places, address, holding, names, went_down};
+use crate::core::membership::k3s::Seen;
+use crate::core::membership::k3s::own_data::recognised;
+use crate::core::membership::member_list::MemberList;
+use crate::core::membership::preflight::{self, Findings};
+use crate::core::membership::whereabouts::{self, Misplaced};
+use crate::core::reconcile::clear::{Cause, Clear, Cleared, Failure, Members};
+use crate::core::reconcile::establish::{Backend, Change, Each, Observed, ObservedFleet, Permit};
+use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::ports::Admin;
+use crate::core::reconcile::world::etcd::{Survey, World};
+use crate::core::reconcile::world::leave::HeldLock;
+use crate::core::reconcile::world::machine::{Ports, Server, Servers};
+use crate::core::reconcile::world::turn::name;
+
+/// The cluster as it is to be.
+pub(super) struct View<'a> {
+    pub cluster: &'a Cluster<'a>,
+    pub servers: &'a Servers,
+    pub ports: &'a Ports,
+    pub places: &'a Places,
+    pub change: &'a Change,
+    /// Whether an observed server had a certificate to lend.
+    pub borrowed: AtomicBool,
+}
+
+#[async_trait]
+impl Clear for View<'_> {
+    async fn founded(&self) -> Option<bool> {
+        self.cluster.founded().await
+    }
+
+    async fn clear(&self, names: &BTreeSet<String>, members: Members) -> BTreeMap<String, Result<Cleared, Failure>> {
+        self.cluster.clear(names, members).await
+    }
+}
+
+#[async_trait]
+impl Admin for View<'_> {
+    type Survey = Survey;
+    type Lock = HeldLock;
+    type Error = String;
+
+    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+        self.cluster.world.moment().await;
+        let previous = self.cluster.previous.filter(|_| self.borrowed.load(Ordering::Relaxed));
+        Ok(previous.and_then(|previous| self.cluster.world.lock().survey(&previous.servers, Server::MAX)))
+    }
+
+    fn list(&self, survey: &Survey) -> MemberList {
+        survey.seen_from(self.cluster.previous.map_or(self.servers, |previous| &previous.servers))
+    }
+
+    async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, String> {
+        let lock = self.cluster.world.take_lock(self.cluster.process, survey, limits).await;
+        lock.map_err(|why| format!("{why:?}"))
+    }
+}
+
+/// `backend/k3s/cluster/own_data.rs`. Each cluster has an authority of its own.
+fn recognise(world: &World, token: u32, servers: &mut BTreeMap<String, Seen>) {
+    let authorities: BTreeMap<String, String> = { world.machines.iter().enumerate() }
+        .filter_map(|(server, machine)| Some((name(server), machine.log?.history.to_string())))
+        .collect();
+    let reached = servers.iter().filter_map(|(name, seen)| match seen {
+        Seen::Reached(holding) => Some((name.as_str(), (holding, authorities.get(name).map(String::as_str)))),
+        Seen::Unreached(_) => None,
+    });
+    let own = recognised(&token.to_string(), servers.len(), &reached.collect());
+    for name in own.into_iter().map(str::to_owned).collect::<Vec<_>>() {
+        if let Some(Seen::Reached(holding)) = servers.get_mut(&name) {
+            holding.id = Some(token.to_string());
+        }
+    }
+}
+
+#[async_trait]
+impl Backend for View<'_> {
+    type Look = ObservedFleet;
+    type Snapshot = ();
+
+    async fn read_snapshot(&self) -> Result<Option<()>, String> {
+        Ok(self.cluster.world.lock().restores.then_some(()))
+    }
+
+    async fn observe(&self, leave: &BTreeSet<String>) -> ObservedFleet {
+        let observe = |server: Server, world: &mut World| {
+            let machine = &world.machines[server];
+            let mut holding = holding(machine, self.ports);
+            if machine.port_taken && (!machine.runs() || self.change.moved.contains(&name(server))) {
+                holding.ports_taken.push((2380, "nginx".to_owned()));
+            }
+            Ok(Observed {
+                holding,
+                runs: machine.runs(),
+                machine: whereabouts::Machine {
+                    system: Some(format!("machine {server}")),
+                    member: machine.files.map(|_| name(server)),
+                    other_token: None,
+                    addresses: BTreeSet::from([address(server)]),
+                },
+                aside: Vec::new(),
+            })
+        };
+        let each = async |names: &BTreeSet<String>| -> Each {
+            let seen = self.cluster.on_each(names, self.places, observe).await.into_iter();
+            seen.map(|(name, seen)| (name, seen.map_err(|failure| failure.why)))
+                .collect()
+        };
+        let staying = names(self.servers);
+        let (staying, leaving) = tokio::join!(each(&staying), each(leave));
+        let mut k3s = self.cluster.world.lock().k3s_on_all(self.servers);
+        for (name, _) in staying.iter().filter(|(_, seen)| seen.is_err()) {
+            k3s.insert(name.clone(), Seen::Unreached("down".to_owned()));
+        }
+        if self.cluster.previous.is_some() {
+            recognise(&self.cluster.world.lock(), self.cluster.token, &mut k3s);
+        }
+        let lends = { staying.values().chain(leaving.values()).flatten() }.any(|seen| seen.machine.member.is_some());
+        self.borrowed.store(lends, Ordering::Relaxed);
+        ObservedFleet { staying, leaving, k3s }
+    }
+
+    fn fleet(&self, look: &ObservedFleet) -> ObservedFleet {
+        look.clone()
+    }
+
+    async fn answered_by_others(&self, _: &Self::Look, _: &Each) -> BTreeMap<String, Vec<Misplaced>> {
+        BTreeMap::new()
+    }
+
+    async fn preflight(&self, look: &ObservedFleet, fresh: &BTreeSet<String>) -> Findings {
+        self.cluster.world.moment().await;
+        let tried = |name: &&String| fresh.contains(*name) || self.change.moved.contains(*name);
+        let servers = look.staying.iter().filter(|(name, _)| tried(name));
+        let servers = servers.filter_map(|(name, seen)| {
+            let found = preflight::Server {
+                ports_taken: seen.as_ref().ok()?.holding.ports_taken.clone(),
+                ..preflight::Server::default()
+            };
+            Some((name.clone(), found))
+        });
+        Findings {
+            servers: servers.collect(),
+            ..Findings::default()
+        }
+    }
+
+    async fn end_preflight(&self, _: &ObservedFleet) {}
+
+    async fn bring(&self, (): &()) -> BTreeMap<String, String> {
+        let bring = |server: Server, world: &mut World| {
+            world.machines[server].snapshot = true;
+            Ok(())
+        };
+        let brought = self
+            .cluster
+            .on_each(&names(self.servers), self.places, bring)
+            .await
+            .into_iter();
+        brought
+            .filter_map(|(name, brought)| Some((name, brought.err()?.why)))
+            .collect()
+    }
+
+    /// `prepare` on each server.
+    async fn write(
+        &self,
+        look: Option<&ObservedFleet>,
+        permit: Option<Permit<'_, ()>>,
+    ) -> BTreeMap<String, Result<(), Failure>> {
+        let token = self.cluster.token;
+        {
+            let mut world = self.cluster.world.lock();
+            let previous = self.cluster.previous.map(|previous| &previous.servers);
+            if let Err(violation) = world.may_write(self.change, look, permit.is_some(), previous) {
+                world.violated(violation);
+            }
+        }
+        let write = |server: Server, world: &mut World| {
+            let view = world.addresses(self.servers);
+            let machine = &mut world.machines[server];
+            if std::mem::take(&mut machine.full) {
+                world.note("view not written");
+                return Err(Failure {
+                    cause: Cause::Failed,
+                    why: "its disk is full".to_owned(),
+                });
+            }
+            machine.view = view;
+            if world.k3s {
+                machine.token = Some(token);
+            }
+            let permit = permit.filter(|permit| permit.founders.contains(&name(self.places.machine(server))));
+            if permit.is_some() {
+                if machine.log.is_some() {
+                    // `not_founded.sh`: another run has founded it meanwhile.
+                    return Err(Failure {
+                        cause: Cause::Failed,
+                        why: "started meanwhile".to_owned(),
+                    });
+                }
+                machine.token = Some(token);
+            }
+            if std::mem::take(&mut machine.cut) {
+                return Err(went_down(server, world));
+            }
+            if let Some(permit) = permit {
+                if let Err(violation) = world.may_found(token, self.ports) {
+                    world.violated(violation);
+                }
+                let machine = &mut world.machines[server];
+                machine.restores = permit.snapshot.is_some();
+                machine.founding.clear();
+                machine.founded = false;
+                machine.permit = Some(token);
+                machine.permit_peers.clone_from(self.ports);
+            }
+            Ok(())
+        };
+        self.cluster.on_each(&names(self.servers), self.places, write).await
+    }
+}

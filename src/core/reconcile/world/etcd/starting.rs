@@ -1,0 +1,154 @@
+//! The start of a service: the guard, and then etcd itself.
+
+use super::*;
+use crate::core::reconcile::world::call::Why;
+
+impl World {
+    /// A start of the service: `etcd/unit/guard.sh`, and then etcd itself.
+    pub(crate) fn start(&mut self, server: Server) -> Result<(), Violation> {
+        let machine = &self.machines[server];
+        let Some(files) = machine.files.filter(|_| machine.up) else {
+            return Ok(());
+        };
+        self.unsettled = true;
+        self.connect_again(server);
+        let joins = self.k3s && self.machines[server].log.is_none();
+        if self.k3s {
+            if let Err(process) = self.start_k3s(server, files) {
+                self.machines[server].end(process);
+                return Ok(());
+            }
+        } else if self.machines[server].log.is_none() {
+            if let Some(listed) = self.machines[server].joining.take() {
+                self.machines[server].permit = None;
+                self.machines[server].log = self.join(server, &listed, files);
+            } else if self.machines[server].founding.is_empty() {
+                // A permit without the configuration for it waits for that.
+                self.machines[server].end(Process::Failed);
+                return Ok(());
+            } else if let Some(token) = self.machines[server].permit.take() {
+                self.machines[server].log = self.found(server, token, files)?;
+            }
+        }
+        let machine = &mut self.machines[server];
+        if machine.runs_elsewhere {
+            return Err(format!(
+                "s{server} starts, and its previous machine runs the same member"
+            ));
+        }
+        if machine.is_set_back() {
+            machine.end(Process::Failed);
+            return Ok(());
+        }
+        // The joining permit of k3s stays until a start with data.
+        (machine.permit, machine.joining) = (None, machine.joining.take().filter(|_| joins));
+        let Some(log) = &mut machine.log else {
+            machine.end(Process::Failed);
+            return Ok(());
+        };
+        let of = &self.histories[log.history];
+        let listed = of
+            .list()
+            .get(&log.id)
+            .filter(|own| own.server == server && of.led && !of.over);
+        if listed.is_some_and(|own| !own.is_dialled_at(files.port)) {
+            return Err(format!(
+                "s{server} starts at port {}, and the others dial it elsewhere",
+                files.port
+            ));
+        }
+        let unreadable = files.minor < log.minor || (files.minor >= 7 && log.old_entries);
+        if unreadable || self.unfit.contains(&files.options) {
+            machine.end(Process::Failed);
+            return Ok(());
+        }
+        if self.k3s {
+            log.minor = files.minor;
+        }
+        log.old_entries |= files.minor <= 5;
+        machine.end(Process::Running(files));
+        Ok(())
+    }
+
+    /// `restore.sh`: the data is made of the snapshot before the first start, beside the unused permit.
+    pub(crate) fn restore(&mut self, server: Server) -> Result<(), Violation> {
+        let machine = &self.machines[server];
+        if let (true, None, Some(token), Some(files)) = (machine.restores, machine.log, machine.permit, machine.files) {
+            self.machines[server].log = self.found(server, token, files)?;
+        }
+        Ok(())
+    }
+
+    /// The middle of a script. Fails if the server goes down there.
+    pub(crate) fn survives(&mut self, server: Server) -> Result<(), Why> {
+        if !self.machines[server].cut {
+            return Ok(());
+        }
+        self.machines[server].go_down();
+        self.faults += 1;
+        self.unsettled = true;
+        Err(Why::Unreached)
+    }
+
+    pub(crate) fn restart(&mut self, server: Server) -> Result<(), Violation> {
+        if let Some(log) = self.machines[server].running_log().copied()
+            && self.histories[log.history].leader == Some(log.id)
+            && !self.is_copy(server)
+        {
+            self.histories[log.history].leader = None;
+        }
+        self.machines[server].end(Process::Stopped);
+        self.start(server)
+    }
+
+    /// `existing`: some member that answers has exactly the list that this one was given.
+    fn join(&mut self, server: Server, listed: &List, files: Wanted) -> Option<Log> {
+        let mut peers = { self.machines.iter().enumerate() }
+            .filter(|(other, peer)| peer.knows_leader && self.are_connected(server, *other));
+        let history = peers.find_map(|(_, peer)| peer.running_log())?.history;
+        let list = self.histories[history].list();
+        let own = list.iter().find(|(_, one)| one.server == server);
+        // It starts with no other peer URL than the list has (`advertiseMatchesCluster`).
+        let id = *own
+            .filter(|(_, one)| list.keys().eq(listed.keys()) && one.urls == url(files.port))?
+            .0;
+        self.note("join");
+        Some(Log {
+            history,
+            id,
+            length: 0,
+            minor: files.minor,
+            old_entries: false,
+        })
+    }
+
+    /// `new`, with the founding permit.
+    fn found(&mut self, server: Server, token: u32, files: Wanted) -> Result<Option<Log>, Violation> {
+        let machine = &self.machines[server];
+        if machine.restores != self.restores || machine.restores && !machine.snapshot {
+            return Err(format!("s{server} founds without the data that it is to have"));
+        }
+        let founders = machine.founding.clone();
+        let same = |of: &History| of.token == token && of.founders == founders && !of.over;
+        let id = founding_id(server);
+        let history = match self.histories.iter().position(same) {
+            Some(history) => history,
+            None => {
+                self.histories.push(History::new(token, &founders));
+                self.histories.len() - 1
+            }
+        };
+        let of = &self.histories[history];
+        if of.led && of.list().get(&id).is_some_and(|own| own.started) {
+            return Err(format!("s{server} founds, and has founded before"));
+        }
+        self.note("found");
+        Ok(Some(Log {
+            history,
+            id,
+            length: 1,
+            minor: files.minor,
+            old_entries: files.minor <= 5,
+        }))
+    }
+}

@@ -1,0 +1,138 @@
+//! Performs the steps of a recovery on simulated servers. The order is the one that ships: [`crate::core::reconcile::recover`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::etcd::World;
+use super::history::{History, founding_id};
+use super::machine::{Log, Process, Server, Servers};
+use super::shared::Shared;
+use super::turn::{name, servers};
+use crate::core::membership::recovery::{Holding, Seen, Wanted};
+use crate::core::reconcile::clear::{Cause, Failure};
+use crate::core::reconcile::recover::Backend;
+
+pub(super) struct Recovering<'a> {
+    pub world: &'a Shared,
+    pub servers: Servers,
+    pub lost: Servers,
+    pub survivor: Server,
+    /// The cluster that lost its quorum.
+    pub history: usize,
+    pub token: u32,
+}
+
+impl Recovering<'_> {
+    /// The servers that are not lost, and have data of the old cluster.
+    pub(super) fn with_old_data(&self, world: &World) -> Servers {
+        let has_data = |server: &Server| {
+            world.machines[*server]
+                .log
+                .is_some_and(|log| log.history == self.history)
+        };
+        self.servers.difference(&self.lost).copied().filter(has_data).collect()
+    }
+
+    /// A script. The server may go down before it has any effect, or before it answers.
+    async fn on(&self, server: Server, run: impl FnOnce(&mut World)) -> Result<(), String> {
+        self.world.moment().await;
+        let mut world = self.world.lock();
+        if !world.machines[server].up {
+            return Err("down".to_owned());
+        }
+        if !world.machines[server].cut || world.chance.once_in(2) {
+            run(&mut world);
+        }
+        world.survives(server).map_err(|_| "went down".to_owned())
+    }
+}
+
+#[async_trait]
+impl Backend for Recovering<'_> {
+    type Reader = ();
+
+    async fn observe(&self, _: &Wanted) -> BTreeMap<String, Seen> {
+        self.world.moment().await;
+        let world = self.world.lock();
+        let seen = |server: Server| match &world.machines[server] {
+            machine if machine.up => Seen::Reached(Holding {
+                token: machine.token.map(|token| token.to_string()),
+                data: machine.log.is_some(),
+                recovered: machine.log.is_some_and(|log| log.history != self.history),
+                leader: machine.knows_leader,
+            }),
+            _ => Seen::Unreached("down".to_owned()),
+        };
+        self.servers
+            .iter()
+            .map(|server| (name(*server), seen(*server)))
+            .collect()
+    }
+
+    async fn fence(&self, _: &Wanted, names: &BTreeSet<String>) -> BTreeMap<String, Failure> {
+        let mut failed = BTreeMap::new();
+        for server in servers(names) {
+            let fenced = self.on(server, |world| {
+                if self.with_old_data(world).len() >= world.histories[self.history].quorum() {
+                    world.violated(format!("s{server} is fenced, and a quorum still has its data"));
+                }
+                let machine = &mut world.machines[server];
+                machine.end(Process::Stopped);
+                (machine.enabled, machine.log, machine.token) = (false, None, Some(self.token));
+            });
+            failed.extend(fenced.await.err().map(|why| {
+                (
+                    name(server),
+                    Failure {
+                        cause: Cause::CutOff,
+                        why,
+                    },
+                )
+            }));
+        }
+        failed
+    }
+
+    async fn read_log(&self, _: &Wanted) -> Result<(), String> {
+        self.on(self.survivor, |_| {}).await
+    }
+
+    async fn remake(&self, _: &Wanted, (): ()) -> Result<(), String> {
+        let survivor = self.survivor;
+        self.on(survivor, |world| {
+            if let Some(other) = self.with_old_data(world).iter().find(|other| **other != survivor) {
+                world.violated(format!(
+                    "s{survivor} is recovered, and s{other} can still vote in the old cluster"
+                ));
+            }
+            let machine = &mut world.machines[survivor];
+            if let Some((log, files)) = machine.log.zip(machine.files)
+                && log.history == self.history
+            {
+                machine.log = Some(Log {
+                    history: world.histories.len(),
+                    id: founding_id(survivor),
+                    length: 1,
+                    ..log
+                });
+                machine.token = Some(self.token);
+                world.histories[self.history].over = true;
+                world
+                    .histories
+                    .push(History::new(self.token, &[(survivor, files.port)].into()));
+            }
+            if let Err(violation) = world.restart(survivor) {
+                world.violated(violation);
+            }
+        })
+        .await
+    }
+
+    async fn until_it_leads(&self, _: &Wanted) -> Result<(), String> {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let leads = self.world.lock().machines[self.survivor].knows_leader;
+        leads.then_some(()).ok_or_else(|| "no leader".to_owned())
+    }
+}

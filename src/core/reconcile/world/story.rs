@@ -1,0 +1,478 @@
+//! Stories: sequences of a user's changes, with faults between them.
+
+mod any;
+mod ending;
+mod events;
+mod machines;
+mod volumes;
+
+use std::cell::RefCell;
+use std::sync::MutexGuard;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::call::Why;
+use super::establish::Places;
+use super::etcd::{Violation, World};
+use super::history::voters;
+use super::machine::{Machine, Ports, Process as Runs, Server, Servers, Wanted};
+use super::shared::{Shared, at};
+use super::terraform::{Config, PlanRefused, Replace, Run, State};
+use crate::core::membership::quorum;
+
+pub(super) use any::{any_action, any_mishap, any_story};
+pub(super) use events::Event;
+use machines::{boot, reinstall, wipe};
+pub(super) use volumes::Mishap;
+
+/// A failure, or the end of one, that the story injects.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    Down(Server),
+    Up(Server),
+    /// The server goes down in the middle of the next script on it.
+    Cut(Server),
+    /// Its etcd ends, and systemd starts it again.
+    Crash(Server),
+    /// An operator stops the service.
+    Stop(Server),
+    /// The data directory is gone.
+    Wipe(Server),
+    /// The data of the first one's member takes the place of the second one's, as on a machine that was cloned.
+    Copy(Server, Server),
+    /// The servers of these bits don't reach the others.
+    Split(u16),
+    Heal,
+    /// A view can't be written there, once.
+    Full(Server),
+    /// Another process takes a port there.
+    Port(Server),
+    /// The leader is too slow for a moment, and another voter takes its place.
+    Election,
+}
+
+/// The user's next change. Sets of servers are bit masks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Act {
+    pub event: Option<Event>,
+    /// Servers that come or go.
+    pub servers: u16,
+    /// Servers that stay the cluster's without a member.
+    pub without: u16,
+    pub roll: bool,
+    /// etcd does not start with the new options.
+    pub unfit: bool,
+    pub upgrade: bool,
+    pub replace: u16,
+    /// Successors of replaced members are created before the delete (`create_before_destroy`).
+    pub creates_first: bool,
+    /// The block of all members gets another name, without `moved`.
+    pub renamed: bool,
+    /// Two servers that get each other's addresses by mistake.
+    pub swapped: Option<(Server, Server)>,
+    /// Servers whose members are to have another port for peers.
+    pub moved: u16,
+    /// Servers that get other addresses, which the user writes down.
+    pub other_addresses: u16,
+    pub parallelism: usize,
+    /// A second run of the same, at the same time.
+    pub twice: bool,
+    pub killed: Option<usize>,
+    pub stopped: Option<usize>,
+    pub faults: Vec<(usize, Fault)>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Story {
+    /// Of the order in which things go on.
+    pub seed: u64,
+    pub founders: usize,
+    pub processes: usize,
+    /// Whether it is founded from a snapshot.
+    pub restored: bool,
+    pub k3s: bool,
+    pub acts: Vec<Act>,
+}
+
+/// Ports for peers that a member may have.
+const PORTS: u8 = 4;
+/// Servers that a story may have.
+const SERVERS: usize = 9;
+/// When a run has to be over.
+const LONGEST: Duration = Duration::from_secs(6 * 3600);
+
+fn bits(mask: u16) -> Servers {
+    (0..SERVERS).filter(|server| mask & (1 << server) != 0).collect()
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// Everything is as configured, and a second run finds nothing to do.
+    Converged,
+    /// So it is after what was refused at first was tried again.
+    ConvergedAfter(Box<End>),
+    /// It was refused, for these reasons, and is so again.
+    Refused(Vec<(Option<Server>, Why)>),
+    PlanRefused(PlanRefused),
+}
+
+/// A story that is told.
+pub(super) struct Stage {
+    pub world: Shared,
+    state: State,
+    config: Config,
+    token: u32,
+    processes: usize,
+    rounds: usize,
+}
+
+impl Stage {
+    pub(super) fn new(story: &Story) -> Self {
+        let servers: Servers = (0..story.founders).collect();
+        let mut world = World::new(SERVERS, story.seed);
+        (world.restores, world.k3s) = (story.restored, story.k3s);
+        Self {
+            world: Shared::new(world),
+            state: State::default(),
+            config: Config {
+                members: servers.clone(),
+                servers,
+                wanted: Wanted {
+                    minor: 5,
+                    options: 0,
+                    port: 0,
+                },
+                ports: Ports::new(),
+                places: Places::default(),
+            },
+            token: 0,
+            processes: story.processes,
+            rounds: 0,
+        }
+    }
+
+    /// Plays it from beginning to end.
+    pub(super) fn play(&mut self, story: &Story) -> Result<End, Violation> {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build();
+        let runtime = runtime.map_err(|error| error.to_string())?;
+        runtime.block_on(async {
+            for (number, act) in story.acts.iter().enumerate() {
+                if let Some(event) = act.event {
+                    self.event(event, act).await?;
+                    continue;
+                }
+                self.configure(act, number == 0);
+                self.act(act).await?;
+            }
+            self.tell(|| "all faults are gone".to_owned());
+            let end = self.bring_to_its_end().await?;
+            self.tell(|| format!("{end:?}; all of it is to go"));
+            self.take_down().await?;
+            Ok(end)
+        })
+    }
+
+    fn world(&self) -> MutexGuard<'_, World> {
+        self.world.lock()
+    }
+
+    fn tell(&self, what: impl FnOnce() -> String) {
+        self.world().tell(what);
+    }
+
+    /// Replays a story and returns its log.
+    pub(super) fn told(story: &Story) -> String {
+        let mut stage = Self::new(story);
+        stage.world().told = Some(Vec::new());
+        let _ = stage.play(story);
+        let told = stage.world().told.take().unwrap_or_default();
+        let last = told.len().saturating_sub(120);
+        told[last..].join("\n")
+    }
+
+    fn configure(&mut self, act: &Act, first: bool) {
+        let config = &mut self.config;
+        config.places = Places::default();
+        if first {
+            return;
+        }
+        let servers: Servers = config
+            .servers
+            .symmetric_difference(&bits(act.servers))
+            .copied()
+            .collect();
+        if !servers.is_empty() {
+            config.servers = servers;
+        }
+        config.members = config.servers.difference(&bits(act.without)).copied().collect();
+        if config.members.is_empty() {
+            config.members.clone_from(&config.servers);
+        }
+        config.wanted.options += u32::from(act.roll);
+        if act.roll && act.unfit {
+            self.world.lock().unfit.insert(config.wanted.options);
+        }
+        for server in bits(act.moved).intersection(&config.servers) {
+            let port = config.ports.entry(*server).or_default();
+            *port = (*port + 1) % PORTS;
+        }
+        let known = self.state.members();
+        for server in bits(act.other_addresses).intersection(&config.members) {
+            if known.contains(server) {
+                self.world.lock().change_address(*server);
+            }
+        }
+        if let Some((one, other)) = act.swapped {
+            let world = self.world.lock();
+            let holds = |server| config.servers.contains(&server) && world.machines[server].files.is_some();
+            config.places.swapped = Some((one, other)).filter(|_| one != other && holds(one) && holds(other));
+        }
+        // Versions are changed where the plan knows what all members run. Those that no state knows of, or that could not be reached since
+        // an upgrade, the user has to look after.
+        let known = self.state.members();
+        let world = self.world.lock();
+        let installed = world.machines.iter().enumerate();
+        let mut installed = installed.filter_map(|(server, machine)| Some((server, machine.files?)));
+        let present = config.wanted.minor;
+        // A change that has stopped half-way is taken back.
+        let other = installed
+            .clone()
+            .map(|(_, files)| files.minor)
+            .find(|minor| *minor != present);
+        let next = match other {
+            _ if world.k3s => (present + 1).min(7),
+            Some(other) => other,
+            None if present == 7 || (present == 6 && act.roll) => present - 1,
+            None => present + 1,
+        };
+        let all_fit = installed.all(|(server, files)| {
+            known.contains(&server)
+                && (files.minor == present || (files.minor == next && !world.k3s))
+                && !world.unfit.contains(&files.options)
+        });
+        if act.upgrade && all_fit && !act.renamed && !self.state.has_deposed() {
+            config.wanted.minor = next;
+        }
+    }
+
+    /// Whether members are to be upgraded. Those that join can't have another version than the others.
+    fn upgrades(&self) -> bool {
+        let world = self.world();
+        let mut installed = world.machines.iter().filter_map(|machine| machine.files);
+        installed.any(|files| files.minor != self.config.wanted.minor)
+    }
+
+    fn plan(&mut self, replace: &Replace, parallelism: usize, destroy: bool) -> Result<Run, PlanRefused> {
+        self.token += 1;
+        let config = Some(&self.config).filter(|_| !destroy);
+        let how = (self.processes, parallelism);
+        Run::plan(&mut self.world(), &self.state, config, replace, self.token, how)
+    }
+
+    async fn act(&mut self, act: &Act) -> Result<(), Violation> {
+        let before = self.config.clone();
+        self.tell(|| format!("{before:?}"));
+        let replace = Replace {
+            members: bits(act.replace),
+            creates_first: act.creates_first,
+            renamed: act.renamed && !self.upgrades(),
+        };
+        let Ok(run) = self.plan(&replace, act.parallelism, false) else {
+            // The user takes it back.
+            self.config = before;
+            self.take_back();
+            return Ok(());
+        };
+        let run = RefCell::new(run);
+        // Nothing tells which of two objects is the newer one. Only Terraform's lock of the state keeps two runs from making one each.
+        let makes_objects = act.creates_first || act.renamed || self.state.has_deposed();
+        // The same lock keeps two runs from giving a new permit of k3s each.
+        let gives_permit = self.world().k3s && run.borrow().state.is_stranded();
+        let second = match act.twice && !gives_permit && !makes_objects && self.state.has_cluster() {
+            true => self
+                .plan(&Replace::default(), act.parallelism, false)
+                .ok()
+                .map(RefCell::new),
+            false => None,
+        };
+        let killed = {
+            let first = async {
+                let killed = async {
+                    match act.killed {
+                        Some(step) => tokio::time::sleep(at(step)).await,
+                        None => std::future::pending().await,
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = Run::drive(&run, &self.world) => false,
+                    () = killed => true,
+                }
+            };
+            let other = async {
+                if let Some(run) = &second {
+                    Run::drive(run, &self.world).await;
+                }
+            };
+            let stopped = async {
+                if let Some(step) = act.stopped {
+                    tokio::time::sleep(at(step)).await;
+                    run.borrow_mut().stop();
+                }
+            };
+            let meanwhile = async {
+                tokio::join!(stopped, self.faults(act));
+                std::future::pending::<()>().await;
+            };
+            let both = async { tokio::join!(first, other).0 };
+            self.until_done(async {
+                tokio::select! {
+                    biased;
+                    () = meanwhile => false,
+                    killed = both => killed,
+                }
+            })
+            .await?
+        };
+        self.take_back();
+        let run = run.into_inner();
+        self.state = match killed {
+            true => run.kill(&mut self.world()),
+            false => run.state,
+        };
+        Ok(())
+    }
+
+    async fn faults(&self, act: &Act) {
+        let mut faults = act.faults.clone();
+        faults.sort_by_key(|(when, _)| *when);
+        let start = Instant::now();
+        for (when, fault) in faults {
+            tokio::time::sleep_until(start + at(when)).await;
+            self.happen(fault);
+        }
+    }
+
+    /// The user takes back what was wrong.
+    fn take_back(&mut self) {
+        self.config.places = Places::default();
+        while self.world().unfit.contains(&self.config.wanted.options) {
+            self.config.wanted.options += 1;
+        }
+    }
+
+    /// Time passes until all of this is over.
+    async fn until_done<T>(&self, over: impl Future<Output = T>) -> Result<T, Violation> {
+        let outcome = tokio::select! {
+            biased;
+            () = self.world.nature() => None,
+            over = over => Some(Ok(over)),
+            () = tokio::time::sleep(LONGEST) => Some(Err("a run has no end".to_owned())),
+        };
+        match self.world().violation.take() {
+            Some(violation) => Err(violation),
+            None => outcome.unwrap_or_else(|| Err("nature ended".to_owned())),
+        }
+    }
+
+    /// Long enough for everything that comes about by itself.
+    fn wait(&self) -> Result<(), Violation> {
+        let mut world = self.world();
+        for _ in 0..4 {
+            world.settle()?;
+        }
+        let killed = world.killed.clone();
+        for of in &mut world.histories {
+            of.lock = of.lock.filter(|lock| !killed.contains(lock));
+        }
+        Ok(())
+    }
+
+    fn happen(&self, fault: Fault) {
+        let world = &mut *self.world();
+        world.tell(|| format!("{fault:?}"));
+        world.faults += 1;
+        world.unsettled = true;
+        match fault {
+            Fault::Down(server) => world.machines[server].go_down(),
+            Fault::Up(server) => boot(world, server),
+            Fault::Cut(server) => world.machines[server].cut = true,
+            Fault::Crash(server) if world.machines[server].runs() => world.machines[server].end(Runs::Crashed),
+            Fault::Stop(server) => world.machines[server].end(Runs::Stopped),
+            Fault::Wipe(server) => wipe(world, server),
+            Fault::Copy(from, to) => {
+                let has_member = |server: Server| world.machines[server].log.is_some() && !world.is_copy(server);
+                let same_cluster = world.machines[from].token == world.machines[to].token;
+                if from != to && has_member(from) && has_member(to) && same_cluster {
+                    wipe(world, to);
+                    world.machines[to].log = world.machines[from].log;
+                    world.note("data copied");
+                }
+            }
+            Fault::Split(mask) => {
+                for (server, machine) in world.machines.iter_mut().enumerate() {
+                    machine.place = u8::from(mask & (1 << server) != 0);
+                }
+            }
+            Fault::Heal => world.machines.iter_mut().for_each(|machine| machine.place = 0),
+            Fault::Full(server) => world.machines[server].full = true,
+            Fault::Port(server) => world.machines[server].port_taken = true,
+            Fault::Election => {
+                for history in 0..world.histories.len() {
+                    if let Some(leader) = world.histories[history].leader {
+                        world.move_leader(history, leader);
+                    }
+                }
+            }
+            Fault::Crash(_) => {}
+        }
+    }
+
+    /// Whether nothing but the provider is needed for the cluster to live.
+    fn can_live(&self) -> bool {
+        self.has_quorum_of(|_| true)
+    }
+
+    /// Whether a quorum runs, and has the present addresses of the others.
+    fn lives(&self) -> bool {
+        let now = self.world().addresses(&(0..SERVERS).collect());
+        self.has_quorum_of(|machine| {
+            machine.runs() && machine.view.iter().all(|(other, address)| now[other] == *address)
+        })
+    }
+
+    fn has_quorum_of(&self, counts: impl Fn(&Machine) -> bool) -> bool {
+        let world = self.world();
+        let mut led = { world.histories.iter().enumerate() }.filter(|(_, of)| of.led && !of.over);
+        led.next().is_some_and(|(history, of)| {
+            let with_data = voters(of.list()).filter(|(id, one)| {
+                let machine = &world.machines[one.server];
+                counts(machine) && machine.log.is_some_and(|log| log.history == history && log.id == *id)
+            });
+            with_data.count() >= quorum(voters(of.list()).count())
+        })
+    }
+
+    /// Kills the run after so many steps, and returns its state.
+    async fn run_and_kill(&self, run: Run, steps: usize) -> Result<State, Violation> {
+        let run = RefCell::new(run);
+        let cut = async {
+            tokio::select! {
+                biased;
+                () = Run::drive(&run, &self.world) => {}
+                () = tokio::time::sleep(at(steps)) => {}
+            }
+        };
+        self.until_done(cut).await?;
+        self.tell(|| format!("killed after {steps} steps"));
+        Ok(run.into_inner().kill(&mut self.world()))
+    }
+
+    async fn run(&self, run: Run) -> Result<Run, Violation> {
+        let run = RefCell::new(run);
+        self.until_done(Run::drive(&run, &self.world)).await?;
+        Ok(run.into_inner())
+    }
+}

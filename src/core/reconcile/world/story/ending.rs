@@ -1,0 +1,318 @@
+//! How a story ends: all faults go, the user applies until nothing changes any more, and takes the whole cluster down.
+
+use super::{End, SERVERS, Stage, boot, wipe};
+use crate::core::membership::k3s::{K3sRefusal, NotNow};
+use crate::core::membership::{founding, leaving, member, quorum};
+use crate::core::reconcile::world::call::Why;
+use crate::core::reconcile::world::etcd::Violation;
+use crate::core::reconcile::world::history::voters;
+use crate::core::reconcile::world::machine::{Process as Runs, Server, Servers};
+use crate::core::reconcile::world::terraform::Replace;
+
+impl Stage {
+    /// All faults are gone, and the user applies until nothing changes any more. After a refusal, the user brings back all listed members, as the
+    /// error advises, and tries again.
+    pub(super) async fn bring_to_its_end(&mut self) -> Result<End, Violation> {
+        self.end_faults();
+        let end = self.converge().await?;
+        if end == End::Converged || !self.can_live() {
+            return Ok(end);
+        }
+        let desired = self.config.clone();
+        // Include the founders: they count until the founding is observed to be complete.
+        let listed = {
+            let world = self.world();
+            let lives = world.histories.iter().filter(|of| of.led && !of.over);
+            let founders: Servers = lives.flat_map(|of| of.founders.keys().copied()).collect();
+            world.listed().union(&founders).copied().collect::<Servers>()
+        };
+        // All members in the place of others at once take two applies, as the refusal says.
+        let once = !desired.members.is_disjoint(&listed);
+        let mut back = self.bring_back(&listed, &end).await?;
+        if back != End::Converged && !is_for_the_user(&back) {
+            // Another one that is to leave in the same apply needs the quorum which is to come back.
+            let all = &(&listed | &desired.servers) | &self.state.members();
+            back = self.bring_back(&all, &back).await?;
+        }
+        if back != End::Converged && !is_for_the_user(&back) {
+            // `FoundingRefusal::HalfFounded` advises the servers of the state.
+            back = self
+                .bring_back(&self.state.ports().into_keys().collect(), &back)
+                .await?;
+        }
+        for (what, desired) in [("brought back", None), ("brought to the desired state", Some(desired))] {
+            if desired.is_some() && !once {
+                return Ok(end);
+            }
+            if let Some(desired) = desired {
+                self.config = desired;
+                back = self.converge().await?;
+            }
+            match back {
+                End::Converged => {}
+                ref back if is_for_the_user(back) => return Ok(end),
+                back => return Err(format!("the cluster could live, and is not {what}: {back:?}")),
+            }
+        }
+        Ok(End::ConvergedAfter(Box::new(end)))
+    }
+
+    pub(super) fn end_faults(&self) {
+        let mut world = self.world();
+        for server in 0..SERVERS {
+            let machine = &mut world.machines[server];
+            (machine.cut, machine.full, machine.port_taken) = (false, false, false);
+            world.machines[server].place = 0;
+            boot(&mut world, server);
+        }
+        world.faults += 1;
+    }
+
+    /// Members on all of these servers, at the ports that they had.
+    async fn bring_back(&mut self, servers: &Servers, end: &End) -> Result<End, Violation> {
+        self.config.servers.clone_from(servers);
+        self.config.members.clone_from(servers);
+        self.config.ports = self.state.ports();
+        // Options that stopped a member are mended before its port changes, as `MemberRefusal::StartedOnly` advises.
+        let machines = self.world().machines.clone();
+        for server in servers.iter().filter(|server| !machines[**server].runs()) {
+            if let Some(files) = machines[*server].files {
+                self.config.ports.insert(*server, files.port);
+            }
+        }
+        self.tell(|| format!("{end:?}; bringing back {servers:?}"));
+        self.converge().await
+    }
+
+    /// The user applies the same until nothing changes any more, and does what each plan says of copied data.
+    pub(super) async fn converge(&mut self) -> Result<End, Violation> {
+        loop {
+            let end = self.apply_until_settled().await?;
+            if end == End::Converged || !(self.mend_copies().await? || self.mend_others_first().await?) {
+                return Ok(end);
+            }
+        }
+    }
+
+    /// The servers with another one's data, and those.
+    fn copies(&self) -> Vec<(Server, Server)> {
+        let world = self.world();
+        let original = |copy: Server| {
+            let log = world.machines[copy].log.filter(|_| world.is_copy(copy))?;
+            Some((copy, world.histories[log.history].list().get(&log.id)?.server))
+        };
+        (0..SERVERS).filter_map(original).collect()
+    }
+
+    /// `Damage::advice`. Returns whether that helped.
+    async fn mend_copies(&mut self) -> Result<bool, Violation> {
+        let copies = self.copies();
+        for (copy, original) in &copies {
+            if self.goes_on_elsewhere(*copy, *original) {
+                let starts = {
+                    let mut world = self.world();
+                    world.note("copy moved back");
+                    world.machines[*copy].end(Runs::Stopped);
+                    world.machines[*original].log = world.machines[*copy].log.take();
+                    world.start(*original)?;
+                    world.machines[*original].runs()
+                };
+                if !starts {
+                    self.replace(*original, "copy too old for its member").await?;
+                }
+            } else if !self.state.knows(*copy, *original) {
+                let mut world = self.world();
+                world.note("copy moved away");
+                wipe(&mut world, *copy);
+            } else {
+                self.replace(*copy, "copy replaced").await?;
+            }
+            self.wait()?;
+        }
+        Ok(self.copies() != copies)
+    }
+
+    /// `-replace`, if the plan allows it.
+    async fn replace(&mut self, server: Server, note: &'static str) -> Result<(), Violation> {
+        let replace = Replace {
+            members: Servers::from([server]),
+            ..Replace::default()
+        };
+        if let Ok(run) = self.plan(&replace, 10, false) {
+            self.world().note(note);
+            self.state = self.run(run).await?.state;
+        }
+        Ok(())
+    }
+
+    /// An object whose successor was not created any more is deleted first, and that may need members that are down. They are mended alone
+    /// (`-target`). Returns whether that helped.
+    async fn mend_others_first(&mut self) -> Result<bool, Violation> {
+        if !self.state.has_deposed() {
+            return Ok(false);
+        }
+        let healthy = |stage: &Self| {
+            let world = stage.world();
+            let machines = world.machines.iter();
+            machines
+                .filter(|machine| machine.runs() && machine.knows_leader)
+                .count()
+        };
+        let before = healthy(self);
+        if let Ok(mut run) = self.plan(&Replace::default(), 10, false) {
+            run.leave_deposed();
+            self.state = self.run(run).await?.state;
+        }
+        self.wait()?;
+        self.rounds += 1;
+        Ok(healthy(self) > before)
+    }
+
+    /// Whether the copy runs in place of its original.
+    fn goes_on_elsewhere(&self, copy: Server, original: Server) -> bool {
+        let world = self.world();
+        let (copy, original) = (&world.machines[copy], &world.machines[original]);
+        copy.runs() && !original.runs() && original.log.is_some()
+    }
+
+    async fn apply_until_settled(&mut self) -> Result<End, Violation> {
+        let mut before = None;
+        loop {
+            self.wait()?;
+            let can_live = self.can_live();
+            let run = match self.plan(&Replace::default(), 10, false) {
+                Ok(run) if run.is_nothing() => {
+                    self.is_converged()?;
+                    if self.can_live() && !run.state.is_founded() {
+                        return Err("a refresh of a living cluster does not remember its quorum".to_owned());
+                    }
+                    return Ok(End::Converged);
+                }
+                Ok(run) => run,
+                Err(refused) => return Ok(End::PlanRefused(refused)),
+            };
+            let run = self.run(run).await?;
+            self.state = run.state;
+            if can_live && !self.can_live() {
+                return Err(format!("the cluster lived, and an apply ended it: {:?}", run.failed));
+            }
+            let mut failed = run.failed;
+            failed.sort_by_key(|(server, _)| *server);
+            let end = End::Refused(failed);
+            if end != End::Refused(Vec::new()) && before.as_ref() == Some(&end) {
+                return Ok(end);
+            }
+            self.rounds += 1;
+            if self.rounds > 60 {
+                return Err("applies change something again and again".to_owned());
+            }
+            before = Some(end);
+        }
+    }
+
+    /// The configured members exist, vote, and run the configured files.
+    fn is_converged(&self) -> Result<(), Violation> {
+        let world = self.world();
+        let of = world.histories.iter().find(|of| of.led && !of.over);
+        let Some(of) = of else {
+            // A founding waits for members that the configuration does not have yet.
+            let founders = world.histories.iter().map(|of| of.founders.len()).max();
+            if founders.is_some_and(|founders| self.config.members.len() < quorum(founders)) {
+                return Ok(());
+            }
+            return Err("nothing is to be done, and there is no cluster".to_owned());
+        };
+        // There may be others: members whose create failed when they ran already, on servers that are to have none.
+        let vote: Servers = voters(of.list()).map(|(_, one)| one.server).collect();
+        if !self.config.members.is_subset(&vote) {
+            return Err(format!("nothing is to be done, and the members are {:?}", of.list()));
+        }
+        let runs = |server: &Server| world.machines[*server].process == Runs::Running(self.config.wanted_on(*server));
+        if let Some(other) = self.config.members.iter().find(|server| !runs(server)) {
+            return Err(format!(
+                "nothing is to be done, and s{other} is {:?}",
+                world.machines[*other].process
+            ));
+        }
+        Ok(())
+    }
+
+    fn once_in(&self, times: usize) -> bool {
+        self.world().chance.once_in(times)
+    }
+
+    fn any_parallelism(&self) -> usize {
+        1 + self.world().faults % 10
+    }
+
+    /// The whole cluster is destroyed, without questions.
+    pub(super) async fn take_down(&mut self) -> Result<(), Violation> {
+        self.world().teardown = true;
+        let known = self.state.members();
+        // It may be killed first, more than once.
+        while self.once_in(3) {
+            self.wait()?;
+            let steps = self.world().chance.below(150);
+            let Ok(run) = self.plan(&Replace::default(), self.any_parallelism(), true) else {
+                return Err("a destroy was refused".to_owned());
+            };
+            self.state = self.run_and_kill(run, steps).await?;
+        }
+        let lived = self.lives();
+        for _ in 0..4 {
+            self.wait()?;
+            let Ok(run) = self.plan(&Replace::default(), self.any_parallelism(), true) else {
+                return Err("a destroy was refused".to_owned());
+            };
+            let run = self.run(run).await?;
+            self.state = run.state;
+            if self.state.is_empty() {
+                return Ok(());
+            }
+            // A founding that was cut off is brought to its end first. And without a quorum, processes that don't know what the others
+            // are asked for can't tell that everybody leaves.
+            let world = self.world();
+            let founded = world.histories.iter().any(|of| of.led);
+            let blind = !founded || (self.processes > 1 && !lived);
+            let unfounded = |why: &Why| blind && *why == Why::Leaving(leaving::LeavingRefusal::NoQuorum);
+            // And members that no state knows of are the user's: taken over by an apply, or taken away.
+            let holds = |server: &Server| world.machines[*server].log.is_some();
+            let mut holding = (0..SERVERS).filter(holds).chain(world.listed());
+            let strangers = holding.any(|server| !known.contains(&server) || world.left.contains(&server));
+            let mut failed = run.failed.iter();
+            if strangers || failed.any(|(_, why)| needs_another_configuration(why) || unfounded(why)) {
+                return Ok(());
+            }
+        }
+        Err("the cluster can't be destroyed".to_owned())
+    }
+}
+
+/// Whether only another configuration can end it.
+fn is_for_the_user(end: &End) -> bool {
+    match end {
+        End::Converged | End::ConvergedAfter(_) => false,
+        End::Refused(all) => all.iter().any(|(_, why)| needs_another_configuration(why)),
+        End::PlanRefused(_) => true,
+    }
+}
+
+fn needs_another_configuration(why: &Why) -> bool {
+    match why {
+        Why::StillInUse | Why::HoldsData | Why::Vacating(_) => true,
+        Why::Member(refusal) => matches!(
+            refusal,
+            member::MemberRefusal::Skew { .. }
+                | member::MemberRefusal::JoinsApart { .. }
+                | member::MemberRefusal::Version { .. }
+                | member::MemberRefusal::K3s(NotNow::UnresponsiveLearner)
+        ),
+        Why::Leaving(refusal) => matches!(refusal, leaving::LeavingRefusal::LastOne),
+        Why::Founding(refusals) => refusals.iter().any(|one| match one {
+            // The server was down when a previous cluster was destroyed. That destroy gave the command that clears it.
+            founding::FoundingRefusal::K3s(refusal) => matches!(refusal, K3sRefusal::OtherCluster { .. }),
+            other => *other == founding::FoundingRefusal::PermitLost,
+        }),
+        _ => false,
+    }
+}

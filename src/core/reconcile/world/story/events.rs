@@ -1,0 +1,199 @@
+//! Adoption, recovery and actions. They begin with a whole cluster, meet faults, and must end with a whole cluster.
+
+use super::*;
+use crate::core::membership::recovery;
+use crate::core::reconcile::recover::recover;
+use crate::core::reconcile::upkeep::Obstacle;
+use crate::core::reconcile::upkeep::defragment::defragment;
+use crate::core::reconcile::upkeep::restart::restart;
+use crate::core::reconcile::world::establish::names;
+use crate::core::reconcile::world::recover::Recovering;
+use crate::core::reconcile::world::turn::{Process, name};
+use crate::core::reconcile::world::upkeep::Action;
+
+/// An act that is no ordinary change of the configuration.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Event {
+    /// The members run under a foreign service, and were imported.
+    Adoption,
+    /// The servers of these bits are gone for good, and the user asks for a recovery.
+    Disaster(u16),
+    /// Between two runs the servers of these bits get a new system, without their data volumes. It may come at any stage of the cluster.
+    Reinstall(u16),
+    /// The servers of these bits keep their data, and something else happens to them.
+    Mishap(Mishap, u16),
+    /// Two calls of `etcd_restart` run at the same time.
+    Restart,
+    /// `etcd_defragment` runs beside `etcd_restart`.
+    Defragmentation,
+}
+
+impl Stage {
+    pub(super) async fn event(&mut self, event: Event, act: &Act) -> Result<(), Violation> {
+        if let Event::Reinstall(mask) = event {
+            self.tell(|| format!("{event:?}"));
+            bits(mask)
+                .into_iter()
+                .for_each(|server| reinstall(&mut self.world(), server));
+            return self.act(act).await;
+        }
+        let end = self.bring_to_its_end().await?;
+        self.rounds = 0;
+        let lives = self.world().histories.iter().position(|of| of.led && !of.over);
+        let all_vote = self.world().listed() == self.config.servers && self.config.members == self.config.servers;
+        let Some(history) = lives.filter(|_| end == End::Converged && all_vote) else {
+            return Ok(());
+        };
+        self.tell(|| format!("{event:?}"));
+        // These need the user.
+        let passes = |(_, fault): &(usize, Fault)| !matches!(fault, Fault::Wipe(_) | Fault::Copy(..) | Fault::Stop(_));
+        let act = Act {
+            parallelism: act.parallelism,
+            killed: act.killed,
+            stopped: act.stopped,
+            faults: act.faults.iter().copied().filter(passes).collect(),
+            ..Act::default()
+        };
+        match event {
+            Event::Adoption => self.adopt(history, &act).await,
+            Event::Disaster(lost) => self.recover(history, &bits(lost) & &self.config.servers, &act).await,
+            Event::Mishap(mishap, mask) => {
+                self.mishap(history, (mishap, &bits(mask) & &self.config.servers), &act)
+                    .await
+            }
+            Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
+            Event::Reinstall(_) => Ok(()),
+        }
+    }
+
+    /// The second call restarts all members too. If the story has two processes, only the cluster's lock orders the calls.
+    async fn invoke(&mut self, event: Event, act: &Act) -> Result<(), Violation> {
+        self.token += 1;
+        let processes = (0..self.processes as u32).map(|number| Process::new(self.token * 8 + number));
+        let processes: Vec<Process> = processes.collect();
+        let calls = [0, processes.len() - 1].map(|number| Action {
+            world: &self.world,
+            process: &processes[number],
+            servers: &self.config.servers,
+            paused: std::sync::Mutex::default(),
+        });
+        let (all, [one, other]) = (names(&self.config.servers), &calls);
+        let limits = one.process.limits(Duration::from_secs(120));
+        let first = async {
+            match event {
+                Event::Restart => restart(one, &one.process.session, all.clone(), &limits).await,
+                _ => defragment(one, &one.process.session, &all, &limits).await.map(drop),
+            }
+        };
+        let both = async { tokio::join!(first, restart(other, &other.process.session, all.clone(), &limits)) };
+        let stopped = async {
+            if let Some(step) = act.stopped {
+                tokio::time::sleep(at(step)).await;
+                limits.stop.cancel();
+            }
+        };
+        let both = tokio::time::timeout(act.killed.map_or(LONGEST, at), both);
+        let (ended, ..) = self
+            .until_done(async { tokio::join!(both, self.faults(act), stopped) })
+            .await?;
+        self.world()
+            .killed
+            .extend(processes.iter().map(|process| process.number));
+        let undisturbed = act.faults.is_empty() && act.stopped.is_none() && act.killed.is_none();
+        let outcomes = ended.map_or_else(|_| Vec::new(), |(first, second)| vec![first, second]);
+        for (call, outcome) in calls.iter().zip(outcomes) {
+            let mut paused = call.paused.lock().unwrap().clone();
+            paused.sort_unstable();
+            match outcome {
+                Ok(()) if paused.iter().eq(call.servers) => self.world().note("all paused by an action"),
+                // A call fails at once if its survey finds no quorum. A small cluster has none while the other call pauses a member.
+                Err(Obstacle::NoQuorum)
+                    if call.servers.len() < 3 || self.world().seen.contains_key("leader restarted") => {}
+                Err(_) if !undisturbed => self.world().note("an action ended early"),
+                outcome => return Err(format!("an action ends as {outcome:?}, and has paused {paused:?}")),
+            }
+        }
+        match self.bring_to_its_end().await? {
+            End::Converged => Ok(()),
+            end => Err(format!("after an action the cluster ends as {end:?}")),
+        }
+    }
+
+    async fn adopt(&mut self, history: usize, act: &Act) -> Result<(), Violation> {
+        let before = self.world().histories[history].list().clone();
+        if !self
+            .world()
+            .commit(history, |list| list.values_mut().for_each(|one| one.by_address = true))
+        {
+            return Ok(());
+        }
+        for server in &self.config.members {
+            let machine = &mut self.world().machines[*server];
+            (machine.foreign, machine.token, machine.object) = (true, None, None);
+        }
+        self.act(act).await?;
+        let end = self.bring_to_its_end().await?;
+        match self.world().histories[history].list() {
+            now if *now == before && end == End::Converged => Ok(()),
+            now => Err(format!(
+                "an adoption ends as {end:?}, with {now:?} in place of {before:?}"
+            )),
+        }
+    }
+
+    async fn recover(&mut self, history: usize, lost: Servers, act: &Act) -> Result<(), Violation> {
+        let (left, world) = (&self.config.servers - &lost, self.world.clone());
+        let (Some(&survivor), Some(before)) = (left.last(), self.state.token()) else {
+            return Ok(());
+        };
+        self.token += 1;
+        let wanted = recovery::Wanted {
+            before: before.to_string(),
+            after: self.token.to_string(),
+            survivor: name(survivor),
+            lost: names(&lost),
+        };
+        let backend = Recovering {
+            world: &world,
+            servers: self.config.servers.clone(),
+            lost,
+            survivor,
+            history,
+            token: self.token,
+        };
+        let lose = || {
+            backend.lost.iter().for_each(|server| self.happen(Fault::Down(*server)));
+            self.wait()
+        };
+        lose()?;
+        let first_try = tokio::time::timeout(act.killed.map_or(LONGEST, at), recover(&backend, &wanted));
+        let _ = self
+            .until_done(async { tokio::join!(first_try, self.faults(act)) })
+            .await?;
+        self.end_faults();
+        lose()?;
+        match self.until_done(recover(&backend, &wanted)).await? {
+            Ok(()) => self.world().note("recovered"),
+            Err(_)
+                if self.can_live() && backend.with_old_data(&self.world()).len() >= quorum(backend.servers.len()) =>
+            {
+                return Ok(());
+            }
+            Err(obstacle) => {
+                return Err(format!(
+                    "the quorum is lost, and the cluster is not recovered: {obstacle:?}"
+                ));
+            }
+        }
+        self.state.recover(backend.token, survivor, &backend.lost);
+        (self.config.servers, self.config.members) = (left.clone(), left);
+        let end = self.converge().await?;
+        // Servers with files of the old cluster are refused, so the user installs them again.
+        for server in (0..SERVERS).filter(|server| !self.config.servers.contains(server)) {
+            self.world().machines[server] = Machine::new();
+        }
+        (end == End::Converged)
+            .then_some(())
+            .ok_or_else(|| format!("a recovered cluster ends as {end:?}"))
+    }
+}

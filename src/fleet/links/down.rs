@@ -1,0 +1,169 @@
+//! The links that are not up, and why.
+
+use super::*;
+
+impl Linking<'_> {
+    /// Each link that is not up, with the reason.
+    pub(super) async fn explain(
+        &self,
+        all: &BTreeMap<ServerName, Links>,
+        keys: &Each<Keys>,
+        put: &Each<()>,
+        down: &Each<BTreeSet<SocketAddr>>,
+    ) -> Vec<Down> {
+        let (mut missing, mut without_ssh) = (Vec::new(), Vec::new());
+        // A server that is down keeps no link, which is no fault of the link.
+        let is_reached = |name: &str| !matches!(keys.get(name), Some(Err(StepError::Connections(_))));
+        for (from, links) in all {
+            let Some(Ok(places)) = down.get(from.as_str()) else {
+                continue;
+            };
+            // A relay that was not written to may still accept keys that it should not.
+            let unwritten = !links.takes.is_empty() && matches!(put.get(from.as_str()), Some(Err(_)));
+            for (to, _) in links
+                .near_ends
+                .iter()
+                .filter(|(_, place)| unwritten || places.contains(place))
+            {
+                // On a relay it is the other one that keeps the link.
+                let reached = links.reaches.get(to).and_then(BTreeMap::first_key_value);
+                let (keeper, relay, route) = match (reached, all.get(to).and_then(|links| links.keeps.get(from))) {
+                    (Some((relay, route)), _) => (from, relay, route),
+                    (None, Some(route)) => (to, from, route),
+                    (None, None) => continue,
+                };
+                if !is_reached(keeper.as_str()) || !is_reached(to.as_str()) {
+                    continue;
+                }
+                missing.push(Down {
+                    to: to.to_string(),
+                    from: from.to_string(),
+                    keeper: keeper.to_string(),
+                    relay: relay.to_string(),
+                    at: route.at.clone(),
+                    why: String::new(),
+                    may_be_blocked: true,
+                });
+            }
+            for (to, place) in self.ssh_ends(links) {
+                let route = all.get(to).and_then(|links| links.keeps.get(from));
+                let is_only_ssh = places.contains(&place) && !places.contains(&links.near_ends[to]);
+                if let Some(route) = route.filter(|_| is_only_ssh && is_reached(to.as_str())) {
+                    without_ssh.push(Down {
+                        to: to.to_string(),
+                        from: from.to_string(),
+                        keeper: to.to_string(),
+                        relay: from.to_string(),
+                        at: route.at.clone(),
+                        why: format!(
+                            "the link is up, and no SSH server answers through it at {place}. Have the SSH server of {to} listen at its private_address, \
+                             or set ssh_link = false"
+                        ),
+                        may_be_blocked: false,
+                    });
+                }
+            }
+        }
+        if missing.is_empty() {
+            return without_ssh;
+        }
+        let said = &self.said(&missing).await;
+        for one in &mut missing {
+            let failed = |name: &str| {
+                let keys = keys.get(name)?;
+                let lacks = keys.as_ref().ok().and_then(|keys| keys.lacks.as_ref());
+                let lacks = lacks.map(|program| format!("{name} has no program {program}: install OpenSSH"));
+                let error = keys.as_ref().err().or_else(|| put.get(name)?.as_ref().err());
+                lacks.or_else(|| error.map(|error| format!("{name}: {error}")))
+            };
+            let heard = || said.get(&(one.keeper.clone(), self.unit_of(one))).cloned();
+            let taken = || {
+                let process = keys.get(&one.relay)?.as_ref().ok()?.port_holder.as_ref()?;
+                Some(format!(
+                    "{process} already has that port on {}. A server takes links of only one cluster. Give this cluster other servers with a \
+                     public_address, or end that process",
+                    one.relay
+                ))
+            };
+            let known = failed(&one.keeper).or_else(|| failed(&one.relay)).or_else(taken);
+            let may_be_blocked = known.is_none();
+            let why = known.or_else(heard);
+            one.may_be_blocked = may_be_blocked;
+            one.why = format!(
+                "no link: {}",
+                why.unwrap_or_else(|| "it did not come up within 10 s".to_owned())
+            );
+            if matches!(keys.get(&one.relay), Some(Ok(Keys { selinux: true, .. }))) {
+                let _ = write!(
+                    one.why,
+                    ". SELinux on {} may forbid the port. Run there: semanage port -a -t ssh_port_t -p tcp {}",
+                    one.relay, one.at.port
+                );
+            }
+        }
+        [missing, without_ssh].concat()
+    }
+
+    fn unit_of(&self, down: &Down) -> String {
+        let cluster = &self.name();
+        match down.keeper == down.from {
+            true => reaches_unit(cluster, &down.to),
+            false => keeps_unit(cluster, &down.relay),
+        }
+    }
+
+    /// The last message of ssh for each link, by the server that keeps it and its unit.
+    async fn said(&self, missing: &[Down]) -> BTreeMap<(String, String), String> {
+        let mut units: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for one in missing {
+            units.entry(&one.keeper).or_default().push(self.unit_of(one));
+        }
+        let servers = self.servers(|name| units.contains_key(name));
+        let units = &units;
+        let asked = on_each(
+            self.connections,
+            &servers,
+            self.within,
+            false,
+            |name, host| async move {
+                let script = Script::new("asking why links are not up")
+                    .set(
+                        "units",
+                        units.get(name).map(|units| units.join(" ")).unwrap_or_default(),
+                    )
+                    .line(include_str!("why.sh"));
+                host.run_checked(&script).await
+            },
+        );
+        let mut said = BTreeMap::new();
+        for (name, output) in asked.await {
+            let Ok(output) = output else { continue };
+            for (unit, line) in output.values("said").filter_map(|line| line.split_once(' ')) {
+                said.insert((name.clone(), unit.to_owned()), line.to_owned());
+            }
+        }
+        said
+    }
+}
+
+/// Notes in what the preflight found which pairs lack their link.
+pub(crate) fn note(down: &[Down], findings: &mut Findings) {
+    for pair in &mut findings.pairs {
+        let link = down.iter().find(|one| one.from == pair.from && one.to == pair.to);
+        if let Some(link) = link.filter(|link| !link.may_be_blocked) {
+            pair.outcome = Outcome::LinkUnusable {
+                keeper: link.keeper.clone(),
+                relay: link.relay.clone(),
+                why: link.why.clone(),
+            };
+        } else if let Some(link) = link {
+            pair.outcome = Outcome::Unlinked {
+                keeper: link.keeper.clone(),
+                relay: link.relay.clone(),
+                at: link.at.to_string(),
+                port: link.at.port,
+                why: link.why.clone(),
+            };
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The files and services that links consist of, and the keys in them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use crate::core::topology::links::{Links, Route, near_end};
+use crate::core::topology::{Server, ServerName};
+use crate::host::FileSpec;
+use crate::host::sandbox::Sandbox;
+use crate::host::unit::{self, NETWORK, Restart, Started, unit_path};
+
+/// The folder with the keys and the settings of links.
+pub(super) const FOLDER: &str = "/etc/etcd-links";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Keys {
+    /// The one in use, and the next one while it is replaced.
+    pub key: Vec<String>,
+    pub host_key: Vec<String>,
+    pub selinux: bool,
+    /// By the names of servers: whose keys it lets in, and which host keys it believes.
+    pub known: BTreeMap<(Kind, String), Vec<String>>,
+    pub lacks: Option<String>,
+    /// Another process that listens at the port for links.
+    pub port_holder: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    LetIn,
+    Believed,
+}
+
+/// A public key, if it is one of the kind that links have.
+pub(super) fn public_key(text: &str) -> Option<String> {
+    let base64 = text.trim().strip_prefix("ssh-ed25519 ")?;
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
+    (base64.len() == 68 && base64.bytes().all(plain)).then(|| format!("ssh-ed25519 {base64}"))
+}
+
+/// The keys of a file, each by the name of its server: the last word of a line in `authorized_keys`, and the first one in `known_hosts`.
+pub(super) fn keys_in(text: &str, kind: Kind) -> BTreeMap<(Kind, String), Vec<String>> {
+    let keys = text.lines().filter_map(|line| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let (name, key) = match (kind, words.as_slice()) {
+            (Kind::LetIn, [.., of, key, name]) | (Kind::Believed, [name, of, key]) => (*name, format!("{of} {key}")),
+            _ => return None,
+        };
+        Some(((kind, ServerName::parse(name).ok()?.to_string()), public_key(&key)?))
+    });
+    let mut all: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for (of, key) in keys {
+        all.entry(of).or_default().push(key);
+    }
+    all
+}
+
+/// A service of systemd's that keeps or takes links.
+pub(super) struct Unit {
+    pub name: String,
+    description: String,
+    arguments: String,
+}
+
+impl Unit {
+    pub(super) fn file(&self, cluster: &str) -> FileSpec {
+        FileSpec::of_root(unit_path(&self.name), 0o644, self.text(cluster))
+    }
+
+    fn text(&self, cluster: &str) -> String {
+        unit::Unit::service(&self.description, Started::Forked)
+            .short_header()
+            .after(&[NETWORK])
+            .wants(&[NETWORK])
+            .without_start_limit()
+            .user("etcd-link")
+            .run(format!("/bin/sh {FOLDER}/{cluster}/run {}", self.arguments))
+            .reload_by_signal()
+            .restart(Restart::Always, "1")
+            .sandbox(&Sandbox::default())
+            .at_boot()
+            .to_string()
+    }
+}
+
+/// The services of one server.
+pub(super) fn units(cluster: &str, links: &Links, server: &Server) -> Vec<Unit> {
+    let route = |relay: &ServerName, Route { at, forwards }: &Route| {
+        let forwards: Vec<String> = forwards.iter().map(|(listen, to)| format!("{listen}:{to}")).collect();
+        format!(" {relay},{},{},{}", at.address, at.port, forwards.join("+"))
+    };
+    let ssh = server
+        .ssh_near_end()
+        .map(|port| format!(" {}:[{}]", near_end(port), server.private_address.to_canonical()))
+        .unwrap_or_default();
+    let mut units = Vec::new();
+    if !links.takes.is_empty() {
+        units.push(Unit {
+            name: format!("etcd-links@{cluster}.service"),
+            description: format!("Takes links of the etcd cluster {cluster}"),
+            arguments: "serve".to_owned(),
+        });
+    }
+    for (relay, relay_route) in &links.keeps {
+        units.push(Unit {
+            name: keeps_unit(cluster, relay.as_str()),
+            description: format!("Link of the etcd cluster {cluster} to {relay}"),
+            arguments: format!("keep{}{ssh}", route(relay, relay_route)),
+        });
+    }
+    for (peer, routes) in &links.reaches {
+        let routes: String = routes.iter().map(|(relay, one)| route(relay, one)).collect();
+        units.push(Unit {
+            name: reaches_unit(cluster, peer.as_str()),
+            description: format!("Way of the etcd cluster {cluster} to {peer}"),
+            arguments: format!("reach{routes}"),
+        });
+    }
+    units
+}
+
+pub(super) fn keeps_unit(cluster: &str, relay: &str) -> String {
+    format!("etcd-link-{relay}@{cluster}.service")
+}
+
+pub(super) fn reaches_unit(cluster: &str, peer: &str) -> String {
+    format!("etcd-reach-{peer}@{cluster}.service")
+}
+
+/// The settings of a relay's sshd. It does not run as root, and allows only the forwarding that links need.
+pub(super) fn sshd_config(cluster: &str, port: u16, links: &Links) -> String {
+    // Either all who keep links may connect to others, or none: see the test.
+    let open: BTreeSet<String> = { links.takes.values() }
+        .flat_map(|rights| rights.open.iter().map(ToString::to_string))
+        .collect();
+    let open = match open.is_empty() {
+        true => "none".to_owned(),
+        false => open.into_iter().collect::<Vec<_>>().join(" "),
+    };
+    format!(
+        "# Managed by Terraform.\nPort {port}\nHostKey {FOLDER}/{cluster}/host_key\nAuthorizedKeysFile {FOLDER}/{cluster}/authorized_keys\n\
+         AllowUsers etcd-link\nAuthenticationMethods publickey\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM no\n\
+         PermitTTY no\nPermitUserRC no\nForceCommand /bin/false\nX11Forwarding no\nAllowAgentForwarding no\nAllowStreamLocalForwarding no\n\
+         AllowTcpForwarding yes\nGatewayPorts no\nPermitOpen {open}\nClientAliveInterval 1\nClientAliveCountMax 5\nLoginGraceTime 20\n\
+         PidFile none\nUseDNS no\n"
+    )
+}
+
+/// The keys that a relay accepts, each with its permissions.
+pub(super) fn authorized_keys(links: &Links, key: impl Fn(&str) -> Vec<String>) -> String {
+    links.takes.iter().fold(String::new(), |mut text, (name, rights)| {
+        for key in key(name.as_str()) {
+            text.push_str("restrict,port-forwarding");
+            for port in &rights.listen {
+                let _ = write!(text, ",permitlisten=\"{}\"", near_end(*port));
+            }
+            for place in &rights.open {
+                let _ = write!(text, ",permitopen=\"{place}\"");
+            }
+            let _ = writeln!(text, " {key} {name}");
+        }
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::etcd::unit::may_do_at_most;
+
+    #[test]
+    fn systemd_finds_little_that_a_link_may_do() {
+        let unit = Unit {
+            name: "etcd-links@main.service".to_owned(),
+            description: "Takes links of the etcd cluster main".to_owned(),
+            arguments: "serve".to_owned(),
+        };
+        may_do_at_most(1.9, &unit.text("main"));
+        insta::assert_snapshot!("unit", unit.text("main") + "(end)");
+    }
+}

@@ -1,0 +1,167 @@
+//! Servers that Terraform reaches through their own link. No change may end that link while it is needed.
+
+use std::collections::BTreeMap;
+
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::server::{ServerModel, has_another_instance_id};
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::server::SERVER;
+use crate::config::warnings::Warning;
+use crate::core::topology::links::{Rights, Traffic, links};
+use crate::core::topology::{ServerName, Topology};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::{Value, from_value};
+
+/// By relay: the servers that keep a link there, with their rights.
+pub(crate) type HeldLinks = BTreeMap<ServerName, BTreeMap<ServerName, Rights>>;
+
+fn is_reached_by_link(server: &ServerModel) -> bool {
+    let host = server.ssh.as_ref().and_then(|ssh| ssh.host.as_deref());
+    server.outbound_only == Some(true)
+        && server.ssh_link == Some(true)
+        && matches!(host, Some("127.0.0.1" | "localhost"))
+}
+
+/// The links of the servers that leave, and can only be cleared through them. Relays take these until that is done.
+pub(crate) fn of_leaving(
+    before: &ClusterModel,
+    topology: &Topology,
+    traffic: Traffic<'_>,
+    after: &ClusterModel,
+) -> HeldLinks {
+    let is_needed =
+        |name: &str| !after.servers.contains_key(name) && before.servers.get(name).is_some_and(is_reached_by_link);
+    let mut kept = HeldLinks::new();
+    for (relay, mut links) in links(topology, traffic) {
+        links.takes.retain(|keeper, _| is_needed(keeper.as_str()));
+        if !links.takes.is_empty() && after.servers.contains_key(relay.as_str()) {
+            kept.insert(relay, links.takes);
+        }
+    }
+    kept
+}
+
+/// Checks a cluster's plan for a relay that goes or changes while it is the bastion of such a server. `bastion`: the provider's own.
+pub(crate) fn check_plan(prior: &Value, planned: &Value, bastion: Option<&str>) -> Diagnostics {
+    let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
+        return Diagnostics::new();
+    };
+    let uses_link =
+        |server: &Value| from_value(&server.unknown_as_null()).is_ok_and(|server| is_reached_by_link(&server));
+    let bastion_of = |server: &Value| match server.get(SERVER.ssh().bastion().host()) {
+        Value::Null => bastion.into(),
+        own => own.clone(),
+    };
+    let differs = |name: &String, field: Field<String>| {
+        after.get(name).map(|now| now.get(field)) != Some(before[name].get(field))
+    };
+    let is_cut =
+        |name: &String| differs(name, SERVER.public_address()) || has_another_instance_id(&before[name], &after[name]);
+    let is_in_doubt = |name: &String| differs(name, SERVER.machine_revision()) || differs(name, SERVER.host_key());
+    let mut said = Diagnostics::new();
+    for (home, server) in after
+        .iter()
+        .filter(|(name, server)| before.contains_key(*name) && uses_link(server))
+    {
+        let relays = before.iter().filter(|(_, relay)| {
+            relay.known(SERVER.outbound_only()) != Some(true)
+                && relay.get(SERVER.network()) != server.get(SERVER.network())
+        });
+        let relays: Vec<(&String, &str)> = relays
+            .filter_map(|(name, relay)| Some((name, relay.known(SERVER.public_address())?)))
+            .collect();
+        let (was, is) = (bastion_of(&before[home]), bastion_of(server));
+        let is_bastion = |(name, address): &&(&String, &str)| {
+            let follows = after
+                .get(*name)
+                .is_some_and(|now| *now.get(SERVER.public_address()) == is);
+            is.as_str() == Some(*address) || (was.as_str() == Some(*address) && (follows || is.is_unknown()))
+        };
+        let Some((relay, _)) = relays.iter().find(is_bastion) else {
+            continue;
+        };
+        let others = relays
+            .iter()
+            .filter(|(name, _)| name != relay && !is_cut(name) && !is_in_doubt(name));
+        let others: Vec<String> = others.map(|(name, address)| format!("{name} ({address})")).collect();
+        let way = match others.as_slice() {
+            [] => {
+                format!("No other relay has a link to it. Take `ssh` out of server {home}, and apply from its network")
+            }
+            others => format!(
+                "These relays have a link to it and stay: {}. Set `ssh.bastion.host` of server {home} to one of these addresses, and apply",
+                others.join(", ")
+            ),
+        };
+        if is_cut(relay) {
+            said.push(Diagnostic::from(SharedRefusal::BastionRelayChanged {
+                home,
+                relay,
+                way,
+            }));
+        } else if is_in_doubt(relay) {
+            said.push(Diagnostic::from(Warning::BastionRelayMayChange { home, relay, way }));
+        }
+    }
+    said
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(bastion: Value, change: impl FnOnce(&mut BTreeMap<String, Value>)) -> Value {
+        let server = |name: &str, public: Option<&str>| {
+            Value::object([
+                ("name", name.into()),
+                ("network", name.into()),
+                ("private_address", "10.0.0.1".into()),
+                ("public_address", public.into()),
+                ("instance_id", "i-1".into()),
+                ("peer_port", 2380.into()),
+                ("client_port", 2379.into()),
+            ])
+        };
+        let mut home = server("home", None);
+        home.set("outbound_only", true);
+        home.set("ssh_link", true);
+        home.set(
+            "ssh",
+            Value::object([
+                ("host", "127.0.0.1".into()),
+                ("bastion", Value::object([("host", bastion)])),
+            ]),
+        );
+        let servers = [
+            ("a1", server("a1", Some("192.0.2.1"))),
+            ("b1", server("b1", Some("192.0.2.2"))),
+            ("home", home),
+        ];
+        let mut servers = servers.map(|(name, server)| (name.to_owned(), server)).into();
+        change(&mut servers);
+        Value::object([("servers", Value::Map(servers))])
+    }
+
+    #[test]
+    fn the_bastion_of_a_home_is_not_taken_away_without_a_word() {
+        let prior = cluster("192.0.2.1".into(), |_| ());
+        let said = |bastion: Value, attribute: &'static str| {
+            let planned = cluster(bastion, |servers| match attribute {
+                "" => drop(servers.remove("a1")),
+                name => servers.get_mut("a1").unwrap().set(name, Value::Unknown),
+            });
+            let said = check_plan(&prior, &planned, None).into_iter().next()?;
+            assert!(said.detail.contains("b1 (192.0.2.2)"), "{said:?}");
+            said.code
+        };
+        let same = || Value::from("192.0.2.1");
+        assert_eq!(said(same(), ""), Some("bastion-relay-changed"));
+        assert_eq!(said(same(), "instance_id"), Some("bastion-relay-changed"));
+        assert_eq!(said(Value::Unknown, "public_address"), Some("bastion-relay-changed"));
+        assert_eq!(said(same(), "machine_revision"), Some("bastion-relay-may-change"));
+        assert_eq!(said(same(), "client_port"), None);
+        assert_eq!(said("192.0.2.2".into(), ""), None);
+    }
+}

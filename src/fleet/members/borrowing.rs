@@ -1,0 +1,73 @@
+//! A certificate to talk to a cluster's members with, for blocks that are not given the keys of its authorities.
+
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::etcd_client::{EtcdClient, Lent};
+use crate::config::model::cluster::ClusterModel;
+use crate::core::topology::Topology;
+use crate::fleet::scripts::LEND;
+use crate::fleet::servers::connections::Connections;
+use crate::host::Script;
+
+/// Talks to the members with the certificate that one of them has on its server, whichever is reached first.
+///
+/// # Errors
+/// If none of the servers was reached, or none has a certificate.
+pub async fn borrow<'a>(
+    connections: &'a Connections,
+    cluster: &'a ClusterModel,
+    topology: &'a Topology,
+    within: Duration,
+) -> Result<EtcdClient<'a>, String> {
+    if let Some(etcd_client) = EtcdClient::borrow(connections, cluster, topology, None) {
+        return Ok(etcd_client);
+    }
+    let mut asked: FuturesUnordered<_> = { cluster.servers.keys() }
+        .map(|name| async move {
+            let late = || {
+                Err(format!(
+                    "server {name} did not answer within {}",
+                    humantime::format_duration(within)
+                ))
+            };
+            let asked = lent(connections, cluster, name, within);
+            let lent = tokio::time::timeout(within, asked).await.unwrap_or_else(|_| late())?;
+            let etcd_client = EtcdClient::borrow(connections, cluster, topology, Some(lent));
+            etcd_client.ok_or_else(|| format!("the certificate on server {name} is not one of the cluster's authority"))
+        })
+        .collect();
+    let mut reasons = Vec::new();
+    while let Some(found) = asked.next().await {
+        match found {
+            Ok(etcd_client) => return Ok(etcd_client),
+            Err(reason) => reasons.push(reason),
+        }
+    }
+    reasons.sort();
+    Err(reasons.join("; "))
+}
+
+/// Borrows a certificate from the server of this name.
+///
+/// # Errors
+/// If it was not reached, or has no certificate.
+pub async fn lent(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    name: &str,
+    within: Duration,
+) -> Result<Lent, String> {
+    let server = cluster.server(name).map_err(|error| error.to_string())?;
+    let host = connections
+        .connect(server, within, false)
+        .await
+        .map_err(|error| error.to_string())?;
+    let script = Script::new("reading a certificate to talk to the members with")
+        .set("pki", format!("/etc/etcd/{}/pki", cluster.name))
+        .include(LEND)
+        .line("lend \"$pki\"");
+    let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
+    Lent::of(&output).ok_or_else(|| format!("server {name} has no certificate for clients of the cluster"))
+}

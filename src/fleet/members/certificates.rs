@@ -1,0 +1,27 @@
+//! Reads the certificates that a member has on its server.
+
+use std::collections::BTreeMap;
+
+use crate::fleet::scripts::WHOLE_KEY;
+use crate::host::{Fragment, Output};
+
+/// The shell function `tell_certificates PKI NAME...`.
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("certificates.sh"), &[WHOLE_KEY]);
+
+const NAMES: [&str; 6] = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
+
+/// One certificate in PEM, by its file name without ending.
+pub fn pem<'a>(output: &'a Output, name: &str) -> Option<&'a str> {
+    output.text(&format!("certificate.{name}"))
+}
+
+/// Whether the key at this path is empty or cut short.
+pub fn is_damaged_key(output: &Output, path: &str) -> bool {
+    output.values("damaged-key").any(|damaged| damaged == path)
+}
+
+/// All that the script asked for and found, by the same names.
+pub fn read(output: &Output) -> BTreeMap<String, String> {
+    let found = |name: &str| Some((name.to_owned(), pem(output, name)?.to_owned()));
+    NAMES.into_iter().filter_map(found).collect()
+}

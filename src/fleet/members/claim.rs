@@ -1,0 +1,231 @@
+//! To which object of Terraform's the member or the k3s on a server belongs: a file beside its configuration says it. A create writes it before
+//! it changes anything else, so that the delete of the object before it takes nothing away, whichever process carries that out.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::config::model::private_state::PrivateState;
+use crate::config::model::random::fresh_incarnation;
+use crate::config::model::server::ServerModel;
+use crate::config::warnings::Warning;
+use crate::core::membership::incarnation::{Incarnation, is_superseded};
+use crate::etcd::api::{Api, ApiError};
+use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::root_file;
+use crate::host::{FileSpec, Host, RunError, Script};
+use crate::plugin::diagnostics::Diagnostic;
+
+const READ: Duration = Duration::from_secs(20);
+
+/// The object that is to have it.
+pub struct Claim {
+    object: Incarnation,
+    creates: bool,
+    /// Written down also if nothing says to which object it belongs.
+    always: bool,
+    written: AtomicBool,
+}
+
+impl Claim {
+    /// Of a create, or of an update of the object whose private state this is.
+    ///
+    /// # Errors
+    /// If the machine gives no random text.
+    pub fn new(creates: bool, private: &[u8]) -> Result<Self, Diagnostic> {
+        let own = PrivateState::read(private).object.filter(|_| !creates);
+        Ok(Self {
+            creates,
+            always: creates || own.is_some(),
+            object: own.map_or_else(fresh_incarnation, Ok)?,
+            written: AtomicBool::new(false),
+        })
+    }
+
+    pub fn object(&self) -> &Incarnation {
+        &self.object
+    }
+
+    /// The private state that keeps it.
+    pub fn private_state(&self) -> PrivateState {
+        let known = self.always || self.written.load(Ordering::Relaxed);
+        PrivateState::of(Some(self.object.clone()).filter(|_| known))
+    }
+
+    /// The same after a change that failed: an update keeps the notes that were there before it.
+    pub fn private_state_after_failure(&self, before: &PrivateState) -> PrivateState {
+        let now = self.private_state();
+        if self.creates {
+            return now;
+        }
+        let mut private_state = before.clone();
+        private_state.object = private_state.object.or(now.object);
+        private_state
+    }
+
+    /// The file in this folder, for a script that brings everything onto the server.
+    pub fn file(&self, folder: &str) -> Option<FileSpec> {
+        if self.always {
+            self.written.store(true, Ordering::Relaxed);
+        }
+        self.always.then(|| file(folder, &self.object))
+    }
+
+    /// Takes what is on the server already. `now`: the object that it belongs to. Returns whether that was another one, or none.
+    ///
+    /// # Errors
+    /// If the script can't run.
+    pub async fn take(&self, host: &Host, folder: &str, now: Option<&Incarnation>) -> Result<bool, RunError> {
+        if now == Some(&self.object) || !(self.always || now.is_some()) {
+            return Ok(false);
+        }
+        write(host, folder, &self.object).await?;
+        self.written.store(true, Ordering::Relaxed);
+        Ok(true)
+    }
+
+    /// A create failed: Terraform keeps the object before it, if there was one, and what is on the server is that one's again.
+    pub async fn give_back(&self, host: &Host, folder: &str, before: Option<&Incarnation>) {
+        if !self.creates || !self.written.load(Ordering::Relaxed) {
+            return;
+        }
+        let given = match before {
+            Some(before) => write(host, folder, before).await,
+            None => {
+                let script = Script::new("noting that it belongs to no object").set("folder", folder);
+                host.run_checked(&script.line("remove_files \"$folder/object\""))
+                    .await
+                    .map(drop)
+            }
+        };
+        if let Err(error) = given {
+            // The next plan shows it as drift, and the apply ends that.
+            tracing::debug!(%error, "what is on the server was not given back");
+        }
+    }
+}
+
+fn file(folder: &str, object: &Incarnation) -> FileSpec {
+    root_file(format!("{folder}/object"), &object.to_string())
+}
+
+async fn write(host: &Host, folder: &str, object: &Incarnation) -> Result<(), RunError> {
+    let script = Script::new("noting which object it belongs to").write_file(&file(folder, object));
+    host.run_checked(&script).await.map(drop)
+}
+
+/// Which object a member belongs to, as its cluster knows it. The server of a member says it too, unless it is down.
+pub struct InCluster<'a> {
+    pub cluster: &'a str,
+    pub server: &'a str,
+}
+
+impl InCluster<'_> {
+    /// A member that is added again has another ID, so what is left of a previous one says nothing of it.
+    fn key(&self, id: u64) -> String {
+        format!(
+            "terraform-provider-etcd/{}/objects/member/{}/{id:x}",
+            self.cluster, self.server
+        )
+    }
+
+    pub async fn tell(&self, api: &Api, id: u64, object: &Incarnation) {
+        // An election may be under way.
+        for _ in 0..3 {
+            match api.put(&self.key(id), object.to_string().as_bytes(), QUESTION).await {
+                Ok(()) => return,
+                Err(error) => tracing::debug!(%error, "the cluster does not know which object the member belongs to"),
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Deletes the key of a member that is removed.
+    pub async fn forget(&self, api: &Api, id: u64) {
+        if let Err(error) = api.delete(&self.key(id), QUESTION).await {
+            tracing::debug!(%error, "the cluster still knows which object the member belonged to");
+        }
+    }
+
+    /// Whether a member belongs to another object than `own`. `thing`: its key in this process. `survey`: only if its server can't be asked.
+    ///
+    /// # Errors
+    /// If the cluster does not answer.
+    pub async fn is_superseded(
+        &self,
+        connections: &Connections,
+        thing: &str,
+        own: Option<&Incarnation>,
+        survey: Option<&Survey>,
+    ) -> Result<bool, ApiError> {
+        let known = { connections.newest() }.and_then(|newest| newest.is_superseded(thing, own));
+        if let Some(known) = known {
+            return Ok(known);
+        }
+        let Some((survey, id)) = survey.and_then(|survey| Some((survey, survey.list.own?))) else {
+            return Ok(false);
+        };
+        let now = survey.api.get(&self.key(id), QUESTION).await?;
+        let now = now.and_then(|now| Incarnation::parse(&String::from_utf8_lossy(&now)));
+        Ok(is_superseded(own, now.as_ref()))
+    }
+}
+
+/// Something on a server that may belong to another object.
+pub struct OnServer<'a> {
+    /// Its key in this process.
+    pub thing: String,
+    pub server: &'a ServerModel,
+    /// The folder with its configuration.
+    pub folder: &'a str,
+    /// The file there that says of which cluster it is, and what has to be in it.
+    pub of: (&'a str, &'a str),
+}
+
+/// Which object something on a server belongs to, as far as a delete has to know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// The object that is asked about.
+    Itself,
+    /// An object that this process has created or planned.
+    Successor,
+    /// An object that only the server names. Its create may have failed while the server went down: then no state has it.
+    Another,
+}
+
+impl Owner {
+    /// A warning for the user, if the delete of the object leaves `what` running on `server`.
+    pub fn remark(self, what: &str, server: &str) -> Option<Diagnostic> {
+        (self == Self::Another).then(|| Warning::OwnedByAnother { what, server }.into())
+    }
+}
+
+impl OnServer<'_> {
+    /// Whether it belongs to a newer object than the one with this private state. A server that can't be reached does not say so.
+    pub async fn owner(&self, connections: &Connections, private: &PrivateState) -> Owner {
+        let own = private.object.as_ref();
+        let known = connections
+            .newest()
+            .and_then(|newest| newest.is_superseded(&self.thing, own));
+        match known {
+            Some(true) => Owner::Successor,
+            Some(false) => Owner::Itself,
+            None if is_superseded(own, self.belongs_to(connections).await.as_ref()) => Owner::Another,
+            None => Owner::Itself,
+        }
+    }
+
+    /// The object that it belongs to, as its server says.
+    pub async fn belongs_to(&self, connections: &Connections) -> Option<Incarnation> {
+        let host = connections.connect(self.server, READ, false).await.ok()?;
+        let (mark, of) = self.of;
+        let script = Script::new("asking which object it belongs to")
+            .set("folder", self.folder)
+            .set("mark", mark)
+            .line("tell_first_line of \"$folder/$mark\"")
+            .line("tell_first_line object \"$folder/object\"");
+        let output = host.run_checked(&script).await.ok()?;
+        let ours = output.value("of").map(str::trim) == Some(of);
+        ours.then(|| output.value("object").and_then(Incarnation::parse))?
+    }
+}

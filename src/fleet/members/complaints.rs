@@ -1,0 +1,182 @@
+//! The warnings about a cluster in every plan: no quorum, alarms, a process that keeps exiting. The same for etcd as a service of its own and for the
+//! etcd in k3s.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use time::OffsetDateTime;
+
+use super::down::{Standing, lines, who_is_down};
+use super::etcd_client::EtcdClient;
+use super::log;
+use crate::config::kind::Kind;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::k3s::DATA;
+use crate::config::warnings::Warning;
+use crate::core::membership::damage::{Damage, Remedy};
+use crate::etcd::api::{Api, Member, Status};
+use crate::fleet::servers::connections::Connections;
+use crate::host::Host;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+const QUESTION: Duration = Duration::from_secs(5);
+
+pub struct ClusterComplaints<'a> {
+    pub connections: &'a Connections,
+    /// The cluster, as the etcd client sees it.
+    pub cluster: &'a ClusterModel,
+    /// Its name, as its user wrote it.
+    pub name: &'a str,
+    pub etcd_client: &'a EtcdClient<'a>,
+    /// The service that runs the member on each server.
+    pub unit: String,
+    pub kind: Kind,
+}
+
+impl ClusterComplaints<'_> {
+    pub async fn standing(&self) -> Standing {
+        who_is_down(Some(self.etcd_client), self.connections, self.cluster, &self.unit).await
+    }
+
+    /// A warning if the cluster has no quorum.
+    pub async fn quorum(&self) -> Option<Diagnostic> {
+        self.lack(&self.standing().await)
+    }
+
+    /// A warning if the cluster is known to have no quorum. Once for a cluster and run.
+    pub fn lack(&self, standing: &Standing) -> Option<Diagnostic> {
+        if standing.has_quorum() != Some(false) || !self.says_first("quorum") {
+            return None;
+        }
+        let (voters, well) = standing.voters();
+        let (kind, name, down) = (self.kind, self.name, lines(&standing.down));
+        Some(
+            Warning::NoQuorum {
+                kind,
+                name,
+                voters,
+                well,
+                down,
+            }
+            .into(),
+        )
+    }
+
+    /// Of a member that answers: whether it knows no leader, or an alarm.
+    pub async fn of_status(&self, api: &Api, status: &Status) -> Diagnostics {
+        if !status.has_leader() {
+            return self.quorum().await.into_iter().collect();
+        }
+        if status.errors.is_empty() {
+            return Diagnostics::new();
+        }
+        self.alarms(api).await.into_iter().collect()
+    }
+
+    /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Once for a cluster and run.
+    /// Only the servers that `members` lacks are asked, so a healthy cluster costs nothing.
+    pub async fn of_split(&self, api: &Api, members: &[Member]) -> Option<Diagnostic> {
+        if members.is_empty() {
+            return None;
+        }
+        let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
+        let unlisted = self.cluster.servers.keys().filter(|name| !listed.contains(*name));
+        let asked = unlisted.map(|name| async move {
+            let answer = self.etcd_client.ask(name, QUESTION).await.ok();
+            let (other, status) = answer.filter(|(_, status)| status.has_leader())?;
+            other.confirm_quorum(QUESTION).await.ok()?;
+            // Asked again: the other one may have joined a moment ago.
+            api.confirm_quorum(QUESTION).await.ok()?;
+            let members = api.members(QUESTION).await.ok()?;
+            members
+                .iter()
+                .all(|one| one.id != status.leader)
+                .then_some(name.as_str())
+        });
+        let apart: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
+        if apart.is_empty() || !self.says_first("split") {
+            return None;
+        }
+        let (kind, name) = (self.kind, self.name);
+        Some(
+            Warning::Split {
+                kind,
+                name,
+                listed,
+                apart,
+            }
+            .into(),
+        )
+    }
+
+    /// A warning for the alarms that are raised. Once for a cluster and run.
+    async fn alarms(&self, api: &Api) -> Option<Diagnostic> {
+        let (alarms, members) = tokio::join!(api.alarms(QUESTION), api.members(QUESTION));
+        let alarms = alarms.ok().filter(|alarms| !alarms.is_empty())?;
+        if !self.says_first("alarms") {
+            return None;
+        }
+        let names: BTreeMap<u64, String> = self.etcd_client.names_of(&members.unwrap_or_default());
+        let raised = alarms.iter().map(|(id, alarm)| (*id, alarm.to_string())).collect();
+        let (kind, name) = (self.kind, self.name);
+        Some(
+            Warning::Alarm {
+                kind,
+                name,
+                raised,
+                names,
+            }
+            .into(),
+        )
+    }
+
+    /// A warning if certificates of the member on this server have ended. Once for a cluster and run.
+    pub fn of_ended(&self, server: &str, ended: &BTreeMap<&'static str, OffsetDateTime>) -> Option<Diagnostic> {
+        if ended.is_empty() || !self.says_first("expired") {
+            return None;
+        }
+        let (kind, name) = (self.kind, self.name);
+        Some(
+            Warning::CertificatesExpired {
+                kind,
+                name,
+                server,
+                ended,
+            }
+            .into(),
+        )
+    }
+
+    /// Of a server whose process ends again and again.
+    pub async fn of_end(&self, host: &Host, server: &str) -> Diagnostic {
+        let found = log::read(host, &self.unit).await;
+        let advice = match found.damage {
+            Some(damage) => Some(self.replacing(server, &damage).await),
+            None => None,
+        };
+        let (kind, log) = (self.kind, found.lines);
+        Warning::ProcessEnds {
+            kind,
+            server,
+            log,
+            advice,
+        }
+        .into()
+    }
+
+    /// How to repair the data of the member on this server, and whether that is safe now.
+    pub async fn replacing(&self, server: &str, damage: &Damage) -> String {
+        let (others, well) = self.standing().await.without(server);
+        let block = self.kind.block();
+        let advice = damage.advice(&Remedy::Replace { block, server }, others, well);
+        match (self.kind, damage) {
+            (Kind::K3s, Damage::Doubled { .. }) => format!("{advice} The data directory is {DATA}/server/db/etcd."),
+            _ => advice,
+        }
+    }
+
+    fn says_first(&self, what: &'static str) -> bool {
+        self.connections.session(self.cluster.token()).once.claim_message(what)
+    }
+}

@@ -1,0 +1,447 @@
+//! Talking to the members of a cluster: through the tunnel to each one's loopback.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::ambient::clock;
+use crate::config::model::cluster::ClusterModel;
+use crate::core::topology::{Topology, Translation, ViewError};
+use crate::etcd::api::{Api, ApiError, ApiTarget, Elsewhere, Member, Pages, Status, TlsMaterial};
+use crate::etcd::certificates::{Ca, parse};
+use crate::etcd::metrics::Metrics;
+use crate::fleet::servers::clock::FarOff;
+use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::host::{Host, Output, Secret};
+
+/// How long a member may take from listening to serving before it is dialled again.
+const EARLY: Duration = Duration::from_secs(30);
+/// From one dial to the next where nothing listens yet.
+const REDIAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, thiserror::Error)]
+pub enum EtcdClientError {
+    #[error(transparent)]
+    Connections(#[from] ConnectionError),
+    /// It did not answer, or refused.
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    /// TLS failed, and the clock of its server explains that.
+    #[error("{0}")]
+    Clock(FarOff),
+    /// There is no such server.
+    #[error(transparent)]
+    View(#[from] ViewError),
+}
+
+/// A certificate that root borrows from a server. Normally it is `operator.crt`, whose user may do everything. If that has expired or is missing, it
+/// is the member's own, which works only without access control.
+#[derive(Clone, Debug)]
+pub struct Lent {
+    pub certificate: String,
+    pub key: Secret,
+}
+
+impl Lent {
+    /// Parses the output of a script with `lend.sh`.
+    pub fn of(output: &Output) -> Option<Self> {
+        let lent = |whose: &str| {
+            let decoded = |what: &str| output.text(&format!("lent-{whose}-{what}")).map(str::to_owned);
+            Some(Self {
+                certificate: decoded("certificate")?,
+                key: Secret::new(decoded("key")?),
+            })
+        };
+        let (root, member) = (lent("operator"), lent("server"));
+        let now = clock::now();
+        let ended = |lent: &Self| parse(&lent.certificate).is_ok_and(|certificate| certificate.not_after <= now);
+        match (root, member) {
+            (Some(root), Some(member)) if ended(&root) => Some(member),
+            (root, member) => root.or(member),
+        }
+    }
+}
+
+/// How the member list and the certificates identify the member of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MemberIdentity {
+    /// By the stable name that the provider gave it.
+    Name,
+    /// By that name once it is adopted. Until then it has the addresses and the certificate of its previous setup.
+    Adopted,
+    /// By an address, for good.
+    Address,
+}
+
+/// The time for a question that takes several steps.
+#[derive(Clone, Copy)]
+enum Patience {
+    EachStep(Duration),
+    Until(Instant),
+}
+
+impl Patience {
+    fn left(self) -> Duration {
+        match self {
+            Self::EachStep(time) => time,
+            Self::Until(deadline) => deadline.saturating_duration_since(Instant::now()),
+        }
+    }
+}
+
+/// The client for the members of one cluster.
+pub struct EtcdClient<'a> {
+    connections: &'a Connections,
+    cluster: &'a ClusterModel,
+    topology: &'a Topology,
+    tls: Option<TlsMaterial>,
+    open: Mutex<BTreeMap<String, Arc<OpenApis>>>,
+    identity: MemberIdentity,
+    /// The names of the servers by the peer URLs of their members.
+    peer_urls: BTreeMap<String, String>,
+    /// The names of the servers by the IDs that their members gave themselves.
+    known: Mutex<BTreeMap<u64, String>>,
+    in_doubt: AtomicBool,
+}
+
+/// The open connections to one member. A caller waits for a connection that another one is making.
+struct OpenApis {
+    elsewhere: Elsewhere,
+    api: tokio::sync::Mutex<Option<Api>>,
+    pages: tokio::sync::OnceCell<Pages>,
+}
+
+impl<'a> EtcdClient<'a> {
+    /// With this certificate; none without TLS.
+    pub fn new(
+        connections: &'a Connections,
+        cluster: &'a ClusterModel,
+        topology: &'a Topology,
+        tls: Option<TlsMaterial>,
+    ) -> Self {
+        Self {
+            connections,
+            cluster,
+            topology,
+            tls,
+            identity: match cluster.adopted_from {
+                Some(_) => MemberIdentity::Adopted,
+                None => MemberIdentity::Name,
+            },
+            peer_urls: peer_urls(topology),
+            open: Mutex::default(),
+            known: Mutex::default(),
+            in_doubt: AtomicBool::new(false),
+        }
+    }
+
+    /// Notes whether a quorum answers, and most members still don't give the same member list.
+    pub fn note_doubt(&self, in_doubt: bool) {
+        self.in_doubt.store(in_doubt, Ordering::Relaxed);
+    }
+
+    /// Whether that was so the last time. It is not the same as a lost quorum: nothing may start without a look at the list.
+    pub fn is_in_doubt(&self) -> bool {
+        self.in_doubt.load(Ordering::Relaxed)
+    }
+
+    /// For members whose peer URLs have the addresses of a translation, as in k3s.
+    #[must_use]
+    pub fn by_address(mut self, translation: &Translation) -> Self {
+        self.identity = MemberIdentity::Address;
+        self.peer_urls = translation.peer_urls();
+        self
+    }
+
+    /// With the certificate that lies on a server for this. `None` if the cluster has TLS, and the server no certificate of its authority for
+    /// clients.
+    pub fn borrow(
+        connections: &'a Connections,
+        cluster: &'a ClusterModel,
+        topology: &'a Topology,
+        lent: Option<Lent>,
+    ) -> Option<Self> {
+        let tls = match &cluster.certificate_authorities {
+            None => None,
+            Some(authorities) => {
+                let trusted = authorities.client.trusted();
+                let good = |lent: &Lent| Ca::has_signed(trusted, &lent.certificate, lent.key.expose());
+                let Lent { certificate, key } = lent.filter(good)?;
+                Some(TlsMaterial {
+                    ca_pem: trusted.to_owned(),
+                    cert_pem: certificate,
+                    key_pem: key,
+                })
+            }
+        };
+        Some(Self::new(connections, cluster, topology, tls))
+    }
+
+    /// A connection to the member on this server; the one that there is, if there is one.
+    ///
+    /// # Errors
+    /// If it does not answer within the time.
+    pub async fn to(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {
+        self.open_apis(name).elsewhere.ask_from_now();
+        self.connect(name, within).boxed().await
+    }
+
+    /// The status of the member on this server, and the connection for further questions. Connecting and asking may each take `within`.
+    ///
+    /// # Errors
+    /// If it does not answer within the time.
+    pub async fn ask(&self, name: &str, within: Duration) -> Result<(Api, Status), EtcdClientError> {
+        self.ask_with(name, Patience::EachStep(within)).await
+    }
+
+    /// As [`Self::ask`], with one deadline for both steps.
+    ///
+    /// # Errors
+    /// If it does not answer by then.
+    pub async fn ask_until(&self, name: &str, deadline: Instant) -> Result<(Api, Status), EtcdClientError> {
+        self.ask_with(name, Patience::Until(deadline)).await
+    }
+
+    /// Asks the members on these servers at once, and leaves out those that don't answer.
+    pub async fn ask_all(&self, servers: &[String], within: Duration) -> Vec<(String, Api, Status)> {
+        let asked = servers.iter().map(|name| async move {
+            let (api, status) = self.ask(name, within).await.ok()?;
+            Some((name.clone(), api, status))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn ask_with(&self, name: &str, patience: Patience) -> Result<(Api, Status), EtcdClientError> {
+        let asked = async {
+            let api = self.to(name, patience.left()).await?;
+            let status = api.status(patience.left()).await?;
+            Ok((api, status))
+        };
+        match asked.await {
+            Err(error @ EtcdClientError::Api(ApiError::Tls { .. })) => {
+                let far_off = timeout(patience.left(), self.far_off(name).boxed()).await;
+                Err(far_off.ok().flatten().map_or(error, EtcdClientError::Clock))
+            }
+            answer => answer,
+        }
+    }
+
+    async fn far_off(&self, name: &str) -> Option<FarOff> {
+        let host = self.host(name, EARLY).await.ok()?;
+        if host.clock().is_none() {
+            host.read_clock().await.ok()?;
+        }
+        FarOff::on(&host, name).await
+    }
+
+    async fn connect(&self, name: &str, within: Duration) -> Result<Api, EtcdClientError> {
+        let late = |_| ApiError::Timeout {
+            member: name.to_owned(),
+            call: "connect".to_owned(),
+            waited: within,
+        };
+        let began = Instant::now();
+        let open_apis = self.open_apis(name);
+        let mut cached = timeout(within, open_apis.api.lock()).await.map_err(late)?;
+        if let Some(api) = &*cached {
+            return Ok(api.clone());
+        }
+        let within = within.saturating_sub(began.elapsed());
+        let (host, target) = self.way(name, within, open_apis.elsewhere.clone()).await?;
+        let api = Api::connect(&host, &target, within).await?;
+        *cached = Some(api.clone());
+        Ok(api)
+    }
+
+    fn open_apis(&self, name: &str) -> Arc<OpenApis> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let fresh = || {
+            Arc::new(OpenApis {
+                elsewhere: Elsewhere::of(&self.cluster.name),
+                api: tokio::sync::Mutex::default(),
+                pages: tokio::sync::OnceCell::default(),
+            })
+        };
+        Arc::clone(open.entry(name.to_owned()).or_insert_with(fresh))
+    }
+
+    /// Connects to a member as soon as its client port is open, and retries until cancelled. The handshake ends when the member serves, and the first
+    /// question is answered a round trip later.
+    pub async fn connect_early(&self, name: &str, api: bool) {
+        loop {
+            let connected = async {
+                if api {
+                    self.connect(name, EARLY).await?;
+                } else {
+                    let open_apis = self.open_apis(name);
+                    self.pages(&open_apis, name, EARLY).await?.connect(EARLY).await?;
+                }
+                Ok::<_, EtcdClientError>(())
+            };
+            if connected.boxed().await.is_ok() {
+                return;
+            }
+            sleep(REDIAL).await;
+        }
+    }
+
+    /// The server of this name.
+    ///
+    /// # Errors
+    /// If it is not reached within the time.
+    pub async fn host(&self, name: &str, within: Duration) -> Result<Host, EtcdClientError> {
+        Ok(self
+            .connections
+            .connect(self.cluster.server(name)?, within, false)
+            .await?)
+    }
+
+    async fn way(
+        &self,
+        name: &str,
+        within: Duration,
+        elsewhere: Elsewhere,
+    ) -> Result<(Host, ApiTarget), EtcdClientError> {
+        let (server, place) = self.topology.find(name)?;
+        let host = self.host(name, within).await?;
+        let target = ApiTarget {
+            address: place.loopback(),
+            port: place.client_port,
+            elsewhere: Some(elsewhere),
+            tls: self.tls.clone(),
+            server_name: self.topology.domain().stable_name(server),
+            other_addresses: match self.identity {
+                MemberIdentity::Name => Vec::new(),
+                MemberIdentity::Adopted | MemberIdentity::Address => vec![place.private_address],
+            },
+        };
+        Ok((host, target))
+    }
+
+    async fn pages<'c>(
+        &self,
+        open_apis: &'c OpenApis,
+        name: &str,
+        within: Duration,
+    ) -> Result<&'c Pages, EtcdClientError> {
+        let making = async {
+            let (host, target) = self.way(name, within, open_apis.elsewhere.clone()).await?;
+            Ok(Pages::new(&host, &target)?)
+        };
+        open_apis.pages.get_or_try_init(|| making).await
+    }
+
+    /// The metrics of the member on this server. They use a separate connection, which answers even if the API does not.
+    ///
+    /// # Errors
+    /// If it does not answer within the time.
+    pub async fn metrics(&self, name: &str, within: Duration) -> Result<Metrics, EtcdClientError> {
+        let began = Instant::now();
+        let open_apis = self.open_apis(name);
+        open_apis.elsewhere.ask_from_now();
+        let pages = self.pages(&open_apis, name, within).await?;
+        let left = within.saturating_sub(began.elapsed());
+        Ok(Metrics::parse(&pages.get("/metrics", left).await?))
+    }
+
+    /// The metrics of each of these members that answers in time.
+    pub async fn metrics_of(&self, members: &[String], within: Duration) -> BTreeMap<String, Metrics> {
+        let asked =
+            { members.iter() }.map(|name| async move { Some((name.clone(), self.metrics(name, within).await.ok()?)) });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// The names of the servers by the IDs of their members.
+    pub fn names_of(&self, members: &[Member]) -> BTreeMap<u64, String> {
+        let mut names = named(&self.peer_urls, members);
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        for (id, name) in &*known {
+            if members.iter().any(|member| member.id == *id) {
+                names.entry(*id).or_insert_with(|| name.clone());
+            }
+        }
+        names
+    }
+
+    /// Keeps what the members on these servers said of themselves: in a cluster that was made by other means the member list does not
+    /// have their names yet.
+    pub fn know<'n>(&self, members: impl IntoIterator<Item = (u64, &'n String)>) {
+        if self.identity != MemberIdentity::Name {
+            let members = members.into_iter().map(|(id, name)| (id, name.clone()));
+            self.known
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .extend(members);
+        }
+    }
+}
+
+/// The names of the servers by the IDs of their members.
+pub fn names_of(topology: &Topology, members: &[Member]) -> BTreeMap<u64, String> {
+    named(&peer_urls(topology), members)
+}
+
+fn peer_urls(topology: &Topology) -> BTreeMap<String, String> {
+    let servers = topology.servers().keys();
+    let urls = servers.filter_map(|server| Some((topology.peer_url(server).ok()?, server.to_string())));
+    urls.collect()
+}
+
+fn named(urls: &BTreeMap<String, String>, members: &[Member]) -> BTreeMap<u64, String> {
+    let names = members.iter().filter_map(|member| {
+        let exact = member.peer_urls.iter().find_map(|url| urls.get(url));
+        // A member whose port changes has its previous one in the list for a while. Its name is its own all the same.
+        let by_name = || {
+            let mut hosts = member.peer_urls.iter().filter_map(|url| name_in(url));
+            hosts.find_map(|host| {
+                urls.iter()
+                    .find(|(url, _)| name_in(url) == Some(host))
+                    .map(|(_, server)| server)
+            })
+        };
+        Some((member.id, exact.or_else(by_name)?.clone()))
+    });
+    names.collect()
+}
+
+/// The host of a URL, if that is a name.
+fn name_in(url: &str) -> Option<&str> {
+    let host = url.split_once("://")?.1.rsplit_once(':')?.0;
+    (host.parse::<IpAddr>().is_err() && !host.starts_with('[')).then_some(host)
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use time::Duration;
+
+    use super::*;
+    use crate::core::topology::ClusterName;
+    use crate::etcd::certificates::{Ca, CaPurpose, LeafRequest, ROOT};
+
+    #[test]
+    fn the_members_own_is_lent_when_roots_has_ended() {
+        let cluster = ClusterName::parse("main").unwrap();
+        let lent_after = |days: i64| {
+            let began = clock::now() - Duration::days(days);
+            let ca = Ca::generate(&cluster, CaPurpose::Clients, began).unwrap();
+            let root = LeafRequest::operator(ROOT).with_lifetime(Duration::days(120));
+            let answers = [("operator", root), ("server", LeafRequest::operator("a1"))].map(|(whose, request)| {
+                let pem = ca.issue(&request, began).unwrap().cert_pem;
+                let pem = STANDARD.encode(pem);
+                format!("mark-lent-{whose}-certificate:={pem}\nmark-lent-{whose}-key:=a2V5\n")
+            });
+            let output = Output::new(&answers.concat(), String::new(), 0, "mark-");
+            parse(&Lent::of(&output).unwrap().certificate).unwrap().common_name
+        };
+        assert_eq!(lent_after(119), ROOT);
+        assert_eq!(lent_after(121), "a1");
+    }
+}

@@ -1,0 +1,167 @@
+//! The errors and messages of a member's leaving, for both etcd and k3s.
+
+use super::etcd_client::EtcdClient;
+use super::hand_over::hand_over;
+use super::list_changes::Unlisted;
+use super::survey::Survey;
+use super::turn::TurnError;
+use crate::config::kind::Kind;
+use crate::config::refusals::Code;
+use crate::config::schema::member::MEMBER;
+use crate::config::warnings::Warning;
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::leaving::Leaving;
+use crate::core::membership::unmounted;
+use crate::core::reconcile::leave::Obstacle;
+use crate::core::reconcile::session::Session;
+use crate::etcd::api::ApiError;
+use crate::fleet::members::claim::Owner;
+use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::servers::mounted;
+use crate::host::{Output, RunError};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+#[derive(Debug)]
+pub enum StepError {
+    /// The server can't be asked for.
+    Connections(ConnectionError),
+    /// The cluster's lock could not be taken.
+    Turn(TurnError),
+    /// Something is mounted in a folder that would be deleted; the text says which.
+    Mounted(String),
+    /// Nothing is mounted at this mount point, which is for the member's data.
+    Unmounted(String),
+    /// The member list does not show the change.
+    Unlisted(Unlisted),
+    /// The cluster does not say to which object the member belongs.
+    Owner(ApiError),
+    Run(RunError),
+}
+
+/// The state of a server after its member left.
+#[derive(Debug)]
+pub enum Departed {
+    /// Nothing is left to say.
+    Gone,
+    /// The server was not reached. `was_last`: the member is still in its member list.
+    Unreached { was_last: bool, error: String },
+    /// These mounts kept the files from being deleted.
+    Mounted(Vec<String>),
+    /// The member still runs, because its cluster may stay.
+    Runs,
+    /// The last member is stopped, and its data stays.
+    Rests,
+}
+
+impl Departed {
+    pub fn unreached(how: &Leaving, error: &ConnectionError) -> Self {
+        Self::Unreached {
+            was_last: matches!(how, Leaving::Rest | Leaving::LeaveRunning),
+            error: error.to_string(),
+        }
+    }
+
+    /// The outcome of a script that deletes files.
+    pub fn of_removal(output: &Output) -> Self {
+        let mounted = mounted::read(output);
+        if mounted.is_empty() {
+            Self::Gone
+        } else {
+            Self::Mounted(mounted)
+        }
+    }
+}
+
+impl From<RunError> for StepError {
+    fn from(error: RunError) -> Self {
+        Self::Run(error)
+    }
+}
+
+/// Moves the leadership away from a member that leaves. A failure costs an election and nothing more.
+pub async fn try_to_hand_over(etcd_client: Option<&EtcdClient<'_>>, survey: &Survey) {
+    let Some(etcd_client) = etcd_client else { return };
+    if let Err(error) = hand_over(etcd_client, survey).await {
+        tracing::debug!(%error, "the leader could not be moved");
+    }
+}
+
+/// The diagnostics of a delete that left `what` running for another Terraform object. `reached`: whether its server was reachable.
+pub fn left_to_successor(what: &str, server: &str, reached: bool) -> Diagnostics {
+    tracing::info!(
+        server,
+        "it belongs to a newer object of Terraform's, and stays as it is"
+    );
+    // Only this process or a server that is down can have said so late. An object that this process made is in the state.
+    let owner = if reached { Owner::Successor } else { Owner::Another };
+    owner.remark(what, server).into_iter().collect()
+}
+
+/// Whether the file `object` of a server says that no object has the member there: its delete left it running. `leave_running` in
+/// `remove_member.sh` and `k3s/remove.sh` writes that, as one word. So every object takes the member for another one's until it has claimed it.
+pub fn was_left_running(object: &str) -> bool {
+    object.starts_with("left")
+}
+
+/// The object of a member that is imported, as its server has it.
+pub fn imported(object: &str) -> Option<Incarnation> {
+    Incarnation::parse(object).filter(|_| !was_left_running(object))
+}
+
+/// A warning that `what` still runs on `server` since its cluster may stay. None if this process gave it for the cluster before.
+pub fn still_runs(session: &Session, what: &str, server: &str, cluster: &str) -> Option<Diagnostic> {
+    let first = session.once.claim_message("members still run");
+    first.then(|| Warning::MembersStillRun { what, server, cluster }.into())
+}
+
+/// The error of a delete.
+pub fn failed(kind: Kind, server: &str, detail: String) -> Diagnostic {
+    let summary = match kind {
+        Kind::Etcd => format!("Member {server} can't leave"),
+        Kind::K3s => format!("k3s server {server} can't leave"),
+    };
+    Diagnostic::error(summary, detail).at(MEMBER.server())
+}
+
+/// The code for the text of [`explain`].
+pub fn code(obstacle: &Obstacle<StepError>) -> &'static str {
+    match obstacle {
+        Obstacle::Step(StepError::Mounted(_)) => Code::ServerHasMounts.into(),
+        Obstacle::Step(StepError::Unmounted(_)) => Code::ServerDiskNotMounted.into(),
+        other => other.code(),
+    }
+}
+
+/// Says why a member did not leave, and what to do.
+pub fn explain(obstacle: &Obstacle<StepError>) -> String {
+    let turn =
+        |error: &dyn std::fmt::Display| format!("Nothing was changed: {error}. Try again, or raise timeouts.delete.");
+    match obstacle {
+        Obstacle::Refused(refusal) => format!("Nothing was changed: {refusal}."),
+        Obstacle::Late(late) => turn(late),
+        Obstacle::Stopped => ConnectionError::Stopped.to_string(),
+        Obstacle::Superseded => "Nothing was changed: it belongs to another resource object.".to_owned(),
+        Obstacle::Step(StepError::Turn(error)) => turn(error),
+        Obstacle::Step(StepError::Connections(error)) => error.to_string(),
+        Obstacle::Step(StepError::Mounted(detail)) => detail.clone(),
+        Obstacle::Step(StepError::Unmounted(point)) => format!("Nothing was changed: {}.", unmounted::advice(point)),
+        Obstacle::Step(StepError::Unlisted(unlisted)) => unlisted.of_removal(),
+        Obstacle::Step(StepError::Owner(error)) => {
+            format!("Nothing was changed. The cluster did not say which resource object has it ({error}). Apply again.")
+        }
+        Obstacle::Step(StepError::Run(error)) => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_have_one_code_before_and_after_the_removal() {
+        let before = code(&Obstacle::Step(StepError::Mounted(String::new())));
+        assert_eq!(before, "server-has-mounts");
+        assert_eq!(mounted::coded(Diagnostic::error("", "")).code, Some(before));
+        assert_eq!(code(&Obstacle::Stopped), "leaving-interrupted");
+    }
+}

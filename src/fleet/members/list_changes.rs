@@ -1,0 +1,71 @@
+//! Repeats a change of the member list until a quorum confirms it.
+
+use super::survey::QUESTION;
+use crate::core::reconcile::limits::Stopped;
+use crate::core::reconcile::list_change::{Unconfirmed, until_confirmed};
+use crate::etcd::api::{Api, ApiError, Member};
+use crate::fleet::servers::connections::Connections;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::Instant;
+
+/// Why the member list does not show a change.
+pub type Unlisted = Unconfirmed<ApiError>;
+
+impl Unlisted {
+    /// Why a member that was to leave is in the list still, and what to do.
+    pub fn of_removal(&self) -> String {
+        let seen = match self {
+            Self::Stopped => return Stopped.to_string(),
+            Self::Late(Some(error)) => format!("The cluster did not remove it: {error}."),
+            Self::Late(None) => "It is still in the member list.".to_owned(),
+        };
+        format!(
+            "{seen} Only a quorum of the voting members can change the list. Check that all members run and reach each other, and apply again."
+        )
+    }
+}
+
+/// Whether most of these voters have such a member list. A compromised one could claim it alone.
+async fn is_listed(voters: &[Api], done: &impl Fn(&[Member]) -> bool) -> Result<bool, ApiError> {
+    let answers = voters.iter().map(|api| async {
+        api.confirm_quorum(QUESTION).await?;
+        api.members(QUESTION).await
+    });
+    let mut answers: FuturesUnordered<_> = answers.collect();
+    let (mut with, mut without, mut last) = (0, 0, None);
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(members) if done(&members) => with += 1,
+            Ok(_) => without += 1,
+            Err(error) => last = Some(error),
+        }
+        if with * 2 > voters.len() {
+            return Ok(true);
+        }
+    }
+    match last {
+        Some(error) if without == 0 => Err(error),
+        _ => Ok(false),
+    }
+}
+
+/// Asks for a change until most `voters` have a member list in which it is `done`.
+pub(crate) async fn until_listed<F: Future<Output = Result<(), ApiError>>, M: Future<Output = ()>>(
+    connections: &Connections,
+    deadline: Instant,
+    voters: &[Api],
+    done: impl Fn(&[Member]) -> bool,
+    ask: impl Fn() -> F,
+    close_stale: impl Fn() -> M,
+) -> Result<(), Unlisted> {
+    let limits = connections.limits(deadline).map_err(|_| Unlisted::Stopped)?;
+    let done = &done;
+    let confirmed = |accepted| async move {
+        match voters {
+            // No other member is known that could confirm it.
+            [] => Ok(accepted),
+            _ => is_listed(voters, done).await,
+        }
+    };
+    until_confirmed(&limits, ask, confirmed, close_stale).await
+}

@@ -1,0 +1,18 @@
+//! Questions and requests to the members of a running cluster, for etcd and for k3s.
+
+pub mod agreement;
+pub mod borrowing;
+pub mod certificates;
+pub mod claim;
+pub mod complaints;
+pub mod down;
+pub mod etcd_client;
+pub mod foreign;
+pub mod hand_over;
+pub(crate) mod leave;
+pub mod leaving;
+pub mod list_changes;
+pub mod log;
+pub mod stale_connections;
+pub mod survey;
+pub mod turn;

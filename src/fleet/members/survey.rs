@@ -1,0 +1,252 @@
+//! The cluster as its members see it, asked all at once.
+//!
+#![doc = include_str!("survey.md")]
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::agreement::{Answer, agreed, has_voice};
+use super::etcd_client::EtcdClient;
+use crate::core::membership::damage::{Damage, by_list, copied};
+use crate::core::membership::member_list::{Entry, MemberList};
+use crate::core::topology::Topology;
+use crate::etcd::api::{Api, Member, Status};
+use crate::etcd::lock::Servers;
+use crate::etcd::metrics::active_peers;
+use crate::etcd::version::Version;
+
+/// How long a member or its server may take to answer.
+pub const QUESTION: Duration = Duration::from_secs(5);
+
+pub struct Survey {
+    /// One that answers, not this member's own if another one does.
+    pub api: Api,
+    pub members: Vec<Member>,
+    /// The names of the servers by the IDs of their members.
+    pub names: BTreeMap<u64, String>,
+    /// The same for the decisions.
+    pub list: MemberList,
+    pub leader: u64,
+    /// The leader, if it answers.
+    pub leading: Option<Api>,
+    /// The members that answer and follow the leader, by their IDs.
+    pub healthy: BTreeMap<u64, Status>,
+    /// The voters among them, this member's own as the last.
+    pub voters: Vec<Api>,
+    /// Whether this member's own is among them.
+    own_votes: bool,
+    /// The servers that answer as the member of another one, and the IDs that they answer with. They don't count as members.
+    pub copies: BTreeMap<String, u64>,
+    /// The servers of the voters, as far as they are reached.
+    pub servers: Servers,
+}
+
+impl Survey {
+    /// The voters without this member's own.
+    pub fn others(&self) -> &[Api] {
+        &self.voters[..self.voters.len() - usize::from(self.own_votes)]
+    }
+
+    /// The size of the largest database among the healthy members, in bytes.
+    pub fn largest_database(&self) -> Option<u64> {
+        self.healthy.values().filter_map(|status| status.db_size).max()
+    }
+
+    /// The damage, if any, to the data of the member that the survey is for. `runs`: whether its process runs.
+    pub fn damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<Damage> {
+        by_list((server, runs), data_id, self.list.own, &self.names, &self.copies)
+    }
+}
+
+/// The server that a member's peer URL has by its name in the cluster's domain.
+fn server_of<'m>(one: &'m Member, domain: &str) -> Option<&'m str> {
+    let rest = format!(".{domain}:");
+    let stable = one.peer_urls.iter().find_map(|url| Some(url.split_once(&rest)?.0));
+    stable.map(|url| url.split_once("://").map_or(url, |(_, name)| name))
+}
+
+fn entries(
+    members: &[Member],
+    names: &BTreeMap<u64, String>,
+    healthy: &BTreeMap<u64, Status>,
+    connected: &BTreeSet<u64>,
+    topology: &Topology,
+) -> Vec<Entry> {
+    let minor = |status: &Status| Some(Version::parse(&status.version).ok()?.number().1);
+    let entry = |one: &Member| {
+        let name = names.get(&one.id).cloned();
+        Entry {
+            id: one.id,
+            known: name.is_some(),
+            // Of a server that the state does not know too: it came with an apply that failed for this member.
+            server: name.or_else(|| server_of(one, topology.domain().as_ref()).map(str::to_owned)),
+            voter: !one.is_learner,
+            started: one.has_started(),
+            healthy: healthy.contains_key(&one.id) || connected.contains(&one.id),
+            minor: healthy.get(&one.id).and_then(minor),
+        }
+    };
+    members.iter().map(entry).collect()
+}
+
+/// Members that can't be asked, because the state does not have their servers, and that all others are connected with. A state may be from before
+/// they came: that of a deposed object, or of a member whose updates failed.
+async fn connected(
+    etcd_client: &EtcdClient<'_>,
+    members: &[Member],
+    names: &BTreeMap<u64, String>,
+    healthy: &BTreeMap<u64, Status>,
+) -> BTreeSet<u64> {
+    let mut unknown: BTreeSet<u64> = members.iter().map(|one| one.id).collect();
+    unknown.retain(|id| !names.contains_key(id));
+    if unknown.is_empty() {
+        return unknown;
+    }
+    let asked: Vec<String> = healthy.keys().filter_map(|id| names.get(id).cloned()).collect();
+    let active = active_peers(&etcd_client.metrics_of(&asked, QUESTION).await);
+    unknown.retain(|id| !active.is_empty() && active.values().all(|peers| peers.contains(id)));
+    unknown
+}
+
+/// Asks all members of the cluster; `None` if none of them answers as one that has a leader.
+/// The survey is for the member on `server`, or with an empty name for none of them.
+pub async fn survey_as(
+    etcd_client: &EtcdClient<'_>,
+    server: &str,
+    id: Option<u64>,
+    topology: &Topology,
+) -> Option<Survey> {
+    let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
+    let mut answers = etcd_client.ask_all(&servers, QUESTION).await;
+    answers.retain(|(_, _, status)| status.has_leader());
+    etcd_client.know(answers.iter().map(|(name, _, status)| (status.member_id, name)));
+    // A member's own list may be old; one that a quorum confirms is not.
+    let mut voters: Vec<_> = { answers.iter() }
+        .filter(|(_, _, status)| has_voice(status))
+        .cloned()
+        .collect();
+    // The newest leader is named by those that have heard of it.
+    voters.sort_by_key(|(name, _, status)| (*name == server, Reverse(status.raft_term)));
+    let (at, members) = confirmed_list(etcd_client, &voters).await?;
+    let (_, api, status) = &voters[at];
+    let names = etcd_client.names_of(&members);
+    let leader = status.leader;
+    let (copies, own_answers): (Vec<_>, Vec<_>) =
+        { answers.iter().cloned() }.partition(|(name, _, status)| copied(name, status.member_id, &names).is_some());
+    let copies = { copies.into_iter() }
+        .map(|(name, _, status)| (name, status.member_id))
+        .collect();
+    let leading = own_answers.iter().find(|(_, _, status)| status.is_leader());
+    let leading = leading.map(|(_, api, _)| api.clone());
+    let voters = { voters.iter() }.filter(|(name, _, status)| copied(name, status.member_id, &names).is_none());
+    let own_votes = voters.clone().any(|(name, ..)| *name == server);
+    let voters = voters.map(|(_, api, _)| api.clone()).collect();
+    // Those that name another leader don't reach this one, or have not heard of it yet.
+    let healthy = { own_answers.into_iter() }.filter(|(_, _, status)| status.leader == leader);
+    let healthy = healthy.map(|(_, _, status)| (status.member_id, status));
+    let healthy: BTreeMap<u64, Status> = healthy.collect();
+    let connected = connected(etcd_client, &members, &names, &healthy).await;
+    let own = names
+        .iter()
+        .find(|(_, name)| **name == server)
+        .map(|(id, _)| *id)
+        // One that was not adopted yet, and is down, is known by its ID alone.
+        .or_else(|| members.iter().map(|one| one.id).find(|one| Some(*one) == id))
+        // A member that was made by hand may be listed by another URL.
+        .or_else(|| {
+            let named = members.iter().find(|one| !server.is_empty() && one.name == server);
+            named.map(|one| one.id)
+        });
+    let listed = members.iter().filter(|one| !one.is_learner);
+    let hosts = listed.clone().filter_map(|one| names.get(&one.id));
+    let hosts = join_all(hosts.map(|name| etcd_client.host(name, QUESTION))).await;
+    let servers = Servers {
+        hosts: hosts.into_iter().filter_map(Result::ok).collect(),
+        voters: listed.count(),
+        cluster: topology.cluster().to_string(),
+    };
+    let list = MemberList {
+        entries: entries(&members, &names, &healthy, &connected, topology),
+        own,
+        leader: Some(leader),
+    };
+    Some(Survey {
+        api: api.clone(),
+        servers,
+        members,
+        names,
+        list,
+        leader,
+        leading,
+        healthy,
+        voters,
+        own_votes,
+        copies,
+    })
+}
+
+/// The member list that a quorum confirms, with a voter that gives it. A compromised member can say anything, and keep others from an answer. So
+/// all voters are asked, and most of them have to give this list. If they disagree, it may have changed meanwhile, and they are asked again.
+async fn confirmed_list(
+    etcd_client: &EtcdClient<'_>,
+    voters: &[(String, Api, Status)],
+) -> Option<(usize, Vec<Member>)> {
+    etcd_client.note_doubt(false);
+    for again in 0..TRIES {
+        if again > 0 {
+            tokio::time::sleep(AGAIN).await;
+        }
+        let asked = voters.iter().enumerate().map(|(at, (name, api, status))| async move {
+            api.confirm_quorum(QUESTION).await.ok()?;
+            let leader = match again {
+                0 => status.leader,
+                _ => api.status(QUESTION).await.ok()?.leader,
+            };
+            let members = api.members(QUESTION).await.ok()?;
+            let copy = copied(name, status.member_id, &etcd_client.names_of(&members)).is_some();
+            Some((at, Answer { leader, members, copy }))
+        });
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        let mut answers: BTreeMap<usize, Answer> = BTreeMap::new();
+        while let Some(answer) = asked.next().await {
+            answers.extend(answer);
+            if let Some(at) = agreed(&answers, voters.len()) {
+                return answers.remove(&at).map(|answer| (at, answer.members));
+            }
+        }
+        if answers.values().all(|answer| answer.copy) {
+            return None;
+        }
+    }
+    etcd_client.note_doubt(true);
+    None
+}
+
+/// How long they have between two tries.
+const AGAIN: Duration = Duration::from_millis(200);
+/// How often all are asked if no list has a majority.
+const TRIES: usize = 3;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_url_names_its_server() {
+        let at = |url: &str| Member {
+            id: 1,
+            name: String::new(),
+            peer_urls: vec![url.to_owned()],
+            client_urls: Vec::new(),
+            is_learner: false,
+        };
+        let own = at("https://b1.main.etcd.internal:2380");
+        assert_eq!(server_of(&own, "main.etcd.internal"), Some("b1"));
+        assert_eq!(server_of(&own, "other.etcd.internal"), None);
+        assert_eq!(server_of(&at("https://10.0.0.1:2380"), "main.etcd.internal"), None);
+    }
+}

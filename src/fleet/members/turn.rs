@@ -1,0 +1,99 @@
+//! The cluster's lock, which a member's turn has, and why it may not be had.
+
+use std::sync::LazyLock;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use super::survey::{QUESTION, Survey};
+use crate::core::membership::upkeep::{UNKNOWN_MEMBER, differing};
+use crate::core::reconcile::turn::{self, Late};
+use crate::etcd::api::Alarm;
+use crate::etcd::lock::{Lock, LockError};
+use crate::fleet::servers::connections::ConnectionError;
+
+/// Why it is not this member's turn.
+#[derive(Debug, thiserror::Error)]
+pub enum TurnError {
+    /// Other members of this run took all the time.
+    #[error(transparent)]
+    Late(#[from] Late),
+    /// Another process has the cluster's lock, or it can't be taken.
+    #[error(transparent)]
+    Lock(#[from] LockError),
+    /// The data of members differ, and one of them would be disturbed that may have the right ones.
+    #[error(
+        "the alarm CORRUPT is raised: the data of the members on {0} differ from the others'. Replace those first (terraform apply -replace). Then \
+         disarm the alarm (the action etcd_disarm_alarms). Until then the provider changes no other member"
+    )]
+    Corrupt(String),
+    /// The same, and etcd can't tell which member is right.
+    #[error(
+        "the alarm CORRUPT is raised, for no member in particular. The members' data differ, no majority agrees, and etcd can't tell which member \
+         is right. Find that out (etcdctl-<cluster> endpoint hashkv --cluster, on a server). Then disarm the alarm (the action etcd_disarm_alarms with corrupt = true). Replace the \
+         others one by one (terraform apply -replace). Until then the provider changes no member"
+    )]
+    Undecided,
+    /// The provider is not configured.
+    #[error(transparent)]
+    Connections(#[from] ConnectionError),
+}
+
+/// The turn of a member of etcd.
+pub type Turn = turn::Turn<Lock>;
+
+/// The name of this process, for others that wait for it.
+static HOLDER: LazyLock<String> = LazyLock::new(|| {
+    let host = gethostname::gethostname();
+    format!(
+        "terraform-provider-etcd on {} (process {})",
+        host.to_string_lossy(),
+        std::process::id()
+    )
+});
+
+#[async_trait]
+impl turn::Lock for Lock {
+    fn is_lost(&self) -> bool {
+        Lock::is_lost(self)
+    }
+
+    async fn release(self) {
+        Lock::release(self).await;
+    }
+}
+
+/// Takes the lock in the cluster, which keeps other processes away. If another process has it, this waits until the deadline.
+///
+/// # Errors
+/// [`TurnError`], if the lock can't be taken, or members' data differ.
+pub async fn take_lock(survey: &Survey, deadline: Instant) -> Result<Lock, TurnError> {
+    let key = format!("terraform-provider-etcd/{}/lock", survey.servers.cluster);
+    let lock = Lock::take(&survey.voters, &survey.servers, &key, &HOLDER, deadline).await?;
+    if lock.is_under_alarm()
+        && let Err(error) = may_disturb(survey).await
+    {
+        lock.release().await;
+        return Err(error);
+    }
+    Ok(lock)
+}
+
+/// After a corruption alarm, it is unknown which data is right. So members without the alarm are not touched.
+async fn may_disturb(survey: &Survey) -> Result<(), TurnError> {
+    let alarms = survey.api.alarms(QUESTION).await.map_err(LockError::from)?;
+    let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
+    let corrupt: Vec<u64> = corrupt.map(|(id, _)| *id).collect();
+    let listed: Vec<u64> = survey.members.iter().map(|one| one.id).collect();
+    let differing = differing(&corrupt, &listed, survey.list.own);
+    if differing.is_empty() {
+        return Ok(());
+    }
+    if differing.contains(&UNKNOWN_MEMBER) {
+        return Err(TurnError::Undecided);
+    }
+    let name = |id: &u64| survey.names.get(id).cloned().unwrap_or_else(|| format!("{id:x}"));
+    Err(TurnError::Corrupt(
+        differing.iter().map(name).collect::<Vec<_>>().join(", "),
+    ))
+}

@@ -1,0 +1,99 @@
+//! The objects that this process has created or planned.
+
+use crate::core::membership::incarnation::Incarnation;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+/// Which object each thing belongs to, as far as this process has created or planned it.
+#[derive(Default)]
+pub struct Newest {
+    objects: Mutex<HashMap<String, Option<Incarnation>>>,
+    /// The objects of each thing that a plan keeps, and those that it deletes.
+    planned: Mutex<HashMap<String, [Option<Option<Incarnation>>; 2]>>,
+    /// Whether this process makes the plans of several runs, as `terraform test` has it.
+    later_run: AtomicBool,
+}
+
+impl Newest {
+    /// Notes to which object a thing belongs; says what was noted before.
+    pub fn note(&self, thing: &str, object: Option<Incarnation>) -> Option<Option<Incarnation>> {
+        let mut objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
+        objects.insert(thing.to_owned(), object)
+    }
+
+    /// Puts back what was noted before.
+    pub fn put_back(&self, thing: &str, before: Option<Option<Incarnation>>) {
+        let mut objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
+        match before {
+            Some(before) => objects.insert(thing.to_owned(), before),
+            None => objects.remove(thing),
+        };
+    }
+
+    /// Another run begins, so earlier plans no longer count.
+    pub fn new_run(&self) {
+        self.later_run.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that a plan keeps this object of the thing, or deletes it. Returns whether it does both: an import gave the object a second address.
+    /// An object that was imported has no identity before its first apply.
+    pub(crate) fn is_planned_twice(&self, thing: &str, object: Option<&Incarnation>, goes: bool) -> bool {
+        let mut planned = self.planned.lock().unwrap_or_else(PoisonError::into_inner);
+        let of_thing = planned.entry(thing.to_owned()).or_default();
+        of_thing[usize::from(goes)] = Some(object.cloned());
+        matches!(of_thing, [Some(retained), Some(deleted)] if retained.is_none() || retained == deleted)
+    }
+
+    /// Forgets the plans if they may be those of an earlier run. Returns whether it did.
+    pub(crate) fn forgets_earlier_plans(&self) -> bool {
+        let later_run = self.later_run.load(Ordering::Relaxed);
+        if later_run {
+            self.planned.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        }
+        later_run
+    }
+
+    /// Whether the thing belongs to a newer object; `None` where this process does not know.
+    pub fn is_superseded(&self, thing: &str, own: Option<&Incarnation>) -> Option<bool> {
+        let objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
+        objects.get(thing).map(|newest| newest.as_ref() != own)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_is_not_kept_and_deleted_at_once() {
+        let one = Incarnation::parse("0a");
+        let other = Incarnation::parse("1b");
+        let planned = |retained: &Option<Incarnation>, deleted: &Option<Incarnation>| {
+            let newest = Newest::default();
+            assert!(!newest.is_planned_twice("m", retained.as_ref(), false));
+            assert!(!newest.is_planned_twice("n", deleted.as_ref(), true));
+            newest.is_planned_twice("m", deleted.as_ref(), true)
+        };
+        assert!(planned(&one, &one));
+        assert!(planned(&None, &one), "imported");
+        assert!(planned(&None, &None));
+        assert!(!planned(&other, &one), "a deposed object");
+    }
+
+    #[test]
+    fn a_thing_belongs_to_the_object_that_created_it() {
+        let one = |text: &str| Incarnation::parse(text);
+        let newest = Newest::default();
+        assert_eq!(newest.is_superseded("m", one("0a").as_ref()), None);
+        newest.note("m", None);
+        assert_eq!(newest.is_superseded("m", None), Some(false));
+        let before = newest.note("m", one("1b"));
+        assert_eq!(newest.is_superseded("m", None), Some(true));
+        assert_eq!(newest.is_superseded("m", one("1b").as_ref()), Some(false));
+        newest.put_back("m", before);
+        assert_eq!(newest.is_superseded("m", None), Some(false));
+        newest.put_back("m", None);
+        assert_eq!(newest.is_superseded("m", None), None);
+    }
+}

@@ -1,0 +1,85 @@
+//! Shell functions for a cluster's files on a server.
+
+use crate::etcd::command;
+use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::snapshot::name;
+use crate::etcd::wal::HAS_LOG;
+use crate::host::{Fragment, MOUNTS, PRIVILEGE};
+
+/// The shell functions `whole_line FILE` and `names_another FILE TOKEN`.
+pub const TOKEN: Fragment = Fragment::functions(include_str!("token.sh"), &[]);
+pub const AWAIT_START: Fragment = Fragment::functions(include_str!("await_start.sh"), &[HAS_LOG]);
+pub const PROCESS_FILE: Fragment = Fragment::functions(include_str!("process_file.sh"), &[PRIVILEGE]);
+pub const BINARIES: Fragment = Fragment::functions(include_str!("binaries.sh"), &[]);
+pub const SCHEDULED_SNAPSHOTS: Fragment = Fragment::functions(include_str!("scheduled_snapshots.sh"), &[name::SCRIPT]);
+pub const PERMIT: Fragment = Fragment::functions(include_str!("permit.sh"), &[]);
+pub const LEND: Fragment = Fragment::functions(include_str!("lend.sh"), &[]);
+pub const PUT_DATA_ASIDE: Fragment = Fragment::functions(include_str!("put_data_aside.sh"), &[MOUNTS, PRIVILEGE]);
+pub const TCP_RETRIES: Fragment = Fragment::functions(include_str!("tcp_retries.sh"), &[]);
+pub const REMOVE_MEMBER: Fragment = Fragment::functions(
+    include_str!("remove_member.sh"),
+    &[
+        MOUNTS,
+        PRIVILEGE,
+        command::SCRIPT,
+        CONFIG_VALUE,
+        BINARIES,
+        PUT_DATA_ASIDE,
+        SCHEDULED_SNAPSHOTS,
+        TCP_RETRIES,
+    ],
+);
+pub const WHOLE_KEY: Fragment = Fragment::functions(include_str!("whole_key.sh"), &[]);
+pub const START: Fragment = Fragment::steps(include_str!("start.sh"), &[HAS_LOG]);
+pub const STOPPED: Fragment = Fragment::steps(include_str!("stopped.sh"), &[]);
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::host::{ANSWERS, DISK, Script};
+
+    /// A process of the member's user waits until root has reached the first file. Then it swaps the folder for a link to `/var/lib/other`.
+    const ATTACK: &str = r#"
+        mount -t tmpfs -o mode=755 tmpfs /var/lib
+        cd /var/lib
+        mkdir -p tools other above/data/member/wal
+        chmod "$mode" above
+        for tool in rm chown chmod find; do ln -s "$(command -v busybox)" "tools/$tool"; done
+        for folder in other above/data/member/wal; do (cd "$folder"; seq 3000 | xargs touch); done
+        chown -R nobody above/data
+        chown -R daemon other
+        first=wal/$(ls -f above/data/member/wal | grep -v '^\.' | head -n 1)
+        swap="touch ready; while [ -O $first ]; do :; done; mv wal gone && ln -s /var/lib/other wal"
+        (cd above/data/member; as_user nobody 60 sh -c "$swap") &
+        until [ -e above/data/member/ready ]; do sleep 0.01; done
+        (PATH=/var/lib/tools:$PATH; $step) >&2 || echo failed
+        wait
+        ls above
+        find other -type f -user daemon | wc -l"#;
+
+    #[test]
+    fn busybox_follows_no_link_that_the_members_user_swaps_in() {
+        if !etcd_lab::needs::root() || !etcd_lab::needs::program("busybox") {
+            return;
+        }
+        let script = format!(
+            "{ANSWERS}{DISK}{}{ATTACK}",
+            Script::new("").include(REMOVE_MEMBER).own_text()
+        );
+        for (step, left) in [
+            ("delete_data /var/lib/above/data nobody", ""),
+            ("put_data_aside main /var/lib/above/data nobody 1", "data.removed-1\n"),
+        ] {
+            // If others can write to the folder above, the scripts take another way.
+            for mode in ["755", "777"] {
+                let mut command = Command::new("unshare");
+                command.args(["--mount", "--propagation", "private", "sh", "-euc", &script]);
+                let output = command.env("step", step).env("mode", mode).output().expect("it runs");
+                let said = String::from_utf8_lossy(&output.stdout);
+                assert_eq!(said, format!("{left}3000\n"), "{step}, {mode}: {output:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Whether a public address leads to the member that it is for. The machine may not have it on an interface, and the provider may log in by
+//! another way: then only another server can tell, by the certificate that is shown there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::connections::Connections;
+use super::dialling::{self, Target};
+use crate::config::model::server::ServerModel;
+use crate::core::membership::whereabouts::Misplaced;
+use crate::core::topology::{Dialled, Topology};
+use crate::etcd::answering::member_at;
+use crate::host::Script;
+
+/// How long opening a connection may take, in seconds, and how long the handshake may.
+const DIALLING: u64 = 5;
+const QUESTION: Duration = Duration::from_secs(5);
+
+/// A cluster whose members are looked for.
+pub struct Answering<'a> {
+    pub connections: &'a Connections,
+    /// The servers as they are to be.
+    pub servers: &'a BTreeMap<String, ServerModel>,
+    /// The servers that connect, and the addresses that they connect to.
+    pub topology: &'a Topology,
+    /// The authority of the certificates that members show to peers.
+    pub authority_pem: &'a str,
+    /// Names that the certificate of one member alone is for, and its server.
+    pub names: BTreeMap<String, String>,
+    /// The servers that were reached, and whether the member of each runs there.
+    pub reached: BTreeMap<String, bool>,
+}
+
+impl Answering<'_> {
+    /// Those of the servers `moved` at whose public address another server's member answers. Addresses that don't answer are not judged.
+    pub async fn by_others(&self, moved: &BTreeSet<String>) -> BTreeMap<String, Vec<Misplaced>> {
+        let runs = { moved.iter() }.filter(|name| self.reached.get(*name) == Some(&true));
+        join_all(runs.map(|name| self.by_another(name)))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    async fn by_another(&self, name: &str) -> Option<(String, Vec<Misplaced>)> {
+        let (_, server) = self.topology.find(name).ok()?;
+        let mut viewers =
+            self.topology.servers().iter().filter(|(viewer, there)| {
+                there.network != server.network && self.reached.contains_key(viewer.as_str())
+            });
+        let viewer = viewers.next()?.0.as_str();
+        let place = self.topology.dials(viewer, name).ok()?.socket()?;
+        let connected = self.connections.connect(self.servers.get(viewer)?, QUESTION, false);
+        let host = connected.await.ok()?;
+        let target = Target {
+            name: name.to_owned(),
+            address: place.ip().into(),
+            port: place.port(),
+        };
+        let script = dialling::append(Script::new("dialling a server"), &[target], DIALLING, 1);
+        let dialled = dialling::outcomes(&host.run_checked(&script).await.ok()?, DIALLING);
+        if !matches!(dialled.get(name), Some(Dialled::Open(_))) {
+            return None;
+        }
+        let names: Vec<String> = self.names.keys().cloned().collect();
+        let answers = member_at(&host, place, self.authority_pem, &names, QUESTION).await?;
+        let other = self.names.get(&answers).filter(|other| *other != name)?;
+        Some((name.to_owned(), vec![Misplaced::AnsweredBy(place.ip(), other.clone())]))
+    }
+}

@@ -1,0 +1,85 @@
+//! A server whose clock is so far off that certificates are not valid there.
+
+use std::fmt;
+
+use super::connections::Connections;
+use crate::config::model::keys::RUN_LIFETIME;
+use crate::config::warnings::Warning;
+use crate::core::membership::preflight::clock_difference;
+use crate::etcd::certificates::CLOCK_SKEW;
+use crate::host::{ClockOffset, Host};
+use crate::plugin::diagnostics::Diagnostic;
+
+/// The code of the refusal. A plan's warning has the same.
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Code {
+    ServerClockFarOff,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FarOff {
+    server: String,
+    /// Its clock minus ours.
+    ms: i64,
+}
+
+impl FarOff {
+    /// Costs a round trip only if the clock was far off when it was last read: a time service may have set it since.
+    pub async fn on(host: &Host, server: &str) -> Option<Self> {
+        Self::of(server, host.clock()?)?;
+        Self::of(server, Box::pin(host.read_clock()).await.ok()??)
+    }
+
+    /// Whether a certificate that is issued now for this run has not begun on that server, or has ended there.
+    fn of(server: &str, offset: ClockOffset) -> Option<Self> {
+        let borne = if offset.ms < 0 { CLOCK_SKEW } else { RUN_LIFETIME };
+        let least = offset.ms.saturating_abs().saturating_sub(offset.uncertainty_ms);
+        (i128::from(least) > borne.whole_milliseconds()).then(|| Self {
+            server: server.to_owned(),
+            ms: offset.ms,
+        })
+    }
+}
+
+impl fmt::Display for FarOff {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the clock of server {} is {} that of the machine that runs Terraform, so certificates may not be valid there. Compare `date -u` \
+             on both. Set the clock that is wrong, and let a time service (chrony, systemd-timesyncd) keep it",
+            self.server,
+            clock_difference(self.ms)
+        )
+    }
+}
+
+/// The warning of a refresh, once for each server of the cluster with this token.
+pub async fn warning(connections: &Connections, token: &str, host: &Host, server: &str) -> Option<Diagnostic> {
+    let far_off = FarOff::on(host, server).await?;
+    let is_first = connections
+        .session(token)
+        .once
+        .claim_message(&format!("clock of {server}"));
+    let what = far_off.to_string();
+    is_first.then(|| Warning::ServerClockFarOff { server, what }.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_is_far_off_outside_the_certificate_of_a_run() {
+        let is_far = |minutes: i64, uncertainty_ms| {
+            let ms = minutes.saturating_mul(60_000);
+            FarOff::of("a1", ClockOffset { ms, uncertainty_ms }).is_some()
+        };
+        assert_eq!(
+            [-61, -59, 0, 23 * 60, 25 * 60].map(|minutes| is_far(minutes, 1000)),
+            [true, false, false, false, true]
+        );
+        assert!(!is_far(-61, 120_000), "a slow answer explains it");
+        assert!(is_far(i64::MIN, 0) && is_far(i64::MAX, 0));
+    }
+}

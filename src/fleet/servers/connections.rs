@@ -1,0 +1,348 @@
+//! Shared provider state: SSH connections, and the coordination of each cluster.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::mem::replace;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::contact::{Contact, Denied};
+use super::coordination::{Coordination, SharedConnection};
+use crate::config::model::server::ServerModel;
+pub use crate::config::provider::AuthorityKeys;
+use crate::config::ssh_settings::{ConfigError, Pins, SshConfig};
+use crate::core::membership::k3s::shared::Shared;
+use crate::core::membership::refounding::Clusters;
+use crate::core::reconcile::limits::{Limits, Stopped};
+use crate::core::reconcile::session::Session;
+use crate::fleet::newest::Newest;
+use crate::host::{ConnectError, ConnectOptions, Host, HostKey, Hosts, Target};
+use crate::plugin::block::Deferral;
+use crate::store::stores::Stores;
+
+/// The provider's configuration and connections, shared by its blocks. Empty until the provider is configured.
+#[derive(Default)]
+pub struct Connections {
+    configured: RwLock<Option<Arc<Configured>>>,
+    /// Whether it was said that the configuration is not known yet.
+    said_unknown: AtomicBool,
+    /// By the token of each cluster. The plan of a new k3s cluster has none, and uses its name and addresses.
+    coordinations: Mutex<HashMap<String, Coordination>>,
+    stores: RwLock<Stores>,
+}
+
+struct Configured {
+    ssh: SshConfig,
+    authorities: BTreeMap<String, AuthorityKeys>,
+    hosts: Hosts,
+    stop: CancellationToken,
+    /// By their target without a pinned key: a server that `etcd_server` has just reached without a pin and one that
+    /// `etcd_cluster` asks for with it share a connection.
+    contacts: Mutex<HashMap<Target, Contact>>,
+    /// The clusters of the plan that is being made, by their kind. They are compared with each other, and a new one has no token yet.
+    clusters: Mutex<HashMap<&'static str, Clusters>>,
+    newest: Arc<Newest>,
+    /// Whether this run has reported that the SSH configuration is of no use.
+    said_unusable: AtomicBool,
+    allow_unreachable: bool,
+}
+
+impl Configured {
+    fn contact<T>(&self, target: &Target, use_it: impl FnOnce(&mut Contact) -> T) -> T {
+        use_it(locked(&self.contacts).entry(target.clone().without_pins()).or_default())
+    }
+}
+
+impl fmt::Debug for AuthorityKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AuthorityKeys(…)")
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectionError {
+    /// The provider has no configuration, or one that is not known yet.
+    #[error("the provider's configuration is not known yet, so servers can't be reached")]
+    NotConfigured,
+    /// The SSH configuration is of no use.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error("{Stopped}")]
+    Stopped,
+}
+
+impl Connections {
+    pub fn configure(
+        &self,
+        ssh: SshConfig,
+        authorities: BTreeMap<String, AuthorityKeys>,
+        allow_unreachable: bool,
+        stop: CancellationToken,
+    ) {
+        let configured = Configured {
+            ssh,
+            authorities,
+            hosts: Hosts::new(stop.clone()),
+            stop,
+            contacts: Mutex::default(),
+            clusters: Mutex::default(),
+            newest: Arc::default(),
+            said_unusable: AtomicBool::new(false),
+            allow_unreachable,
+        };
+        locked(&self.coordinations).clear();
+        *self.configured.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(configured));
+    }
+
+    /// Takes the part of the configuration that is about snapshots. It may be known before that of SSH.
+    pub fn configure_stores(&self, stores: Stores) {
+        *self.stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
+    }
+
+    /// The address of the first machine on the way to a server, if its SSH port takes no connection within the time. Nothing is sent there.
+    pub async fn closed_port(&self, server: &ServerModel, within: Duration) -> Option<String> {
+        let own = server.ssh.clone().unwrap_or_default();
+        let target = self
+            .configured()
+            .ok()?
+            .ssh
+            .target(&own, server.ssh_address(), Pins::default())
+            .ok()?;
+        let first = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
+        (first.proxy_command.is_none() && !first.takes_connections(within).await).then(|| first.address())
+    }
+
+    /// The host of the provider's own bastion.
+    pub fn bastion(&self) -> Option<String> {
+        self.configured().ok()?.ssh.bastion_host().map(str::to_owned)
+    }
+
+    pub fn stores(&self) -> Stores {
+        self.stores.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the objects that it created.
+    pub fn new_run(&self) {
+        for coordination in locked(&self.coordinations).values() {
+            coordination.session.begin_run();
+        }
+        if let Ok(configured) = self.configured() {
+            configured.newest.new_run();
+            locked(&configured.clusters).values_mut().for_each(Clusters::forget);
+            locked(&configured.contacts).values_mut().for_each(Contact::new_run);
+            configured.said_unusable.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// The clusters of this kind in the plan that is being made.
+    pub fn clusters<T>(&self, kind: &'static str, use_them: impl FnOnce(&mut Clusters) -> T) -> Option<T> {
+        let configured = self.configured().ok()?;
+        let mut clusters = locked(&configured.clusters);
+        Some(use_them(clusters.entry(kind).or_default()))
+    }
+
+    /// Which objects of Terraform's this process has created or planned.
+    pub fn newest(&self) -> Option<Arc<Newest>> {
+        Some(Arc::clone(&self.configured().ok()?.newest))
+    }
+
+    /// The connection over which users and roles are looked at and changed. The caller holds its lock while it connects, so that others wait for
+    /// the outcome.
+    ///
+    /// # Errors
+    /// If the provider is not configured.
+    pub fn shared_connection(
+        &self,
+        token: &str,
+        trusted: Option<String>,
+    ) -> Result<Arc<tokio::sync::Mutex<SharedConnection>>, ConnectionError> {
+        self.configured()?;
+        Ok(self.coordination(token, |cluster| {
+            Arc::clone(cluster.connections.entry(trusted).or_default())
+        }))
+    }
+
+    /// That what needs a server has to wait, as long as the provider's configuration is not known.
+    pub fn defers(&self) -> Option<Deferral> {
+        self.configured().is_err().then_some(Deferral::ProviderUnknown)
+    }
+
+    fn configured(&self) -> Result<Arc<Configured>, ConnectionError> {
+        self.configured
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+            .ok_or(ConnectionError::NotConfigured)
+    }
+
+    /// The server, connected. With `patient` it is waited for as for a machine that is only just being created. Scripts there may take what is
+    /// left of `within`: see [`Host::until`].
+    ///
+    /// # Errors
+    /// If it can't be reached within that time.
+    pub async fn connect(
+        &self,
+        server: &ServerModel,
+        within: Duration,
+        patient: bool,
+    ) -> Result<Host, ConnectionError> {
+        let configured = self.configured()?;
+        let deadline = Instant::now() + within;
+        let own = server.ssh.clone().unwrap_or_default();
+        let pins = Pins {
+            server: server.host_key.as_deref(),
+            bastion: server.bastion_host_key.as_deref(),
+        };
+        let target = configured.ssh.target(&own, server.ssh_address(), pins)?;
+        let known = configured.contact(&target, |contact| contact.host.clone());
+        if let Some(host) = known.filter(|host| shows_what_is_pinned(host, &target)) {
+            return Ok(host.until(deadline));
+        }
+        let timeout = if patient {
+            within
+        } else {
+            within.min(configured.ssh.connect_timeout())
+        };
+        let unreached = configured.contact(&target, |contact| contact.unreached());
+        if let Some(error) = unreached.filter(|_| !patient) {
+            return Err(error.into());
+        }
+        let options = ConnectOptions {
+            timeout,
+            retry: patient,
+        };
+        let connected = configured.hosts.connect(&target, options).await;
+        configured.contact(&target, |contact| contact.note(&connected));
+        Ok(connected?.until(deadline))
+    }
+
+    /// Why this server, asked in this run, answered and refused us, or is one that we must refuse.
+    pub fn refused_by(&self, server: &ServerModel) -> Option<Denied> {
+        self.contact(server, |contact| contact.denied.clone())?
+    }
+
+    /// The server let us log in, and refused something that each change needs.
+    pub fn note_refusal(&self, server: &ServerModel, why: Denied) {
+        self.contact(server, |contact| contact.denied = Some(why));
+    }
+
+    /// `None` if the provider is not configured, or the server's SSH configuration is of no use.
+    fn contact<T>(&self, server: &ServerModel, use_it: impl FnOnce(&mut Contact) -> T) -> Option<T> {
+        let configured = self.configured().ok()?;
+        let own = server.ssh.clone().unwrap_or_default();
+        let target = configured.ssh.target(&own, server.ssh_address(), Pins::default());
+        Some(configured.contact(&target.ok()?, use_it))
+    }
+
+    /// Whether it was not said yet in this run that this server refuses the login. The caller says it.
+    pub fn says_refusal_first(&self, server: &ServerModel) -> bool {
+        let said = self.contact(server, |contact| replace(&mut contact.said_denied, true));
+        !said.unwrap_or(false)
+    }
+
+    /// Whether it was not said yet in this run that this server can't be reached, or why no server can. The caller says it.
+    pub fn says_first(&self, server: &ServerModel) -> bool {
+        let Ok(configured) = self.configured() else {
+            return !self.said_unknown.swap(true, Ordering::Relaxed);
+        };
+        let said = self.contact(server, |contact| replace(&mut contact.said_unreached, true));
+        !said.unwrap_or_else(|| configured.said_unusable.swap(true, Ordering::Relaxed))
+    }
+
+    /// Whether a refresh may go on where no server of a cluster is reached.
+    pub fn allows_unreachable(&self) -> bool {
+        self.configured().is_ok_and(|configured| configured.allow_unreachable)
+    }
+
+    /// Whether the server was unreachable a moment ago.
+    pub fn is_unreached(&self, server: &ServerModel) -> bool {
+        self.contact(server, |contact| contact.unreached().is_some()) == Some(true)
+    }
+
+    /// The session of the cluster with this token.
+    pub fn session(&self, token: &str) -> Arc<Session> {
+        self.coordination(token, |cluster| Arc::clone(&cluster.session))
+    }
+
+    fn coordination<T>(&self, token: &str, use_it: impl FnOnce(&mut Coordination) -> T) -> T {
+        use_it(locked(&self.coordinations).entry(token.to_owned()).or_default())
+    }
+
+    /// The limits of a call that must be done by then.
+    ///
+    /// # Errors
+    /// If the provider is not configured.
+    pub fn limits(&self, deadline: Instant) -> Result<Limits, ConnectionError> {
+        let stop = self.configured()?.stop.clone();
+        Ok(Limits { deadline, stop })
+    }
+
+    /// Waits, unless Terraform asks to stop.
+    ///
+    /// # Errors
+    /// [`ConnectionError::Stopped`].
+    pub async fn pause(&self, time: Duration) -> Result<(), ConnectionError> {
+        let configured = self.configured()?;
+        tokio::select! {
+            () = tokio::time::sleep(time) => Ok(()),
+            () = configured.stop.cancelled() => Err(ConnectionError::Stopped),
+        }
+    }
+
+    pub fn stopped(&self) -> bool {
+        self.configured().is_ok_and(|configured| configured.stop.is_cancelled())
+    }
+
+    /// The private keys that the provider was given for a cluster.
+    pub fn authority_keys(&self, cluster: &str) -> AuthorityKeys {
+        self.configured()
+            .ok()
+            .and_then(|configured| configured.authorities.get(cluster).cloned())
+            .unwrap_or_default()
+    }
+
+    /// Records a server's planned shared options, and returns those that this process has planned for the others.
+    pub fn shared_options(&self, cluster: &str, server: &str, own: &Shared) -> BTreeMap<String, Shared> {
+        self.configured()
+            .map(|_| self.session(cluster).plans.exchange_options(server, own))
+            .unwrap_or_default()
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether a connection that another call made is one to the machine, and through the bastion, whose keys are pinned now.
+fn shows_what_is_pinned(host: &Host, target: &Target) -> bool {
+    let fits = |target: &Target, key: Option<&HostKey>| {
+        let pinned = target.host_keys.pinned().map(HostKey::from_line);
+        pinned.is_none_or(|pinned| pinned.as_ref() == key)
+    };
+    fits(target, Some(host.host_key()))
+        && target
+            .bastion
+            .as_deref()
+            .is_none_or(|bastion| fits(bastion, host.bastion_key()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cluster_has_one_session_and_a_new_run_reaches_all() {
+        let connections = Connections::default();
+        connections.session("t").plans.keep_cluster();
+        assert!(connections.session("t").plans.cluster_stays() && !connections.session("other").plans.cluster_stays());
+        connections.session("other").plans.keep_cluster();
+        connections.new_run();
+        assert!(!connections.session("t").plans.cluster_stays() && !connections.session("other").plans.cluster_stays());
+    }
+}

@@ -1,0 +1,78 @@
+//! One step on all servers at once.
+
+use super::connections::{ConnectionError, Connections};
+use crate::ambient::clock;
+use crate::config::model::server::ServerModel;
+use crate::core::reconcile::clear::{Cause, Failure};
+use crate::host::{FileSpec, Host, RunError};
+use futures::FutureExt as _;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::time::Duration;
+
+/// Why a step on one server failed.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    #[error(transparent)]
+    Connections(#[from] ConnectionError),
+    #[error(transparent)]
+    Run(#[from] RunError),
+}
+
+impl From<StepError> for Failure {
+    fn from(error: StepError) -> Self {
+        let cause = match &error {
+            StepError::Connections(ConnectionError::Connect(_)) => Cause::Unreached,
+            StepError::Run(run) if run.is_of_the_connection() => Cause::CutOff,
+            _ => Cause::Failed,
+        };
+        Self {
+            cause,
+            why: error.to_string(),
+        }
+    }
+}
+
+/// Each server's answer, or its error.
+pub type Each<T> = BTreeMap<String, Result<T, StepError>>;
+
+/// The outcomes as the loops of `reconcile` take them.
+pub fn with_causes<T>(each: Each<T>) -> BTreeMap<String, Result<T, Failure>> {
+    let each = each.into_iter();
+    each.map(|(name, outcome)| (name, outcome.map_err(Failure::from)))
+        .collect()
+}
+
+/// Does something on all servers at once.
+pub async fn on_each<'a, T, F>(
+    connections: &'a Connections,
+    servers: &'a BTreeMap<String, ServerModel>,
+    within: Duration,
+    patient: bool,
+    work: impl Fn(&'a str, Host) -> F,
+) -> Each<T>
+where
+    F: Future<Output = Result<T, RunError>>,
+{
+    let work = &work;
+    let all = servers.iter().map(|(name, server)| async move {
+        let outcome = async {
+            let host = connections.connect(server, within, patient).boxed().await?;
+            Ok(work(name, host).await?)
+        };
+        (name.clone(), outcome.await)
+    });
+    join_all(all).await.into_iter().collect()
+}
+
+/// A file of root's own with one line.
+pub fn root_file(path: String, contents: &str) -> FileSpec {
+    FileSpec::of_root(path, 0o600, format!("{contents}\n"))
+}
+
+/// The time as part of a file name.
+pub fn stamp() -> String {
+    let format = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
+    clock::now().format(&format).unwrap_or_default()
+}

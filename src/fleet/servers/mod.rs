@@ -1,0 +1,15 @@
+//! The SSH connections of this process, and questions to servers that etcd and k3s have in common.
+
+pub mod answering;
+pub mod blind;
+pub mod cleared;
+pub mod clock;
+pub mod connections;
+pub mod contact;
+pub mod coordination;
+pub mod dialling;
+pub mod each;
+pub mod mounted;
+pub mod ports;
+pub mod round_trips;
+pub mod whereabouts;

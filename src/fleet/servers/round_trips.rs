@@ -1,0 +1,30 @@
+//! The round trips that a server's kernel measures on the connections that it has dialled.
+
+use std::collections::BTreeMap;
+
+use crate::core::topology::measured::milliseconds;
+use crate::host::{Output, Script};
+
+/// Appends the function `report_round_trips PORTS` to a script; [`read`] reads what it prints.
+pub fn append(script: Script) -> Script {
+    script.line(include_str!("round_trips.sh"))
+}
+
+/// The round trips now, in milliseconds, by the address and port that was dialled.
+pub fn read(output: &Output) -> BTreeMap<String, f64> {
+    column(output, 1)
+}
+
+/// The least ones of the last minutes: those of the line alone, however busy the servers are.
+pub fn least(output: &Output) -> BTreeMap<String, f64> {
+    column(output, 2)
+}
+
+fn column(output: &Output, at: usize) -> BTreeMap<String, f64> {
+    let lines = output.values("rtt").filter_map(|line| {
+        let mut words = line.split(' ');
+        let peer = words.next()?.to_owned();
+        Some((peer, milliseconds(words.nth(at - 1)?.split('/').next()?)?))
+    });
+    lines.collect()
+}

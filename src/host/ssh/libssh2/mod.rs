@@ -1,0 +1,274 @@
+//! The transport of libssh2. No code outside this folder uses the crate `ssh2`.
+
+mod carrier;
+mod lane;
+mod reason;
+mod security_keys;
+
+use std::time::Duration;
+
+use ssh2::{ErrorCode, KeyboardInteractivePrompt, MethodType, Prompt, Session};
+
+use super::transport::{Attempt, Channels, Fault, Methods, Transport};
+use crate::host::identity::Identity;
+use crate::host::known_hosts::HostKey;
+use crate::host::methods::{CIPHERS, KEY_EXCHANGES, MACS};
+use crate::host::platform::Socket;
+use crate::host::secret::Secret;
+use crate::host::target::Credential;
+use crate::input;
+use carrier::Carrier;
+use reason::Unverified;
+
+/// The server's refusals (`libssh2.h`): a credential is wrong, rather than the session broken.
+const AUTHENTICATION_FAILED: i32 = -18;
+const PUBLIC_KEY_UNVERIFIED: i32 = -19;
+/// libssh2's error for a handshake in which both sides found no method in common, or never came to compare them.
+const NO_AGREEMENT: i32 = -5;
+
+/// The order of host keys depends on the server, so they are not in here.
+const TAKEN: [(MethodType, &[&str]); 5] = [
+    (MethodType::Kex, KEY_EXCHANGES),
+    (MethodType::CryptCs, CIPHERS),
+    (MethodType::CryptSc, CIPHERS),
+    (MethodType::MacCs, MACS),
+    (MethodType::MacSc, MACS),
+];
+
+pub(crate) struct Libssh2(Session);
+
+impl Transport for Libssh2 {
+    fn shake_hands(socket: Socket, time: Duration, host_key_algorithms: &[&str]) -> Result<Self, Fault> {
+        let mut session = Session::new()?;
+        session.set_tcp_stream(socket);
+        session.set_timeout(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
+        for (kind, taken) in TAKEN {
+            session.method_pref(kind, &taken.join(","))?;
+        }
+        session.method_pref(MethodType::HostKey, &host_key_algorithms.join(","))?;
+        session.handshake()?;
+        Ok(Self(session))
+    }
+
+    fn host_key(&self) -> Option<&[u8]> {
+        self.0.host_key().map(|(blob, _)| blob)
+    }
+
+    fn offer(&self, user: &str, credential: &Credential, judged: &[Identity]) -> Vec<Attempt> {
+        match credential {
+            Credential::Agent { socket, first, only } => {
+                with_agent(&self.0, user, socket.as_deref(), (first, only.as_deref()), judged)
+            }
+            Credential::PrivateKey {
+                key,
+                passphrase,
+                certificates,
+            } => with_key_and_certificates(&self.0, user, key, passphrase.as_ref(), certificates),
+            Credential::Missing(why) => vec![Attempt::Unusable(why.clone())],
+            Credential::Password(password) => with_password(&self.0, user, password),
+        }
+    }
+
+    fn next_methods(&self, user: &str) -> Methods {
+        match self.0.auth_methods(user) {
+            _ if self.0.authenticated() => Methods::NotNeeded,
+            Ok(methods) => Methods::Named(methods.to_owned()),
+            Err(_) => Methods::Closed,
+        }
+    }
+
+    fn carry(self, channels: Channels) {
+        Carrier::new(self.0, channels).run();
+    }
+}
+
+impl From<ssh2::Error> for Fault {
+    fn from(error: ssh2::Error) -> Self {
+        match error.code() {
+            ErrorCode::Session(-9 | -30) => Self::TimedOut,
+            ErrorCode::Session(NO_AGREEMENT) => Self::NoAgreement(error.message().to_owned()),
+            _ => Self::Broken(error.message().to_owned()),
+        }
+    }
+}
+
+fn attempt(method: &str, result: Result<(), ssh2::Error>) -> Attempt {
+    match result {
+        Ok(()) => Attempt::In,
+        Err(error) => match error.code() {
+            ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => match reason::of_key(error.message()) {
+                Unverified::Signed => Attempt::Known(method.to_owned()),
+                Unverified::NotSigned => {
+                    Attempt::Refused(format!("{method}: the server takes it, but it gave no signature"))
+                }
+                Unverified::Unanswered => Attempt::Unanswered(method.to_owned()),
+            },
+            ErrorCode::Session(AUTHENTICATION_FAILED) => Attempt::Refused(format!("{method}: refused by the server")),
+            ErrorCode::Session(-7 | -9 | -13 | -30 | -43) => Attempt::Broken(error.into()),
+            _ => Attempt::Refused(format!("{method}: {}", error.message())),
+        },
+    }
+}
+
+/// The certificates first, as OpenSSH does it, and then the key alone.
+fn with_key_and_certificates(
+    session: &Session,
+    user: &str,
+    key: &Secret,
+    passphrase: Option<&Secret>,
+    certificates: &[String],
+) -> Vec<Attempt> {
+    let mut attempts = Vec::new();
+    for certificate in certificates.iter().map(|text| Some(text.as_str())).chain([None]) {
+        attempts.push(with_key(session, user, key, passphrase, certificate));
+        if !matches!(attempts.last(), Some(Attempt::Refused(_) | Attempt::Known(_))) {
+            break;
+        }
+    }
+    attempts
+}
+
+fn with_key(
+    session: &Session,
+    user: &str,
+    key: &Secret,
+    passphrase: Option<&Secret>,
+    certificate: Option<&str>,
+) -> Attempt {
+    if key.expose().starts_with("PuTTY-User-Key-File") {
+        return Attempt::Unusable(
+            "private key: it has PuTTY's format. Convert it: puttygen KEY.ppk -O private-openssh-new -o KEY".to_owned(),
+        );
+    }
+    if Identity::of_private(key.expose()).is_some_and(|identity| identity.is_of_security_key()) {
+        return Attempt::Unusable(
+            "private key: it needs its security key. Run `ssh-add` for it, and set `agent = true`".to_owned(),
+        );
+    }
+    if let Some(flaw) = input::flaw(key.expose()) {
+        return Attempt::Unusable(format!("private key: {flaw}"));
+    }
+    if passphrase.is_none() && Identity::is_encrypted(key.expose()) {
+        return Attempt::Unusable(
+            "private key: it needs its passphrase. Set `private_key_passphrase`, or add the key to an agent".to_owned(),
+        );
+    }
+    let result = session.userauth_pubkey_memory(user, certificate, key.expose(), passphrase.map(Secret::expose));
+    match result {
+        // libssh2 says "unable to extract public key" for a wrong passphrase and for what isn't a key.
+        Err(error) if matches!(error.code(), ErrorCode::Session(-16 | -48)) => {
+            let hint = match passphrase {
+                Some(_) => "is it a private key, and is the passphrase right?",
+                None => "is it a whole private key?",
+            };
+            Attempt::Unusable(format!("private key: can't be used ({}): {hint}", error.message()))
+        }
+        other if certificate.is_some() => attempt("private key with its certificate", other),
+        other => attempt("private key", other),
+    }
+}
+
+/// The agent's keys, one after the other, beginning with `first`; of those only the ones in `only`, where that is given.
+fn with_agent(
+    session: &Session,
+    user: &str,
+    socket: Option<&std::path::Path>,
+    (first, only): (&[Identity], Option<&[Identity]>),
+    judged: &[Identity],
+) -> Vec<Attempt> {
+    let identities = || {
+        let mut agent = session.agent()?;
+        if let Some(path) = socket {
+            agent.set_identity_path(path)?;
+        }
+        agent.connect()?;
+        agent.list_identities()?;
+        let identities = agent.identities()?;
+        Ok::<_, ssh2::Error>((agent, identities))
+    };
+    let (agent, identities) = match identities() {
+        Ok(found) => found,
+        Err(error) => {
+            let hint = only.map_or(
+                "",
+                |_| ". If `private_key_file` is a public key (.pub), give the private key, or start an agent",
+            );
+            return vec![Attempt::Unusable(format!("agent: {}{hint}", error.message()))];
+        }
+    };
+    let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.is_or_certified(blob)));
+    let mut offered: Vec<_> = identities.iter().filter(|identity| is_meant(identity.blob())).collect();
+    if offered.is_empty() {
+        let why = match only {
+            None => "agent: it has no keys".to_owned(),
+            Some(only) => {
+                let named: Vec<String> = only.iter().map(Identity::fingerprint).collect();
+                format!("agent: it does not have the named key ({})", named.join(", "))
+            }
+        };
+        return vec![Attempt::Unusable(why)];
+    }
+    let place = |blob: &[u8]| first.iter().position(|one| one.is_or_certified(blob));
+    offered.sort_by_key(|identity| place(identity.blob()).unwrap_or(usize::MAX));
+    offered.retain(|identity| !judged.iter().any(|one| one.is(identity.blob())));
+    let is_at_hand = |one: &&Identity| judged.contains(one) || identities.iter().any(|other| one.is(other.blob()));
+    let apart = first.iter().filter(|one| one.is_certificate() && !is_at_hand(one));
+    let mut attempts: Vec<Attempt> = apart
+        .map(|_| {
+            Attempt::Unusable(
+                "certificate: libssh2 can't sign for a certificate in a file with a key in an agent. Save the certificate beside the key as \
+                 KEY-cert.pub, and run `ssh-add KEY` again"
+                    .to_owned(),
+            )
+        })
+        .take(1)
+        .collect();
+    for identity in offered {
+        let result = attempt(
+            &format!("agent's key \"{}\"", identity.comment()),
+            match HostKey::from_blob(identity.blob()).is_some_and(|key| key.is_of_security_key()) {
+                true => security_keys::log_in(session, user, socket, identity),
+                false => agent.userauth(user, identity),
+            },
+        );
+        let last = matches!(result, Attempt::In | Attempt::Unanswered(_) | Attempt::Broken(_));
+        attempts.push(result);
+        if last {
+            break;
+        }
+    }
+    attempts
+}
+
+/// `password` first, and only when that was refused `keyboard-interactive`.
+fn with_password(session: &Session, user: &str, password: &Secret) -> Vec<Attempt> {
+    let first = attempt("password", session.userauth_password(user, password.expose()));
+    if matches!(first, Attempt::Refused(_)) {
+        vec![first, with_answers(session, user, password)]
+    } else {
+        vec![first]
+    }
+}
+
+/// `keyboard-interactive`, the password as the answer to every hidden question.
+fn with_answers(session: &Session, user: &str, password: &Secret) -> Attempt {
+    struct Answers<'a>(&'a Secret);
+    impl KeyboardInteractivePrompt for Answers<'_> {
+        fn prompt<'a>(&mut self, _username: &str, _instructions: &str, prompts: &[Prompt<'a>]) -> Vec<String> {
+            prompts
+                .iter()
+                .map(|prompt| {
+                    if prompt.echo {
+                        String::new()
+                    } else {
+                        self.0.expose().to_owned()
+                    }
+                })
+                .collect()
+        }
+    }
+    attempt(
+        "keyboard-interactive",
+        session.userauth_keyboard_interactive(user, &mut Answers(password)),
+    )
+}

@@ -1,0 +1,67 @@
+//! FIDO keys of an agent.
+//!
+//! Their signatures end in flags and a counter (OpenSSH's `PROTOCOL.u2f`). libssh2 drops both (`agent_sign` in `agent.c`), and the server refuses.
+//! So a relay between libssh2 and the agent wraps them into the one string that libssh2 passes on.
+
+use std::io::{self, Read, Write as _};
+use std::path::Path;
+
+use ssh2::{ErrorCode, PublicKey, Session};
+
+use crate::host::identity::take;
+use crate::host::platform::{Socket, intercept_agent};
+
+const SIGN_RESPONSE: u8 = 14;
+/// OpenSSH's limit for a message of an agent, in bytes.
+const LONGEST: u64 = 256 * 1024;
+/// `LIBSSH2_ERROR_AGENT_PROTOCOL`.
+const AGENT_PROTOCOL: i32 = -42;
+
+pub(super) fn log_in(session: &Session, user: &str, socket: Option<&Path>, key: &PublicKey) -> Result<(), ssh2::Error> {
+    let mut agent = session.agent()?;
+    let ends = intercept_agent(socket, |relay| {
+        Ok(agent.set_identity_path(relay).and_then(|()| agent.connect())?)
+    });
+    let (near, far) = ends.map_err(|_| {
+        ssh2::Error::new(
+            ErrorCode::Session(AGENT_PROTOCOL),
+            "a security key needs an agent with a Unix socket, and a folder for temporary files",
+        )
+    })?;
+    // It ends when libssh2 closes its end.
+    std::thread::spawn(move || relay(near, far));
+    agent.list_identities()?;
+    agent.userauth(user, key)
+}
+
+fn relay(mut near: Socket, mut far: Socket) -> io::Result<()> {
+    loop {
+        far.write_all(&string(&message(&mut near)?))?;
+        let answer = message(&mut far)?;
+        near.write_all(&string(&wrapped(&answer).unwrap_or(answer)))?;
+    }
+}
+
+fn message(from: &mut impl Read) -> io::Result<Vec<u8>> {
+    let (mut length, mut message) = ([0; 4], Vec::new());
+    from.read_exact(&mut length)?;
+    from.take(LONGEST.min(u32::from_be_bytes(length).into()))
+        .read_to_end(&mut message)?;
+    Ok(message)
+}
+
+fn string(bytes: &[u8]) -> Vec<u8> {
+    [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
+}
+
+fn wrapped(answer: &[u8]) -> Option<Vec<u8>> {
+    let mut signature = take(&mut answer.strip_prefix(&[SIGN_RESPONSE])?)?;
+    let algorithm = take(&mut signature)?;
+    Some(
+        [
+            vec![SIGN_RESPONSE],
+            string(&[string(algorithm), string(signature)].concat()),
+        ]
+        .concat(),
+    )
+}

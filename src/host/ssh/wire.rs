@@ -1,0 +1,168 @@
+//! A session's transport: a pair of local sockets. libssh2 has one end; the other is carried to and from the peer.
+//!
+//! libssh2 must get each packet out whole. A TCP connection that polls as writable may take half of one; one of these takes all of it.
+
+use std::io::{self, Write as _};
+use std::sync::{Arc, Weak};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
+
+use super::Fate;
+use crate::host::platform::{Socket, Stream, has_room_for, socket_pair};
+
+/// Bytes that are carried at once between a peer and its session.
+const PUMPED: usize = 128 * 1024;
+/// The longest packet of SSH's that libssh2 writes, with room to spare: 32 KiB of a channel and what is around them.
+const PACKET: usize = 40 * 1024;
+
+#[derive(Debug)]
+pub(crate) struct Wire {
+    /// For libssh2. It blocks.
+    pub socket: Socket,
+    /// Can be read each time that bytes from the peer have got into `socket`. libssh2 takes in all that is there, for whichever channel it is,
+    /// so `socket` alone does not tell that a channel has something new.
+    pub(super) came: Socket,
+    /// The other end, as long as it is carried.
+    other: Weak<Stream>,
+}
+
+impl Wire {
+    /// A wire whose other end is carried to and from `peer`, until either ends or the peer has sent too much.
+    ///
+    /// # Errors
+    /// If the system has no more sockets.
+    pub(crate) fn to(peer: impl AsyncRead + AsyncWrite + Send + 'static, fate: Arc<Fate>) -> io::Result<Self> {
+        let (socket, other) = socket_pair()?;
+        other.set_nonblocking(true)?;
+        let other = Arc::new(Stream::from_std(other)?);
+        let (came, tell) = socket_pair()?;
+        came.set_nonblocking(true)?;
+        tell.set_nonblocking(true)?;
+        let wire = Self {
+            socket,
+            came,
+            other: Arc::downgrade(&other),
+        };
+        tokio::spawn(carry(peer, other, tell, fate));
+        Ok(wire)
+    }
+
+    /// Another hold of the same end.
+    ///
+    /// # Errors
+    /// If the system has no more descriptors.
+    pub(crate) fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self {
+            socket: self.socket.try_clone()?,
+            came: self.came.try_clone()?,
+            other: Weak::clone(&self.other),
+        })
+    }
+
+    /// Whether it takes a whole packet now.
+    pub(super) fn has_room(&self) -> bool {
+        let mut polled = [PollFd::new(&self.socket, PollFlags::OUT)];
+        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
+        poll(&mut polled, Some(&now)).is_ok()
+            && polled[0].revents().contains(PollFlags::OUT)
+            // Once nothing carries them, it doesn't matter what becomes of bytes.
+            && self.other.upgrade().is_none_or(|other| has_room_for(&other, PACKET))
+    }
+}
+
+async fn carry(peer: impl AsyncRead + AsyncWrite, local: Arc<Stream>, tell: Socket, fate: Arc<Fate>) {
+    let (from_peer, mut to_peer) = tokio::io::split(peer);
+    let mut from_peer = BufReader::with_capacity(PUMPED, from_peer);
+    let inbound = async {
+        while fate.ended().is_none() {
+            let bytes = from_peer.fill_buf().await?;
+            let count = bytes.len();
+            if count == 0 {
+                break;
+            }
+            fate.came(count);
+            write_all(&local, &tell, bytes).await?;
+            from_peer.consume(count);
+        }
+        Ok::<_, io::Error>(())
+    };
+    let outbound = async {
+        let mut bytes = vec![0; PUMPED];
+        loop {
+            let count = read(&local, &mut bytes).await?;
+            if count == 0 {
+                return Ok::<_, io::Error>(());
+            }
+            to_peer.write_all(&bytes[..count]).await?;
+            to_peer.flush().await?;
+        }
+    };
+    tokio::select! {
+        result = inbound => match result {
+            Ok(()) => fate.seal("the server closed the connection"),
+            Err(error) => fate.seal(error.to_string()),
+        },
+        result = outbound => if let Err(error) = result {
+            fate.seal(error.to_string());
+        },
+    }
+}
+
+async fn read(local: &Stream, bytes: &mut [u8]) -> io::Result<usize> {
+    loop {
+        local.readable().await?;
+        match local.try_read(bytes) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            done => return done,
+        }
+    }
+}
+
+async fn write_all(local: &Stream, mut tell: &Socket, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        local.writable().await?;
+        match local.try_write(bytes) {
+            Ok(count) => {
+                bytes = &bytes[count..];
+                // If it has no room, it can be read already.
+                let _ = tell.write(&[1]);
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// A peer that takes nothing: whatever the buffers hold, no packet may go out in halves.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_socket_with_room_takes_a_complete_packet() {
+        let (peer, _silent) = tokio::io::duplex(1);
+        let wire = Wire::to(peer, Arc::default()).expect("sockets");
+        wire.socket.set_nonblocking(true).expect("set");
+        let packet = vec![7; PACKET];
+        let mut sent = 0;
+        while wire.has_room() {
+            assert_eq!(
+                (&wire.socket).write(&packet).expect("room"),
+                PACKET,
+                "after {sent} packets"
+            );
+            sent += 1;
+            assert!(sent < 10_000, "it never fills");
+            if sent % 8 == 0 {
+                sleep(Duration::from_millis(1)).await;
+            }
+        }
+        assert!(sent > 0);
+    }
+}

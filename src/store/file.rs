@@ -1,0 +1,168 @@
+//! A snapshot's file. It has a temporary name until it is complete, and only its owner can read it.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use super::place::Place;
+use crate::host::platform::{create_private, create_private_folder, delete_left_over, is_written, sync_folder};
+
+/// A file that is being written. Dropped before it is kept it goes away.
+pub struct Draft {
+    path: PathBuf,
+    /// Locked while open, so that a run reuses a killed run's file, but never one in use.
+    file: File,
+    persisted: bool,
+}
+
+impl Draft {
+    /// Begins a file in the folder of its place.
+    pub fn begin(place: &Place, cluster: &str) -> io::Result<Self> {
+        let (folder, name) = match place {
+            Place::File(path) => {
+                let path = Path::new(path);
+                let name = path.file_name().ok_or(io::Error::from(ErrorKind::InvalidFilename))?;
+                (folder_of(path), name.to_string_lossy().into_owned())
+            }
+            Place::Folder(folder) => (folder.into(), cluster.to_owned()),
+        };
+        create_private_folder(&folder)?;
+        let path = folder.join(format!(".{name}.partial"));
+        // Twice: a run that was killed may have left one.
+        for _ in 0..2 {
+            match create_private(&path) {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => delete_left_over(&path)?,
+                Err(error) => return Err(error),
+                Ok(file) => {
+                    let persisted = false;
+                    return Ok(Self { path, file, persisted });
+                }
+            }
+        }
+        Err(is_written(&path))
+    }
+
+    /// Begins a file in the folder for temporary files.
+    pub fn temporary() -> io::Result<Self> {
+        let (file, path) = tempfile::Builder::new().prefix("etcd-snapshot-").tempfile()?.keep()?;
+        Ok(Self {
+            path,
+            file,
+            persisted: false,
+        })
+    }
+
+    /// A temporary file that `convert` makes of another file, on a thread that may block.
+    pub async fn made_of<E: From<io::Error> + Send + 'static>(
+        from: &Path,
+        convert: impl FnOnce(&Path, File) -> Result<(), E> + Send + 'static,
+    ) -> Result<Self, E> {
+        let made = Self::temporary()?;
+        let (from, into) = (from.to_owned(), made.writer()?);
+        tokio::task::spawn_blocking(move || convert(&from, into))
+            .await
+            .map_err(io::Error::from)??;
+        Ok(made)
+    }
+
+    pub fn writer(&self) -> io::Result<File> {
+        self.file.try_clone()
+    }
+
+    /// Where it is meanwhile.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Puts it in place, as durably as the disk can.
+    pub fn keep(mut self, place: &Path) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.path, place)?;
+        self.persisted = true;
+        sync_folder(&folder_of(place))
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if !self.persisted {
+            fs::remove_file(&self.path).ok();
+        }
+    }
+}
+
+fn folder_of(path: &Path) -> PathBuf {
+    match path.parent() {
+        Some(folder) if !folder.as_os_str().is_empty() => folder.to_owned(),
+        _ => PathBuf::from("."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    /// In a folder that others can write to.
+    #[test]
+    fn nothing_is_written_into_what_another_has_put_there() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("main.db");
+        let place = Place::File(path.display().to_string());
+        let partial = folder.path().join(".main.db.partial");
+        let target = folder.path().join("target");
+        fs::write(&target, "precious").unwrap();
+        symlink(&target, &partial).unwrap();
+        let said = Draft::begin(&place, "main").map(drop).unwrap_err().to_string();
+        assert!(said.contains("this user has not made it"), "{said}");
+        assert_eq!(fs::read(&target).unwrap(), b"precious");
+        fs::remove_file(&partial).unwrap();
+        fs::hard_link(&target, &partial).unwrap();
+        assert!(Draft::begin(&place, "main").is_err());
+        assert_eq!(fs::read(&target).unwrap(), b"precious");
+        fs::remove_file(&partial).unwrap();
+        // One that is open elsewhere is another file than what is written.
+        fs::write(&partial, "").unwrap();
+        fs::set_permissions(&partial, fs::Permissions::from_mode(0o666)).unwrap();
+        let mut open_elsewhere = File::open(&partial).unwrap();
+        let draft = Draft::begin(&place, "main").unwrap();
+        draft.writer().unwrap().write_all(b"secret").unwrap();
+        draft.keep(&path).unwrap();
+        let mut seen = String::new();
+        open_elsewhere.read_to_string(&mut seen).unwrap();
+        assert_eq!(seen, "");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        // Another user's, which root alone could open.
+        if etcd_lab::needs::root() {
+            fs::write(&partial, "").unwrap();
+            std::os::unix::fs::chown(&partial, Some(65534), Some(65534)).unwrap();
+            assert!(Draft::begin(&place, "main").is_err());
+        }
+    }
+
+    #[test]
+    fn a_file_appears_whole_or_not_at_all() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("new/main.db");
+        let place = Place::File(path.display().to_string());
+        drop(Draft::begin(&place, "main").unwrap());
+        assert_eq!(fs::read_dir(folder.path().join("new")).unwrap().count(), 0);
+        // The leftover file of a killed run is reused.
+        fs::write(folder.path().join("new/.main.db.partial"), "left over, and longer").unwrap();
+        let draft = Draft::begin(&place, "main").unwrap();
+        assert!(Draft::begin(&place, "main").is_err(), "another one writes it");
+        draft.writer().unwrap().write_all(b"whole").unwrap();
+        assert!(!path.exists());
+        draft.keep(&path).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"whole");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        drop(Draft::begin(&place, "main").unwrap());
+        assert_eq!(
+            fs::read(&path).unwrap(),
+            b"whole",
+            "one that came to nothing leaves it as it was"
+        );
+    }
+}

@@ -1,0 +1,139 @@
+//! A place that keeps snapshots. Each kind is one file in `stores/`, and one line in `Stores::of`.
+
+pub mod file;
+pub mod place;
+pub mod s3;
+pub mod stores;
+
+use std::io;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use time::OffsetDateTime;
+
+use crate::ambient::clock;
+use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::snapshot::Retention;
+use crate::etcd::snapshot::name::Name;
+use crate::store::file::Draft;
+use crate::store::place::Place;
+
+/// How far the clock of a snapshot's writer may be ahead. S3 refuses requests beyond that.
+const AHEAD: Duration = Duration::from_secs(15 * 60);
+
+pub struct Stored {
+    /// In bytes.
+    pub size: u64,
+    /// Differs between two files of one path, even if their contents are equal.
+    pub written: Option<Incarnation>,
+}
+
+/// A snapshot in a folder.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Listed {
+    pub name: Name,
+    /// Its whole path.
+    pub file: String,
+    /// In bytes.
+    pub size: u64,
+    /// Whether it is in a folder below.
+    nested: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Pruned {
+    /// The paths of the snapshots that were deleted.
+    pub gone: Vec<String>,
+    /// How many stay since they are from before the cluster was founded empty.
+    pub earlier: usize,
+}
+
+/// Paths are whole, as users write them.
+#[async_trait]
+pub trait Store: Send + Sync {
+    /// Whether its files are on this machine. Other stores get an upload, which may be encrypted.
+    fn is_local(&self) -> bool;
+
+    /// Whether the provider's configuration is known as far as this store needs it.
+    fn is_configured(&self) -> bool;
+
+    /// Tells a user why a path is invalid, if it is.
+    fn fault(&self, path: &str) -> Option<String>;
+
+    /// Whether a path can only name a folder.
+    fn is_folder(&self, path: &str) -> bool;
+
+    /// Begins the local file that [`Self::put`] takes.
+    fn draft(&self, place: &Place, cluster: &str) -> io::Result<Draft>;
+
+    /// The file appears whole or not at all. Returns [`Stored::written`].
+    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>>;
+
+    /// `None` if it is not there.
+    async fn look(&self, file: &str) -> io::Result<Option<Stored>>;
+
+    /// A temporary copy, unless the file is on this machine.
+    async fn fetch(&self, file: &str) -> io::Result<Option<Draft>>;
+
+    /// Paths from that folder, with their sizes in bytes.
+    async fn files(&self, folder: &str) -> io::Result<Vec<(String, u64)>>;
+
+    /// Succeeds also if it is gone already.
+    async fn delete(&self, file: &str) -> io::Result<()>;
+
+    /// Protects the last snapshot of a resource from the retention of others, or no longer.
+    async fn protect(&self, file: &str, protected: bool) -> io::Result<()>;
+
+    async fn is_protected(&self, file: &str) -> io::Result<bool>;
+}
+
+/// The path of a file in a folder.
+pub fn join(folder: &str, name: &str) -> String {
+    format!("{}/{name}", folder.strip_suffix('/').unwrap_or(folder))
+}
+
+impl dyn Store {
+    /// The snapshots of a cluster, the oldest first. One with a future date is left out: it would be the newest for ever.
+    pub async fn list(&self, folder: &str, cluster: &str, now: OffsetDateTime) -> io::Result<Vec<Listed>> {
+        let listed = self.files(folder).await?.into_iter().filter_map(|(path, size)| {
+            Some(Listed {
+                name: Name::parse(cluster, path.rsplit('/').next()?).filter(|name| name.taken_at <= now + AHEAD)?,
+                file: join(folder, &path),
+                size,
+                nested: path.contains('/'),
+            })
+        });
+        let mut listed: Vec<Listed> = listed.collect();
+        listed.sort();
+        Ok(listed)
+    }
+
+    /// Deletes old snapshots of a cluster in the folder itself, but never `own`. Those from before `since` are of an earlier cluster, and stay.
+    pub async fn prune(
+        &self,
+        place: &Place,
+        (cluster, since): (&str, Option<OffsetDateTime>),
+        retention: Retention,
+        own: &str,
+    ) -> io::Result<Pruned> {
+        let (Place::Folder(folder), true) = (place, retention != Retention::default()) else {
+            return Ok(Pruned::default());
+        };
+        let now = clock::now();
+        let (earlier, listed): (Vec<Listed>, Vec<Listed>) = { self.list(folder, cluster, now).await?.into_iter() }
+            .filter(|one| !one.nested)
+            .partition(|one| since.is_some_and(|since| one.name.taken_at < since));
+        let aged = listed
+            .into_iter()
+            .map(|one| ((now - one.name.taken_at).try_into().unwrap_or_default(), one.file));
+        let mut gone = Vec::new();
+        for file in retention.superfluous(aged.collect()) {
+            if file != own && !self.is_protected(&file).await? {
+                self.delete(&file).await?;
+                gone.push(file);
+            }
+        }
+        let earlier = earlier.len();
+        Ok(Pruned { gone, earlier })
+    }
+}

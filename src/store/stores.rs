@@ -1,0 +1,98 @@
+//! The store of each path, from the provider's `s3` and `age_identity`.
+
+mod bucket;
+mod disk;
+
+use std::path::PathBuf;
+
+use tokio_util::sync::CancellationToken;
+
+use self::bucket::Bucket;
+use self::disk::Disk;
+use super::file::Draft;
+use crate::etcd::snapshot::encryption::{decrypt, is_encrypted};
+use crate::etcd::snapshot::{self, Facts, SnapshotError};
+use crate::host::Secret;
+use crate::store::Store;
+use crate::store::s3::{Location, Settings};
+
+/// The stores that the provider reaches. The default has no settings, and serves to check paths.
+#[derive(Clone, Default)]
+pub struct Stores {
+    /// `None` while the configuration is not known.
+    s3: Option<Settings>,
+    age_identity: Option<Secret>,
+    knows_identity: bool,
+    stop: CancellationToken,
+}
+
+/// A snapshot on this machine that is whole and not encrypted.
+pub struct Fetched {
+    /// It may be a temporary file, which is deleted with this value.
+    pub file: PathBuf,
+    pub facts: Facts,
+    _temporary: Option<Draft>,
+}
+
+impl Stores {
+    /// `s3` is `None`, and `knows_identity` false, while the provider's configuration is not known that far.
+    pub fn new(
+        s3: Option<Settings>,
+        age_identity: Option<Secret>,
+        knows_identity: bool,
+        stop: CancellationToken,
+    ) -> Self {
+        Self {
+            s3,
+            age_identity,
+            knows_identity,
+            stop,
+        }
+    }
+
+    /// Whether the provider's configuration is known as far as reading this file needs it.
+    pub fn can_fetch(&self, file: &str) -> bool {
+        let store = self.of(file);
+        let may_be_encrypted = !store.is_local() || is_encrypted(file.as_ref());
+        store.is_configured() && (self.knows_identity || !may_be_encrypted)
+    }
+
+    /// The store of a file or folder.
+    pub fn of(&self, path: &str) -> Box<dyn Store> {
+        match Location::is_meant(path) {
+            true => Box::new(Bucket {
+                settings: self.s3.clone(),
+                stop: self.stop.clone(),
+            }),
+            false => Box::new(Disk),
+        }
+    }
+
+    /// Downloads a snapshot if needed, decrypts it if needed, and checks all of it.
+    ///
+    /// # Errors
+    /// If it can't be read, or is damaged.
+    pub async fn fetch(&self, file: &str) -> Result<Fetched, SnapshotError> {
+        let unreadable = |source| SnapshotError::Read {
+            path: file.to_owned(),
+            source,
+        };
+        let mut temporary = self.of(file).fetch(file).await.map_err(unreadable)?;
+        let mut local = temporary.as_ref().map_or(file.as_ref(), Draft::path).to_owned();
+        if is_encrypted(&local) {
+            let identity = self.age_identity.clone();
+            let plain = Draft::made_of(&local, move |from, into| decrypt(from, into, identity.as_ref())).await;
+            let plain = plain.map_err(|error| unreadable(std::io::Error::other(error)))?;
+            local = temporary.insert(plain).path().to_owned();
+        }
+        let path = local.clone();
+        let facts = tokio::task::spawn_blocking(move || snapshot::read(&path)).await;
+        Ok(Fetched {
+            facts: facts
+                .map_err(|error| unreadable(error.into()))?
+                .map_err(|error| error.about(file))?,
+            file: local,
+            _temporary: temporary,
+        })
+    }
+}

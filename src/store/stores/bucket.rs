@@ -1,0 +1,112 @@
+//! Snapshots in a bucket. They pass through a temporary file, in which they are checked.
+
+use std::io::{self, Error, Write as _};
+
+use async_trait::async_trait;
+use tokio_util::sync::CancellationToken;
+
+use crate::ambient::clock;
+use crate::core::membership::incarnation::Incarnation;
+use crate::host::platform::free_space;
+use crate::store::file::Draft;
+use crate::store::place::Place;
+use crate::store::s3::{Location, Object, Settings};
+use crate::store::{Store, Stored};
+
+pub(super) struct Bucket {
+    /// `None` while the provider's configuration is not known.
+    pub settings: Option<Settings>,
+    pub stop: CancellationToken,
+}
+
+impl Bucket {
+    fn open(&self, path: &str) -> io::Result<Object> {
+        let unknown = || Error::other("the provider's `s3` is not known yet");
+        let settings = self.settings.as_ref().ok_or_else(unknown)?;
+        let location = Location::parse(path).map_err(Error::other)?;
+        settings.open(location, &self.stop).map_err(Error::other)
+    }
+}
+
+#[async_trait]
+impl Store for Bucket {
+    fn is_local(&self) -> bool {
+        false
+    }
+
+    fn is_configured(&self) -> bool {
+        self.settings.is_some()
+    }
+
+    fn fault(&self, path: &str) -> Option<String> {
+        Some(format!(
+            "It is not a valid path in a bucket: {}.",
+            Location::parse(path).err()?
+        ))
+    }
+
+    fn is_folder(&self, path: &str) -> bool {
+        path.ends_with('/') || Location::parse(path).is_ok_and(|at| at.is_whole_bucket())
+    }
+
+    fn draft(&self, _place: &Place, _cluster: &str) -> io::Result<Draft> {
+        Draft::temporary()
+    }
+
+    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>> {
+        let mark = clock::now().unix_timestamp_nanos().to_string();
+        let contents = tokio::fs::File::open(draft.path()).await?;
+        self.open(file)?.put(contents, &mark).await.map_err(Error::other)?;
+        Ok(Incarnation::parse(&mark))
+    }
+
+    async fn look(&self, file: &str) -> io::Result<Option<Stored>> {
+        let head = self.open(file)?.head().await.map_err(Error::other)?;
+        Ok(head.map(|head| Stored {
+            size: head.size,
+            written: head.mark.as_deref().and_then(Incarnation::parse),
+        }))
+    }
+
+    async fn fetch(&self, file: &str) -> io::Result<Option<Draft>> {
+        let object = self.open(file)?;
+        let head = object.head().await.map_err(Error::other)?;
+        let size = head.ok_or_else(|| Error::other("the store has no such object"))?.size;
+        let copy = Draft::temporary()?;
+        let free = free_space(copy.path())?;
+        if size > free {
+            return Err(Error::other(format!(
+                "it has {size} bytes, and {free} are free for temporary files. Set TMPDIR to a larger disk"
+            )));
+        }
+        object.get(size, copy.writer()?.into()).await.map_err(Error::other)?;
+        Ok(Some(copy))
+    }
+
+    async fn files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        self.open(folder)?.list().await.map_err(Error::other)
+    }
+
+    async fn delete(&self, file: &str) -> io::Result<()> {
+        self.open(file)?.delete().await.map_err(Error::other)
+    }
+
+    async fn protect(&self, file: &str, protected: bool) -> io::Result<()> {
+        if !protected {
+            return self.delete(&marker(file)).await;
+        }
+        let note = Draft::temporary()?;
+        note.writer()?
+            .write_all(b"This snapshot belongs to a resource of Terraform.\n")?;
+        self.put(note, &marker(file)).await.map(drop)
+    }
+
+    async fn is_protected(&self, file: &str) -> io::Result<bool> {
+        Ok(self.look(&marker(file)).await?.is_some())
+    }
+}
+
+/// An object can't be changed, and some stores have no tags. So another object marks it.
+fn marker(file: &str) -> String {
+    format!("{file}.kept")
+}

@@ -1,0 +1,150 @@
+//! Snapshots on the machine that runs Terraform.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use async_trait::async_trait;
+
+use crate::core::membership::incarnation::Incarnation;
+use crate::host::platform::set_read_only;
+use crate::store::file::Draft;
+use crate::store::place::Place;
+use crate::store::{Store, Stored};
+
+pub(super) struct Disk;
+
+fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+#[async_trait]
+impl Store for Disk {
+    fn is_local(&self) -> bool {
+        true
+    }
+
+    fn is_configured(&self) -> bool {
+        true
+    }
+
+    fn fault(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn is_folder(&self, path: &str) -> bool {
+        path.ends_with('/')
+    }
+
+    fn draft(&self, place: &Place, cluster: &str) -> io::Result<Draft> {
+        Draft::begin(place, cluster)
+    }
+
+    async fn put(&self, draft: Draft, file: &str) -> io::Result<Option<Incarnation>> {
+        draft.keep(Path::new(file))?;
+        Ok(self.look(file).await?.and_then(|stored| stored.written))
+    }
+
+    async fn look(&self, file: &str) -> io::Result<Option<Stored>> {
+        let written = |found: &fs::Metadata| {
+            let since = found.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+            Incarnation::parse(&since.as_nanos().to_string())
+        };
+        Ok(if_there(fs::metadata(file))?.map(|found| Stored {
+            size: found.len(),
+            written: written(&found),
+        }))
+    }
+
+    async fn fetch(&self, _file: &str) -> io::Result<Option<Draft>> {
+        Ok(None)
+    }
+
+    async fn files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        let mut files = Vec::new();
+        for entry in if_there(fs::read_dir(folder))?.into_iter().flatten() {
+            let entry = entry?;
+            let size = if_there(entry.metadata())?.map(|found| found.len());
+            files.extend(entry.file_name().into_string().ok().zip(size));
+        }
+        Ok(files)
+    }
+
+    async fn delete(&self, file: &str) -> io::Result<()> {
+        if_there(fs::remove_file(file)).map(drop)
+    }
+
+    async fn protect(&self, file: &str, protected: bool) -> io::Result<()> {
+        // Some file systems have no modes.
+        if let Err(error) = set_read_only(Path::new(file), protected) {
+            tracing::debug!(file, %error, "whether the snapshot is read-only was not changed");
+        }
+        Ok(())
+    }
+
+    async fn is_protected(&self, file: &str) -> io::Result<bool> {
+        Ok(fs::metadata(file).is_ok_and(|found| found.permissions().readonly()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::membership::snapshot::Retention;
+
+    #[tokio::test]
+    async fn the_oldest_go_and_other_files_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let place = Place::Folder(folder.path().display().to_string());
+        let made = |name: &str| {
+            let file = folder.path().join(name);
+            fs::write(&file, "").unwrap();
+            file.display().to_string()
+        };
+        let files = [1, 2, 3, 4].map(|day| made(&format!("main-2020010{day}T000000Z-r{}.db", day * 90)));
+        let others = [
+            "main-2-20200101T000000Z-r5.db",
+            "main-29990101T000000Z-r1.db",
+            "other.db",
+        ]
+        .map(made);
+        let store: &(dyn Store + 'static) = &Disk;
+        let (successor, continuing) = (
+            ("main", Some(time::macros::datetime!(2020-01-04 0:00 UTC))),
+            ("main", None),
+        );
+        let spared = store
+            .prune(
+                &place,
+                successor,
+                Retention {
+                    keep: Some(1),
+                    max_age: None,
+                },
+                &files[3],
+            )
+            .await
+            .unwrap();
+        assert_eq!((spared.gone.len(), spared.earlier), (0, 3));
+        let prune = async |keep, max_age| {
+            let pruned = store
+                .prune(&place, continuing, Retention { keep, max_age }, &files[3])
+                .await;
+            pruned.map(|pruned| pruned.gone)
+        };
+        // The last one of another resource.
+        store.protect(&files[1], true).await.unwrap();
+        assert_eq!(prune(Some(2), None).await.unwrap(), files[..1]);
+        assert_eq!(prune(Some(2), None).await.unwrap(), files[..0]);
+        store.protect(&files[1], false).await.unwrap();
+        assert_eq!(prune(Some(2), None).await.unwrap(), files[1..2]);
+        assert_eq!(
+            prune(None, Some(std::time::Duration::from_secs(3600))).await.unwrap(),
+            files[2..3]
+        );
+        assert!(others.iter().chain(&files[3..]).all(|file| Path::new(file).exists()));
+    }
+}
