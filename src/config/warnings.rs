@@ -53,6 +53,10 @@ pub(crate) enum Warning<'a> {
         log: String,
         advice: Option<String>,
     },
+    /// A member answers and knows no leader, and the others may have one.
+    MemberCutOff {
+        server: &'a str,
+    },
     MembersStillRun {
         what: &'a str,
         server: &'a str,
@@ -242,6 +246,13 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail =
                     format!("Its service starts it again and again. The last lines of its log:\n{log}{advice}");
                 let summary = format!("{} on server {server} ends again and again", kind.process());
+                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+            Warning::MemberCutOff { server } => {
+                let summary = format!("The member on server {server} knows no leader");
+                let detail = "It runs, but serves no clients, and the cluster tolerates one failure less. It may not reach the other \
+                     members. If a NAT has lost its connections, it comes back by itself within about 90 s. Otherwise check the \
+                     network and the firewalls. The data source `etcd_cluster_status` shows which members reach each other.";
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::MembersStillRun { what, server, cluster } => {

@@ -63,6 +63,17 @@ fn a_plan_says_what_is_wrong_with_the_cluster() -> Result<()> {
     terraform.apply().context("the stopped members are started")?;
     terraform.nothing_to_do()?;
 
+    // One does not reach the others, which have a quorum.
+    lab.cut("A", "B")?;
+    eventually("b1 loses its leader", || {
+        Ok(crate::outside::status(&lab, "b1").map_or(true, |own| own.leader == 0))
+    })?;
+    terraform
+        .coded("plan", &[])?
+        .warned("member-cut-off", &["b1", "etcd_cluster_status"])?;
+    lab.heal("A", "B")?;
+    crate::power_cuts::comes_back(&lab, &HOSTS)?;
+
     // A restart that has to wait for a server which is down: named, and not waited for a minute.
     lab.power_off("b1")?;
     let other = configuration

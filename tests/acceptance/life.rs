@@ -14,7 +14,7 @@ use etcd_lab::{Builder, FileSystem, HostSpec, Lab};
 
 use crate::chance::Chance;
 use crate::codes::Coded;
-use crate::outside::{journals, within};
+use crate::outside::{journals, one_cluster, within};
 use crate::prefix;
 use crate::terraform::Terraform;
 use change::{Change, Snapshot};
@@ -24,6 +24,7 @@ use wanted::{HOSTS, Wanted};
 
 /// How long a cluster may take to serve again by itself.
 const RETURN: Duration = Duration::from_secs(180);
+const CUT_OFF: &str = "member-cut-off";
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
@@ -94,6 +95,7 @@ impl<'a> Life<'a> {
     fn begin(lab: &'a Lab, wanted: Wanted, folder: &Path) -> Result<Self> {
         HOSTS.iter().try_for_each(|host| fault::give_volume(lab, host))?;
         let terraform = Terraform::new(lab, "1.15")?;
+        terraform.judge.accept(CUT_OFF);
         terraform.converge(&wanted.render(lab)?)?;
         Ok(Self {
             history: History::begin(lab, folder, 0, &wanted.hosts)?,
@@ -168,7 +170,15 @@ impl<'a> Life<'a> {
             refusals.extend(applied.errors);
             applied = self.terraform.coded("apply", &[])?;
         }
-        applied.ok()?;
+        // A NAT's loss has not healed until Linux gives the old connections up. The judge did not look then.
+        if applied.ok()?.warnings.contains(CUT_OFF) {
+            let hosts = Vec::from_iter(self.wanted.hosts.iter().copied());
+            within("the member comes back", RETURN, || {
+                one_cluster(self.lab, &hosts).map(|_| true)
+            })?;
+            let again = self.terraform.coded("apply", &[])?.ok()?;
+            ensure!(!again.warnings.contains(CUT_OFF), "{again}");
+        }
         let plan = self.terraform.coded("plan", &["-detailed-exitcode"])?;
         match plan.output.code {
             0 => Ok(refusals),

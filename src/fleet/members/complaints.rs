@@ -46,7 +46,7 @@ impl ClusterComplaints<'_> {
 
     /// A warning if the cluster is known to have no quorum. Once for a cluster and run.
     pub fn lack(&self, standing: &Standing) -> Option<Diagnostic> {
-        if standing.has_quorum() != Some(false) || !self.says_first("quorum") {
+        if standing.has_quorum() != Some(false) || !self.claim_message("quorum") {
             return None;
         }
         let (voters, well) = standing.voters();
@@ -64,9 +64,14 @@ impl ClusterComplaints<'_> {
     }
 
     /// Of a member that answers: whether it knows no leader, or an alarm.
-    pub async fn of_status(&self, api: &Api, status: &Status) -> Diagnostics {
+    pub async fn of_status(&self, server: &str, api: &Api, status: &Status) -> Diagnostics {
         if !status.has_leader() {
-            return self.quorum().await.into_iter().collect();
+            let standing = self.standing().await;
+            // The second look leaves out a member that was only met during an election.
+            if standing.has_quorum() != Some(false) && standing.down.iter().any(|one| one.server == server) {
+                return Diagnostic::from(Warning::MemberCutOff { server }).into();
+            }
+            return self.lack(&standing).into_iter().collect();
         }
         if status.errors.is_empty() {
             return Diagnostics::new();
@@ -95,7 +100,7 @@ impl ClusterComplaints<'_> {
                 .then_some(name.as_str())
         });
         let apart: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
-        if apart.is_empty() || !self.says_first("split") {
+        if apart.is_empty() || !self.claim_message("split") {
             return None;
         }
         let (kind, name) = (self.kind, self.name);
@@ -114,7 +119,7 @@ impl ClusterComplaints<'_> {
     async fn alarms(&self, api: &Api) -> Option<Diagnostic> {
         let (alarms, members) = tokio::join!(api.alarms(QUESTION), api.members(QUESTION));
         let alarms = alarms.ok().filter(|alarms| !alarms.is_empty())?;
-        if !self.says_first("alarms") {
+        if !self.claim_message("alarms") {
             return None;
         }
         let names: BTreeMap<u64, String> = self.etcd_client.names_of(&members.unwrap_or_default());
@@ -133,7 +138,7 @@ impl ClusterComplaints<'_> {
 
     /// A warning if certificates of the member on this server have ended. Once for a cluster and run.
     pub fn of_ended(&self, server: &str, ended: &BTreeMap<&'static str, OffsetDateTime>) -> Option<Diagnostic> {
-        if ended.is_empty() || !self.says_first("expired") {
+        if ended.is_empty() || !self.claim_message("expired") {
             return None;
         }
         let (kind, name) = (self.kind, self.name);
@@ -176,7 +181,7 @@ impl ClusterComplaints<'_> {
         }
     }
 
-    fn says_first(&self, what: &'static str) -> bool {
+    fn claim_message(&self, what: &'static str) -> bool {
         self.connections.session(self.cluster.token()).once.claim_message(what)
     }
 }

@@ -21,7 +21,7 @@ use crate::chance::Chance;
 use crate::outside::eventually;
 use crate::writer::client::Client;
 
-const PACE: Duration = Duration::from_millis(200);
+const PACE: Duration = Duration::from_millis(400);
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Few keys, so that clients meet each other's writes. A put hides a lost write before it, so most writes are swaps.
 const KEYS: [u8; 4] = [0, 1, 2, 3];

@@ -67,7 +67,7 @@ impl K3sServerResource {
                 if status.is_learner && ServiceState::Running.is_in(state) {
                     ServiceState::Learner.set(state);
                 }
-                diagnostics.append(of_cluster.of_status(&api, &status).await);
+                diagnostics.append(of_cluster.of_status(server, &api, &status).await);
                 diagnostics.append(of_cluster.of_split(&api, &members).await.into_iter().collect());
             }
             None => {

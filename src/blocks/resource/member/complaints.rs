@@ -51,7 +51,9 @@ impl Complaints<'_> {
     }
 
     pub(super) async fn of_status(&self, api: &Api, status: &Status) -> Diagnostics {
-        self.of_cluster().of_status(api, status).await
+        self.of_cluster()
+            .of_status(&self.decoded.member.server, api, status)
+            .await
     }
 
     /// Examines a running member that does not answer. Returns its service's state, unless a lost quorum is the cause.
