@@ -22,6 +22,7 @@ jobs:
           - interruptions
           - power-cuts
           - life
+          - vms
           - ten-clusters
           - survivors-log
           - rare-cases

@@ -42,8 +42,12 @@ fn ask(lab: &Lab, host: &str, cluster: &Cluster, script: &str) -> String {
 /// The lines that `commands` print on a host that has a member. `ctl` is `etcdctl` for that member.
 fn with_client(lab: &Lab, host: &str, cluster: &Cluster, commands: &str) -> Vec<String> {
     let client = if cluster.kind == Kind::Etcd { ETCD } else { K3S };
-    let ctl =
-        format!("options=$*; ctl() {{ /opt/etcd/{VERSION}/etcdctl $options --command-timeout=10s \"$@\" 2>&1; }}");
+    // A virtual machine has only the programs that the provider brought.
+    let ctl = format!(
+        "options=$* program=/opt/etcd/{VERSION}/etcdctl
+        [ -x $program ] || program=$(readlink \"/proc/$(pgrep -xo etcd)/exe\")ctl
+        ctl() {{ $program $options --command-timeout=10s \"$@\" 2>&1; }}"
+    );
     let said = ask(lab, host, cluster, &format!("{client}{ctl}\n{commands}"));
     said.lines().map(str::to_owned).collect()
 }

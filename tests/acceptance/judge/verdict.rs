@@ -27,6 +27,7 @@ pub(super) fn of_members(members: &BTreeSet<String>, statuses: &BTreeMap<String,
             continue;
         };
         let fault = match listed.remove(&status["header"]["member_id"].as_u64()) {
+            _ if list["header"].is_null() => "runs, but the judge got no member list",
             _ if status["header"]["cluster_id"] != list["header"]["cluster_id"] => "is of another cluster",
             None => "is not in the member list",
             Some(member) if member["isLearner"] == true => "has no vote",
