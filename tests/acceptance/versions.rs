@@ -26,6 +26,33 @@ fn has_storage(lab: &Lab, version: &str) -> Result<()> {
     })
 }
 
+/// It hangs from the plan on, so only its program can tell that its data is too new for the wanted version.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_that_does_not_answer_is_not_taken_back() -> Result<()> {
+    let lab = Builder::standard(&prefix("back-silent")).only(&THREE).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.converge(&mixed(&lab, &THREE, "3.7.3", "3.7.3")?.render())?;
+    has_storage(&lab, "3.7.0")?;
+    let back = mixed(&lab, &THREE, "3.6.16", "3.7.3")?.member("allow_downgrade", "true");
+    terraform.write("main.tf", &back.render())?;
+    terraform.coded("plan", &["-out=saved"])?.ok()?;
+    let process = on(&lab, "a1", "pgrep -x etcd; pkill -STOP -x etcd")?;
+    terraform
+        .coded("apply", &["saved"])?
+        .refused("member-downgrade-not-ready", &[])?;
+    ensure!(
+        on(&lab, "a1", "pgrep -x etcd; pkill -CONT -x etcd")? == process,
+        "it was restarted"
+    );
+    terraform.converge(
+        &mixed(&lab, &THREE, "3.6.16", "3.6.16")?
+            .member("allow_downgrade", "true")
+            .render(),
+    )?;
+    has_storage(&lab, "3.6.0")
+}
+
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn half_an_upgrade_is_taken_back_and_a_whole_one_is_downgraded() -> Result<()> {

@@ -96,6 +96,8 @@ trait Kind<B: Backend>: Send {
     const RESTARTS_RECONNECT: bool;
     /// Whether Terraform gets a state for a running member if it asks to stop.
     const HAS_STATE_IF_STOPPED: bool;
+    /// Whether a sound member may exit during its start, and be started again.
+    const MAY_END_WHILE_STARTING: bool;
 
     /// Completes the observed state, and asks [`crate::core::membership`] for the next step.
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step<Self::Operation>, Obstacle<B::Error>>;
@@ -214,6 +216,10 @@ impl<B: Backend> Run<'_, B> {
                     self.unless_stale(answered).await?;
                 }
                 Step::Perform(operation) => kind.perform(self, operation).await?,
+                // It has ended after its restart. Another start would give the turn to the next member, as if this one were well.
+                Step::Install(Start::Resume) if self.restarted && !K::MAY_END_WHILE_STARTING => {
+                    return Err(backend.exited_error().await.into());
+                }
                 Step::Install(start) => {
                     // It changes no list, and others that are to make the quorum may wait for their turn.
                     if matches!(start, Start::Resume | Start::AsItIs) {

@@ -419,8 +419,9 @@ impl bring_up::etcd::Backend for Reached<'_, '_> {
         Ok(has_traces || self.member.has_old_entries(self.host, &sight.seen).await?)
     }
 
-    async fn present_minor(&self, sight: &Sight) -> Option<u64> {
-        Some(self.member.present_version(&sight.seen).await?.number().1)
+    async fn present_minor(&self, sight: &Sight) -> Result<Option<u64>, BringUpError> {
+        let version = self.member.present_version(self.host, &sight.seen).await?;
+        Ok(version.map(|version| version.number().1))
     }
 
     async fn versions(&self, from: Option<u64>) -> Result<Versions, BringUpError> {

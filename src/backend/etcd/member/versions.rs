@@ -119,13 +119,23 @@ impl BringUp<'_> {
         }
     }
 
-    /// The version that the member runs, or ran last.
-    pub(super) async fn present_version(&self, seen: &Seen) -> Option<Version> {
-        let text = match &seen.last {
-            Some(last) => last.clone(),
-            None => Box::pin(self.running_version()).await?,
+    /// The version that the member runs, or ran last. If the member does not answer, its program does: every check of a change of version
+    /// rests on this.
+    pub(super) async fn present_version(&self, host: &Host, seen: &Seen) -> Result<Option<Version>, RunError> {
+        let said = match &seen.last {
+            Some(last) => Some(last.clone()),
+            None => Box::pin(self.running_version()).await,
         };
-        Version::parse(&text).ok()
+        if let Some(said) = said {
+            return Ok(Version::parse(&said).ok());
+        }
+        let script = Script::new("asking the member's program for its version")
+            .set("unit", self.layout.unit_name())
+            .include(program::SCRIPT)
+            .line("main=$(service_value MainPID \"$unit\")")
+            .line("if [ \"${main:-0}\" != 0 ]; then tell version \"$(version_of_process \"$main\")\"; fi");
+        let output = host.run_checked(&script).await?;
+        Ok(output.value("version").and_then(|said| Version::parse(said).ok()))
     }
 
     /// Whether a member that goes from 3.5 to 3.6 has to write a raft snapshot first.
@@ -138,8 +148,11 @@ impl BringUp<'_> {
         seen: &Seen,
         has_snapshot: bool,
     ) -> Result<bool, BringUpError> {
-        let present = self.present_version(seen).await.map(|version| version.minor());
-        if self.version.minor() != Minor::V3_6 || !(has_snapshot || present == Some(Minor::V3_5)) {
+        if self.version.minor() != Minor::V3_6 {
+            return Ok(false);
+        }
+        let present = self.present_version(host, seen).await?.map(|version| version.minor());
+        if !has_snapshot && present != Some(Minor::V3_5) {
             return Ok(false);
         }
         match Box::pin(self.examined(host).old_api(has_snapshot)).await? {

@@ -7,12 +7,12 @@ measure='
 file=$(mktemp "$1/.preflight.XXXXXX") || exit 0
 exec 9<>"$file"
 rm -f "$file"
-# As etcd does: into space that was allocated before.
-dd if=/dev/zero of=/proc/self/fd/9 bs=65536 count=1 conv=notrunc,fsync 2>/dev/null || exit 0
+# As etcd does: into space that was allocated before. Without nocreat, SELinux logs a denial.
+dd if=/dev/zero of=/proc/self/fd/9 bs=65536 count=1 conv=notrunc,nocreat,fsync 2>/dev/null || exit 0
 # One alone tells whether it is so slow that a few are enough; else several at a time, for fewer processes.
 block=0 writes=1
 while [ $block -lt 19 ]; do
-  took=$(dd if=/dev/zero of=/proc/self/fd/9 bs=2300 count=$writes seek=$block conv=notrunc oflag=dsync 2>&1)
+  took=$(dd if=/dev/zero of=/proc/self/fd/9 bs=2300 count=$writes seek=$block conv=notrunc,nocreat oflag=dsync 2>&1)
   case $took in *"copied, "*) took=${took##*copied, } took=${took%% *} ;; *) exit 0 ;; esac
   echo "$took $writes"
   block=$((block + writes))

@@ -20,8 +20,8 @@ pub trait Backend: super::Backend {
     async fn bring_program(&self, seen: &Self::Seen) -> Result<Option<Self::Seen>, Self::Error>;
     /// Whether the member's log holds entries that the wanted version can't read.
     async fn has_old_entries(&self, seen: &Self::Seen) -> Result<bool, Self::Error>;
-    /// The minor version that the member runs, or ran last.
-    async fn present_minor(&self, seen: &Self::Seen) -> Option<u64>;
+    /// The minor version that the member runs, or ran last. It has to be known also if the member does not answer.
+    async fn present_minor(&self, seen: &Self::Seen) -> Result<Option<u64>, Self::Error>;
     /// Asks all members about their versions. `from`: the minor version that this member is to go back from.
     async fn versions(&self, from: Option<u64>) -> Result<Versions, Self::Error>;
     /// Begins the cluster's downgrade to the wanted version, or cancels the one that has begun.
@@ -71,6 +71,7 @@ impl<B: Backend> Kind<B> for Etcd {
     type Operation = Operation;
     const RESTARTS_RECONNECT: bool = false;
     const HAS_STATE_IF_STOPPED: bool = true;
+    const MAY_END_WHILE_STARTING: bool = false;
 
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
         let observed = run.prepared().await?;
@@ -164,8 +165,8 @@ impl<B: Backend> Run<'_, B> {
         if observed.adoption.is_some() {
             self.memory.old_entries = Some(false);
         } else if self.memory.old_entries.is_none() {
-            let (wanted, present) = (self.desired.member.minor, self.backend.present_minor(&self.seen).await);
-            // A member that has just been started may not answer yet.
+            let (wanted, present) = (self.desired.member.minor, self.backend.present_minor(&self.seen).await?);
+            // A member that has just been started may have no process yet.
             let present = present.or(self.memory.changes_from);
             self.memory.changes_from = present.filter(|present| present.abs_diff(wanted) == 1);
             self.memory.old_entries = Some(self.backend.has_old_entries(&self.seen).await?);

@@ -82,6 +82,7 @@ impl<B: Backend> Kind<B> for K3s {
     // A server whose address changed keeps its stale connections until its restart.
     const RESTARTS_RECONNECT: bool = true;
     const HAS_STATE_IF_STOPPED: bool = false;
+    const MAY_END_WHILE_STARTING: bool = true;
 
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
         let (backend, facts) = (run.backend, &mut self.facts);

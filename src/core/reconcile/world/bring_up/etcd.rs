@@ -20,11 +20,11 @@ impl bring_up::etcd::Backend for Member<'_> {
         Ok(looks && self.script(old).await?)
     }
 
-    async fn present_minor(&self, seen: &Machine) -> Option<u64> {
-        match seen.process {
+    async fn present_minor(&self, seen: &Machine) -> Result<Option<u64>, Why> {
+        Ok(match seen.process {
             Runs::Running(wanted) => Some(wanted.minor),
             _ => seen.last_minor(),
-        }
+        })
     }
 
     async fn versions(&self, from: Option<u64>) -> Result<Versions, Why> {
