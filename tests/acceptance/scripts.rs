@@ -176,10 +176,16 @@ fn every_variable_is_set(folder: &Path) -> Result<()> {
         .args(by_title.values())
         .output()?;
     let said = String::from_utf8_lossy(&checked.stdout);
+    // The functions that every script begins with set this one, and they are not recorded.
+    let unset: Vec<&str> = said
+        .lines()
+        .filter(|line| !line.contains(": changed is referenced"))
+        .collect();
     ensure!(
-        checked.status.success(),
-        "{}",
-        said.lines().take(20).collect::<Vec<_>>().join("\n")
+        matches!(checked.status.code(), Some(0 | 1)) && unset.is_empty(),
+        "{}\n{}",
+        checked.status,
+        unset.join("\n")
     );
     Ok(())
 }

@@ -102,7 +102,6 @@ fn survivors(title: &str, cluster: &ClusterModel, wanted: &Wanted) -> Script {
         .set("cluster", &cluster.name)
         .set("token", &wanted.after)
         .include(program::SCRIPT)
-        .include(RESTORE_DATA)
         .include(SURVIVOR)
 }
 
