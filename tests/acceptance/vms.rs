@@ -19,6 +19,8 @@ fn cluster(lab: &Lab) -> Result<Configuration> {
     let programs = quoted(&cache_folder().join("etcd").join(ETCD).display().to_string());
     Ok(Configuration::new(lab, &lab.hosts(), ETCD)?
         .ssh("connect_timeout", quoted("120s"))
+        .cluster("heartbeat_interval", "500")
+        .cluster("election_timeout", "5000")
         .member("binary", format!("{{ upload = {programs} }}"))
         .member("timeouts", "{ create = \"20m\", update = \"20m\", delete = \"20m\" }"))
 }
