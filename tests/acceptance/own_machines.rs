@@ -95,6 +95,8 @@ fn configuration(machines: &[Machine], folder: &Path) -> Value {
                 "version": "3.6.16",
                 "binary": variable("ACCEPTANCE_ETCD").map(|folder| json!({ "upload": folder })),
                 "on_destroy": "delete_data",
+                // An emulated machine needs minutes to take and check the programs.
+                "timeouts": { "create": "20m", "delete": "10m" },
             } },
         },
     })
