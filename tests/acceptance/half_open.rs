@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Lab};
 
 pub(crate) mod believed_lost;
@@ -65,6 +65,33 @@ fn stall(lab: &Lab, patience: Duration) -> Result<Duration> {
     eprintln!("a NAT that forgot a1's connections: a1 was without a leader for {took:.0?}; {written}");
     written.nothing_lost()?;
     Ok(took)
+}
+
+/// A joining etcd asks a1 first, whose member list is old.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
+    let four = ["a1", "b1", "b2", "c1"];
+    let lab = Builder::standard(&prefix("lagging")).only(&four).up()?;
+    let mut scene = Scene::found(&lab, &THREE)?;
+    to_lead(&lab, &THREE, "b1")?;
+    let add = "member add b2 --learner --peer-urls https://b2.main.etcd.internal:2380";
+    // etcd changes its list only after its peers were connected for some seconds.
+    let mut added = String::new();
+    eventually("a learner is added", || {
+        added = ctl(&lab, "b1", add)?;
+        Ok(true)
+    })?;
+    let id = added.split_whitespace().nth(1).context("no ID")?;
+    // As an apply leaves it that has met the fault: a1 has not heard of the learner.
+    ctl(&lab, "b1", &format!("member remove {id}"))?;
+    lab.forget_connections("A")?;
+    ctl(&lab, "b1", add)?;
+    let grown = Configuration::new(&lab, &four, VERSION)?;
+    scene.terraform.write("main.tf", &grown.render())?;
+    scene.terraform.apply()?;
+    scene.hosts = four.to_vec();
+    scene.is_whole()
 }
 
 /// Measures the time without the remedy, for the docs. It is some minutes, so this runs by name only.

@@ -225,6 +225,9 @@ impl<B: Backend> Run<'_, B> {
                     if matches!(start, Start::Resume | Start::AsItIs) {
                         self.end_turn().await;
                     }
+                    if start == Start::Join {
+                        self.await_lists().await?;
+                    }
                     let started = self.install(start).await;
                     self.unless_stale(started).await?;
                 }

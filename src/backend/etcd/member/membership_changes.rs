@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::bring_up::BringUp;
@@ -131,6 +132,18 @@ impl BringUp<'_> {
         let youngest = ages.await.into_values().map(Result::unwrap_or_default).min();
         let wait = RESOLVER.saturating_sub(youngest.unwrap_or_default());
         self.connections.pause(wait).await
+    }
+
+    /// Whether another listed member answers with other members than the survey has. Each gives its own view, also without a leader.
+    pub(super) async fn is_any_list_old(&self, survey: &Survey) -> bool {
+        let ids = |members: &[Member]| -> BTreeSet<u64> { members.iter().map(|one| one.id).collect() };
+        let others = survey.names.values().filter(|name| **name != self.member.server);
+        let asked = others.map(|name| async move {
+            let api = self.etcd_client().ok()?.to(name, QUESTION).await.ok()?;
+            Some(ids(&api.members(QUESTION).await.ok()?))
+        });
+        let lists = join_all(asked).await;
+        lists.into_iter().flatten().any(|list| list != ids(&survey.members))
     }
 
     /// Makes a voter of a learner, when it has caught up. Only the leader knows whether it has. A follower forwards the request without credentials,

@@ -338,6 +338,10 @@ impl Backend for Reached<'_, '_> {
         self.member.compared(seen)
     }
 
+    async fn is_any_list_old(&self, survey: &Survey) -> bool {
+        self.member.is_any_list_old(survey).await
+    }
+
     async fn set_aside(&self) -> Result<(), BringUpError> {
         *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = None;
         Ok(self.member.set_aside(self.host).await?)

@@ -63,6 +63,10 @@ pub trait Backend: RemoveMember + Fleet {
         start: Start,
         survey: Option<&Self::Survey>,
     ) -> Result<Self::Seen, Self::Error>;
+    /// Whether another listed member answers with other members than the survey has. Asked only before [`Start::Join`].
+    async fn is_any_list_old(&self, _survey: &Self::Survey) -> bool {
+        false
+    }
     /// Stops the member, and sets its data aside.
     async fn set_aside(&self) -> Result<(), Self::Error>;
 

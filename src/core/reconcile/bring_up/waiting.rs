@@ -108,6 +108,19 @@ impl<B: Backend> Run<'_, B> {
         self.limits.pause(AGAIN).await.map_err(|_| self.stopped())
     }
 
+    /// A joining etcd takes the member list from the first peer that answers, and exits if that one has not heard of it. A peer that stays behind
+    /// may be out of its reach too, so the start is tried in the end.
+    pub(super) async fn await_lists(&self) -> Result<(), Obstacle<B::Error>> {
+        let Some(survey) = &self.survey else { return Ok(()) };
+        let until = Instant::now() + PATIENCE.min(self.limits.remaining() / 2);
+        let mut waited = Waited::from_now();
+        while self.backend.is_any_list_old(survey).await && Instant::now() < until {
+            waited.run_if_due(self.backend.close_stale_connections(None)).await;
+            self.limits.pause(SOON).await.map_err(|_| self.stopped())?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn answered(&mut self, status: B::Status) {
         if !self.began_empty {
             self.memory.copied = self.backend.answers_as_another(&status).await;

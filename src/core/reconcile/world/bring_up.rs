@@ -365,6 +365,11 @@ impl Backend for Member<'_> {
         .await
     }
 
+    async fn is_any_list_old(&self, survey: &Survey) -> bool {
+        self.world.moment().await;
+        self.world.lock().is_any_list_old(survey)
+    }
+
     async fn set_aside(&self) -> Result<(), Why> {
         let server = self.plan.server;
         self.script(|world| {

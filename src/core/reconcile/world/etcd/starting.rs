@@ -101,12 +101,12 @@ impl World {
         self.start(server)
     }
 
-    /// `existing`: some member that answers has exactly the list that this one was given.
+    /// `existing`: the first member that answers has exactly the list that this one was given.
     fn join(&mut self, server: Server, listed: &List, files: Wanted) -> Option<Log> {
-        let mut peers = { self.machines.iter().enumerate() }
-            .filter(|(other, peer)| peer.knows_leader && self.are_connected(server, *other));
-        let history = peers.find_map(|(_, peer)| peer.running_log())?.history;
-        let list = self.histories[history].list();
+        let mut peers = listed.values().filter(|one| self.are_connected(server, one.server));
+        let peer = peers.find_map(|one| self.machines[one.server].running_log())?;
+        let history = peer.history;
+        let list = self.histories[history].list_at(peer.length);
         let own = list.iter().find(|(_, one)| one.server == server);
         // It starts with no other peer URL than the list has (`advertiseMatchesCluster`).
         let id = *own

@@ -4,6 +4,18 @@ use super::super::machine::{Machine, Process, Server, Servers};
 use super::{Survey, World};
 
 impl World {
+    /// Whether a listed member answers with other members than the survey has.
+    pub(crate) fn is_any_list_old(&self, survey: &Survey) -> bool {
+        let machines = survey.list.values().map(|one| &self.machines[one.server]);
+        let mut logs = machines.filter(|machine| machine.up).filter_map(Machine::running_log);
+        logs.any(|log| {
+            self.histories[log.history]
+                .list_at(log.length)
+                .keys()
+                .ne(survey.list.keys())
+        })
+    }
+
     /// All members on `servers` are asked, by a member on `own`.
     pub(crate) fn survey(&self, servers: &Servers, own: Server) -> Option<Survey> {
         let asked = servers.iter().map(|server| (*server, &self.machines[*server]));
