@@ -7,7 +7,7 @@ use etcd_lab::{Builder, Delay, HostSpec, Lab, Site};
 
 use crate::configuration::{Configuration, quoted};
 use crate::extent::Extent;
-use crate::outside::{ctl, eventually, leftovers, on, one_cluster, within};
+use crate::outside::{ctl, eventually, leftovers, on, one_cluster, to_lead, within};
 use crate::prefix;
 use crate::terraform::Terraform;
 use crate::writer::Writer;
@@ -81,6 +81,24 @@ fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_nobody_reaches_is_cut_off_changed_and_replaced() -> Result<()> {
     outbound_only("outbound-whole", Extent::Full)
+}
+
+/// The leader restarts last. Until then the others have its new address, and its previous port.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_goes_behind_links_while_all_restart() -> Result<()> {
+    let hosts = ["a1", "b1", "b2"];
+    let lab = Builder::standard(&prefix("outbound-roll")).only(&hosts).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.configure(&cluster(&lab, &hosts, &[])?.render())?;
+    terraform.apply()?;
+    for (homes, count) in [(&["a1"][..], 200), (&[], 300)] {
+        to_lead(&lab, &hosts, "a1")?;
+        let changed = cluster(&lab, &hosts, homes)?.member("config", format!("{{ snapshot-count = {count} }}"));
+        terraform.write("main.tf", &changed.render())?;
+        terraform.apply()?;
+    }
+    terraform.nothing_to_do()
 }
 
 fn outbound_only(name: &str, extent: Extent) -> Result<()> {

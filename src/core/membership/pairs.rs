@@ -28,9 +28,27 @@ pub fn missing(members: &[String], seen: &BTreeMap<String, Reached>) -> Vec<(Str
         .collect()
 }
 
+/// Whether a member is listed by its name at another port, and so is still to be moved. If its name has another address too, as behind a link,
+/// a peer that restarts can't dial it until then. Its own change verifies those pairs.
+pub fn is_still_to_move(listed: &[String], wanted: &str) -> bool {
+    let name = |url: &str| url.rsplit_once(':').map(|(name, _)| name.to_owned());
+    listed.iter().all(|url| url != wanted) && listed.iter().any(|url| name(url) == name(wanted))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_member_at_its_previous_port_is_still_to_move() {
+        let moves = |listed: &[&str]| {
+            let listed: Vec<String> = listed.iter().map(|url| format!("https://{url}")).collect();
+            is_still_to_move(&listed, "https://a1:2390")
+        };
+        assert!(moves(&["a1:2380"]));
+        assert!(!moves(&["a1:2390"]) && !moves(&["a1:2380", "a1:2390"]));
+        assert!(!moves(&["10.0.0.1:2380"]), "an adoption verifies its previous URL");
+    }
 
     #[test]
     fn ids_get_their_names() {

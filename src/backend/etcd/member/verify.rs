@@ -1,6 +1,6 @@
 //! Whether a member came up: how many founders run, whether it answers, and whether every directed pair is connected.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
@@ -17,7 +17,7 @@ use crate::core::membership::member::Service;
 use crate::core::membership::pairs;
 use crate::core::reconcile::bring_up::Pairs;
 use crate::core::topology::timing;
-use crate::etcd::api::{ApiError, Status};
+use crate::etcd::api::{ApiError, Member, Status};
 use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::metrics::active_peers;
 use crate::etcd::wal::HAS_LOG;
@@ -176,7 +176,9 @@ impl BringUp<'_> {
             .cloned()
             .partition(|name| in_scope(name) && !self.unreached(name));
         let reached = pairs::by_name(&active_peers(&metrics), &names);
-        let lacking = pairs::missing(&asked, &reached);
+        let mut lacking = pairs::missing(&asked, &reached);
+        let moving = self.still_to_move(&members, &names);
+        lacking.retain(|(from, to)| !moving.contains(to) || !reached.contains_key(from));
         if lacking.is_empty() {
             let own = metrics.get(&self.member.server);
             let fsyncs = own.and_then(|own| own.fsyncs(None)).map(Fsyncs::from);
@@ -192,6 +194,16 @@ impl BringUp<'_> {
         // A server that was not asked is named once, and not for each of the others.
         lines.dedup();
         missing(asked, Missing::Pairs(lines))
+    }
+
+    /// The other servers whose members are still listed at their previous ports.
+    fn still_to_move(&self, members: &[Member], names: &BTreeMap<u64, String>) -> BTreeSet<String> {
+        let moving = members.iter().filter_map(|one| {
+            let name = names.get(&one.id).filter(|name| **name != self.member.server)?;
+            let wanted = self.topology.peer_url(self.topology.find(name).ok()?.0).ok()?;
+            pairs::is_still_to_move(&one.peer_urls, &wanted).then(|| name.clone())
+        });
+        moving.collect()
     }
 
     /// Leaves the mark that the cluster was founded, once its new member has answered as one of a quorum. The mark outlives the data. Each server
