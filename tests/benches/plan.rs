@@ -3,6 +3,8 @@
 //!
 //!     cargo bench --bench plan
 
+mod memory;
+
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{self, Write as _};
@@ -233,7 +235,7 @@ impl Work {
             if let Some(status) = running.try_wait()? {
                 break status;
             }
-            memory_mb = memory_mb.max(provider_memory_mb(running.id()));
+            memory_mb = memory_mb.max(memory::provider_memory_mb(running.id()));
             std::thread::sleep(Duration::from_millis(10));
         };
         let took = begun.elapsed();
@@ -244,25 +246,4 @@ impl Work {
         );
         Ok(Plan { took, memory_mb })
     }
-}
-
-/// The most memory that the provider which this Terraform runs has had so far, in MB.
-fn provider_memory_mb(terraform: u32) -> f64 {
-    let threads = fs::read_dir(format!("/proc/{terraform}/task"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let of_threads = threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
-    let all: String = of_threads.collect();
-    let most = all
-        .split_whitespace()
-        .filter_map(|child| fs::read_to_string(format!("/proc/{child}/status")).ok())
-        // The kernel keeps 15 bytes of a name.
-        .filter(|status| status.starts_with(&format!("Name:\t{}\n", &NAME[..15])))
-        .filter_map(|status| {
-            let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-            line.split_whitespace().next()?.parse::<f64>().ok()
-        })
-        .fold(0.0, f64::max);
-    most * 1024.0 / 1e6
 }

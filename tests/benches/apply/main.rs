@@ -3,6 +3,9 @@
 //!
 //!     cargo bench --features acceptance --bench apply
 
+#[path = "../memory.rs"]
+mod memory;
+mod plans;
 mod pushed;
 mod table;
 mod terraform;
@@ -14,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use etcd_lab::{Builder, Delay, Lab, private_key_file};
-use serde_json::{Map, json};
+use serde_json::{Map, Value, json};
 
 use crate::pushed::Gathered;
 use crate::table::Times;
@@ -46,6 +49,9 @@ struct Arguments {
     /// Fail when a provider's median is more than this many times OpenSSH's.
     #[arg(long)]
     at_most: Option<f64>,
+    /// Measure plans without changes in place of that, for these numbers of clusters of three.
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["hosts", "at_most"])]
+    plans: Vec<usize>,
     /// Cargo gives this to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -54,6 +60,9 @@ struct Arguments {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(arguments.rounds > 0, "--rounds: at least one is needed");
+    if !arguments.plans.is_empty() {
+        return { arguments.plans.iter() }.try_for_each(|clusters| plans::measure(&arguments, *clusters));
+    }
     let hosts: Vec<&str> = arguments.hosts.iter().map(String::as_str).collect();
     let lab = Builder::standard("bench").only(&hosts).up()?;
     ensure!(
@@ -92,22 +101,7 @@ struct Bench<'a> {
 impl<'a> Bench<'a> {
     /// Prepares the three ways. The first provider forms a cluster once, uncounted: its files are what the others push.
     fn new(lab: &'a Lab, arguments: &'a Arguments) -> Result<Self> {
-        let mut servers = Map::new();
-        for host in lab.hosts() {
-            let server = json!({
-                "network": lab.spec().site_of(host)?,
-                "private": lab.private_address(host)?,
-                "public": public_address(lab, host)?,
-            });
-            servers.insert(host.to_owned(), server);
-        }
-        let variables = json!({
-            "servers": servers,
-            "private_key_file": private_key_file(),
-            "known_hosts_file": lab.known_hosts_file(),
-            "etcd_version": arguments.etcd,
-            "etcd_folder": format!("/opt/etcd/{}", arguments.etcd),
-        });
+        let variables = variables(lab, arguments)?;
         let mut providers = Vec::new();
         for path in &arguments.provider {
             let provider = Terraform::new(lab, &arguments.terraform, path, include_str!("provider.tf"))?;
@@ -176,6 +170,25 @@ impl<'a> Bench<'a> {
         self.providers.iter().try_for_each(Terraform::forget)?;
         self.provisioners.forget()
     }
+}
+
+fn variables(lab: &Lab, arguments: &Arguments) -> Result<Value> {
+    let mut servers = Map::new();
+    for host in lab.hosts() {
+        let server = json!({
+            "network": lab.spec().site_of(host)?,
+            "private": lab.private_address(host)?,
+            "public": public_address(lab, host)?,
+        });
+        servers.insert(host.to_owned(), server);
+    }
+    Ok(json!({
+        "servers": servers,
+        "private_key_file": private_key_file(),
+        "known_hosts_file": lab.known_hosts_file(),
+        "etcd_version": arguments.etcd,
+        "etcd_folder": format!("/opt/etcd/{}", arguments.etcd),
+    }))
 }
 
 fn public_address(lab: &Lab, host: &str) -> Result<String> {

@@ -80,7 +80,7 @@ fn sorted(times: &[Duration]) -> Vec<f64> {
     seconds
 }
 
-fn median(times: &[Duration]) -> f64 {
+pub(crate) fn median(times: &[Duration]) -> f64 {
     let sorted = sorted(times);
     let middle = sorted.len() / 2;
     match sorted.len() {

@@ -2,12 +2,15 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use etcd_lab::{Lab, cache_folder};
 use serde_json::Value;
 use tempfile::TempDir;
+
+const PLAN: [&str; 4] = ["plan", "-detailed-exitcode", "-input=false", "-no-color"];
 
 /// One configuration and its state.
 pub(crate) struct Terraform<'a> {
@@ -63,6 +66,27 @@ impl<'a> Terraform<'a> {
         self.run(&["apply", "-auto-approve", "-input=false", "-no-color"])
     }
 
+    /// `terraform plan`, which has to find nothing to do.
+    pub(crate) fn plan_nothing(&self) -> Result<()> {
+        self.run(&PLAN)
+    }
+
+    /// The most memory that the provider has during a plan, in MB.
+    pub(crate) fn memory_of_a_plan(&self) -> Result<f64> {
+        let mut plan = self.command(&PLAN).stdout(Stdio::null()).spawn()?;
+        let mut most: f64 = 0.0;
+        while plan.try_wait()?.is_none() {
+            most = most.max(crate::memory::provider_memory_mb(plan.id()));
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(most)
+    }
+
+    pub(crate) fn take_state_of(&self, other: &Self) -> Result<()> {
+        let [from, to] = [other, self].map(|one| one.work().join("terraform.tfstate"));
+        Ok(fs::copy(from, to).map(drop)?)
+    }
+
     /// Removes the state: the servers were cleared behind Terraform's back.
     pub(crate) fn forget(&self) -> Result<()> {
         for name in ["terraform.tfstate", "terraform.tfstate.backup"] {
@@ -89,7 +113,7 @@ impl<'a> Terraform<'a> {
         self.folder.path().join("terraformrc")
     }
 
-    fn run(&self, arguments: &[&str]) -> Result<()> {
+    fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.lab.controller(&self.program.display().to_string());
         command
             .args(arguments)
@@ -98,7 +122,11 @@ impl<'a> Terraform<'a> {
             .env("TF_IN_AUTOMATION", "1")
             .env_remove("TF_LOG")
             .stdin(Stdio::null());
-        let output = command.output().context("starting Terraform")?;
+        command
+    }
+
+    fn run(&self, arguments: &[&str]) -> Result<()> {
+        let output = self.command(arguments).output().context("starting Terraform")?;
         if !output.status.success() {
             let (said, complaint) = (
                 String::from_utf8_lossy(&output.stdout),

@@ -1,0 +1,91 @@
+//! A plan without changes, beside a look at the same servers by parallel OpenSSH.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use etcd_lab::{Builder, Delay, HostSpec, Lab};
+
+use crate::pushed::{self, Gathered};
+use crate::table::{median, provider_name};
+use crate::terraform::Terraform;
+use crate::{Arguments, say, variables};
+
+/// Each cluster needs ports of its own, so every host has a public address.
+fn lab() -> Result<Lab> {
+    let c1 = HostSpec::new("c1", "C", [192, 168, 7, 31]).one_to_one([203, 0, 113, 31]);
+    Builder::standard("bench").only(&["a1", "b1"]).host(c1).up()
+}
+
+pub(crate) fn measure(arguments: &Arguments, clusters: usize) -> Result<()> {
+    let lab = lab()?;
+    let mut variables = variables(&lab, arguments)?;
+    variables["clusters"] = clusters.into();
+    let mut providers: Vec<Terraform<'_>> = Vec::new();
+    for path in &arguments.provider {
+        let provider = Terraform::new(&lab, &arguments.terraform, path, include_str!("clusters.tf"))?;
+        provider.prepare(&variables)?;
+        match providers.first() {
+            Some(first) => provider.take_state_of(first)?,
+            None => provider.apply()?,
+        }
+        providers.push(provider);
+    }
+    let look = |host: &str| Gathered {
+        host: host.to_owned(),
+        script: include_str!("look.sh").to_owned(),
+    };
+    let looks: Vec<Gathered> = lab.hosts().into_iter().map(look).collect();
+    say(&format!(
+        "a plan without changes: {} members in {clusters} clusters; seconds\n{:>8}  {:<14} {:>8} {:>8} {:>8} {:>10} {:>12} {:>8}\n",
+        clusters * looks.len(),
+        "RTT",
+        "way",
+        "least",
+        "median",
+        "most",
+        "× OpenSSH",
+        "round trips",
+        "MB"
+    ))?;
+    let mut nearest: Option<(f64, Vec<f64>)> = None;
+    for rtt in &arguments.rtt {
+        lab.wan_everywhere(Delay::ms(rtt / 2.0))?;
+        let mut ways = vec![Vec::new(); 1 + providers.len()];
+        for _ in 0..arguments.rounds {
+            ways[0].push(time(|| pushed::push(&lab, &looks)).context("looking by OpenSSH")?);
+            for (times, provider) in ways[1..].iter_mut().zip(&providers) {
+                times.push(time(|| provider.plan_nothing())?);
+            }
+        }
+        let medians: Vec<f64> = ways.iter().map(|times| median(times)).collect();
+        for (index, times) in ways.iter().enumerate() {
+            // Watching the memory costs time, so it has a plan of its own.
+            let (way, memory) = match index.checked_sub(1) {
+                None => ("OpenSSH".to_owned(), String::new()),
+                Some(one) => (
+                    provider_name(one, providers.len()),
+                    format!("{:.0}", providers[one].memory_of_a_plan()?),
+                ),
+            };
+            // The round trips that are waited for one after the other are the time that the distance adds, divided by it.
+            let round_trips = |(near, before): &(f64, Vec<f64>)| {
+                format!("{:.1}", (medians[index] - before[index]) * 1000.0 / (rtt - near))
+            };
+            let [least, most] =
+                [times.iter().min(), times.iter().max()].map(|time| time.map_or(f64::NAN, Duration::as_secs_f64));
+            say(&format!(
+                "{rtt:>5} ms  {way:<14} {least:>8.2} {:>8.2} {most:>8.2} {:>10.2} {:>12} {memory:>8}\n",
+                medians[index],
+                medians[index] / medians[0],
+                nearest.as_ref().map(round_trips).unwrap_or_default()
+            ))?;
+        }
+        nearest.get_or_insert((*rtt, medians));
+    }
+    Ok(())
+}
+
+fn time(act: impl FnOnce() -> Result<()>) -> Result<Duration> {
+    let start = Instant::now();
+    act().map(|()| start.elapsed())
+}
