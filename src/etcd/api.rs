@@ -34,7 +34,7 @@ pub use pages::Pages;
 pub use snapshots::SnapshotStream;
 pub use transport::{ApiTarget, TlsMaterial};
 
-use crate::host::{Host, said};
+use crate::host::{Host, Tunnel, said};
 use transport::{Dialler, Protocol};
 
 /// One member of the cluster, as another or itself lists it.
@@ -131,11 +131,28 @@ impl Api {
     /// # Errors
     /// [`ApiError`] but `NoLeader` and `Rejected`.
     pub async fn connect(host: &Host, target: &ApiTarget, timeout: Duration) -> Result<Self, ApiError> {
+        Self::connect_over(None, host, target, timeout).await
+    }
+
+    /// The same over a tunnel to the member's client port, if one is open already.
+    ///
+    /// # Errors
+    /// [`ApiError`] but `NoLeader` and `Rejected`.
+    pub async fn connect_over(
+        tunnel: Option<Tunnel>,
+        host: &Host,
+        target: &ApiTarget,
+        timeout: Duration,
+    ) -> Result<Self, ApiError> {
         let member = target.server_name.clone();
         let dialler = Dialler::new(host, target)?;
         let connecting = async {
             // The first connection is made here, where its errors can be told apart; tonic makes the later ones.
-            let first = Arc::new(Mutex::new(Some(dialler.dial(Protocol::Grpc).await?)));
+            let first = match tunnel {
+                Some(tunnel) => dialler.shake_hands(tunnel, Protocol::Grpc).await?,
+                None => dialler.dial(Protocol::Grpc).await?,
+            };
+            let first = Arc::new(Mutex::new(Some(first)));
             let again = dialler.clone();
             let connector = tower::service_fn(move |_| {
                 let cached = first.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -1,13 +1,11 @@
 //! The code that `etcd_role`, `etcd_user`, `etcd_auth` and `etcd_key` share: connecting to their cluster as root, and performing calls.
 
+mod entering;
 pub mod import;
 pub mod objects;
 mod responses;
 
 use std::time::Duration;
-
-use futures::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::{Instant, timeout_at};
 
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::private_state::{Note, PrivateState};
@@ -33,7 +31,6 @@ pub const READ: Duration = Duration::from_secs(20);
 /// How long a cluster that is only just being founded is waited for.
 pub const CHANGE: Duration = Duration::from_secs(60);
 const QUESTION: Duration = Duration::from_secs(5);
-const AGAIN: Duration = Duration::from_millis(500);
 
 /// Why there is no way in, or a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -100,99 +97,6 @@ impl<'a> Cluster<'a> {
             model,
             topology,
         })
-    }
-
-    /// The first member that answers as one of a quorum; it is waited for until the deadline.
-    ///
-    /// # Errors
-    /// [`AccessError::NoQuorum`].
-    pub async fn enter(&self, deadline: Instant) -> Result<Api, AccessError> {
-        // A change waits: the same apply may be renewing the certificates.
-        let mut may_have_expired = deadline <= Instant::now() + READ;
-        loop {
-            let why = match timeout_at(deadline, self.try_to_enter()).await {
-                Ok(Ok(api)) => return Ok(api),
-                Ok(Err(why)) => why,
-                Err(_) => "no answer in time".to_owned(),
-            };
-            if self.connections.stopped() {
-                return Err(AccessError::Stopped);
-            }
-            let is_over = Instant::now() + AGAIN >= deadline;
-            if (std::mem::take(&mut may_have_expired) || is_over) && self.has_expired().await {
-                return Err(AccessError::Expired);
-            }
-            if is_over {
-                return Err(AccessError::NoQuorum(why));
-            }
-            self.connections.pause(AGAIN).await.map_err(|_| AccessError::Stopped)?;
-        }
-    }
-
-    /// Whether the servers that are reached have only expired certificates of root's. They lend their member's own then.
-    async fn has_expired(&self) -> bool {
-        let reached = self
-            .model
-            .servers
-            .iter()
-            .filter(|(_, server)| !self.connections.is_unreached(server));
-        let asked = reached.map(|(name, _)| async move {
-            let lent = parse(
-                &lent(self.connections, &self.model, name, QUESTION)
-                    .await
-                    .ok()?
-                    .certificate,
-            )
-            .ok()?;
-            Some(lent.common_name != ROOT || lent.not_after <= crate::ambient::clock::now())
-        });
-        let answers: Vec<bool> = futures::future::join_all(asked).await.into_iter().flatten().collect();
-        !answers.is_empty() && answers.into_iter().all(|expired| expired)
-    }
-
-    /// Over the connection that another block has made, if its member still answers.
-    async fn try_to_enter(&self) -> Result<Api, String> {
-        let authorities = self.model.certificate_authorities.as_ref();
-        let trusted = authorities.map(|authorities| authorities.client.trusted().to_owned());
-        let shared = self.connections.shared_connection(self.model.token(), trusted);
-        let shared = shared.map_err(|error| error.to_string())?;
-        let asked = Instant::now();
-        let mut shared = shared.lock().await;
-        if let Some(api) = &shared.api
-            && api.confirm_quorum(QUESTION).await.is_ok()
-        {
-            return Ok(api.clone());
-        }
-        if let Some((_, why)) = shared.failed.as_ref().filter(|(at, _)| *at >= asked) {
-            return Err(why.clone());
-        }
-        let connected = self.connect().await;
-        shared.api = connected.as_ref().ok().cloned();
-        shared.failed = connected.as_ref().err().map(|why| (Instant::now(), why.clone()));
-        connected
-    }
-
-    async fn connect(&self) -> Result<Api, String> {
-        let mut why = "there is no server".to_owned();
-        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUESTION * 3).await?;
-        let etcd_client = &etcd_client;
-        let asked = self.model.servers.keys().map(|name| async move {
-            let api = etcd_client
-                .to(name, QUESTION)
-                .await
-                .map_err(|error| error.to_string())?;
-            // A learner refuses this.
-            let quorum = api.confirm_quorum(QUESTION).await;
-            quorum.map(|()| api).map_err(|error| error.to_string())
-        });
-        let mut asked: FuturesUnordered<_> = asked.collect();
-        while let Some(outcome) = asked.next().await {
-            match outcome {
-                Ok(api) => return Ok(api),
-                Err(error) => why = error,
-            }
-        }
-        Err(why)
     }
 
     /// Refuses calls with a password while members of 3.4 and 3.5 run together.
@@ -370,13 +274,13 @@ pub async fn belongs_to_another(
 mod tests {
     use std::collections::BTreeMap;
 
+    use futures::FutureExt as _;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::plugin::block::ReadRequest;
 
-    #[tokio::test]
-    async fn a_refresh_that_reaches_no_server_is_refused() {
+    fn unreachable_role() -> Value {
         let server = Value::object([
             ("name", "a1".into()),
             ("network", "a".into()),
@@ -387,7 +291,31 @@ mod tests {
             ("ssh", Value::object([("port", 1.into())])),
         ]);
         let cluster = Value::object([("name", "main".into()), ("servers", Value::object([("a1", server)]))]);
-        let state = Value::object([("cluster", cluster), ("name", "writer".into())]);
+        Value::object([("cluster", cluster), ("name", "writer".into())])
+    }
+
+    #[tokio::test]
+    async fn one_refresh_waits_for_all() {
+        let connections = Connections::default();
+        let ssh = from_value(&Value::object([])).unwrap();
+        connections.configure(ssh, BTreeMap::new(), true, CancellationToken::new());
+        let cluster = Cluster::of(&connections, &unreachable_role()).unwrap();
+        assert!(matches!(
+            cluster.enter_to_refresh().await,
+            Err(AccessError::NoQuorum(_))
+        ));
+        let next = cluster.enter_to_refresh().now_or_never();
+        assert!(matches!(next, Some(Err(AccessError::NoQuorum(_)))), "{next:?}");
+        connections.new_run();
+        assert!(
+            cluster.enter_to_refresh().now_or_never().is_none(),
+            "another run asks again"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_refresh_that_reaches_no_server_is_refused() {
+        let state = unreachable_role();
         for allowed in [false, true] {
             let connections = Connections::default();
             let ssh = from_value(&Value::object([])).unwrap();

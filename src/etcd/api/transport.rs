@@ -189,11 +189,15 @@ impl Dialler {
     }
 
     pub(super) async fn dial(&self, protocol: Protocol) -> Result<Box<dyn Stream>, ApiError> {
-        let member = || self.member.clone();
         let tunnel = self.tunnel().await.map_err(|error| ApiError::Unreachable {
-            member: member(),
+            member: self.member.clone(),
             detail: error.to_string(),
         })?;
+        self.shake_hands(tunnel, protocol).await
+    }
+
+    pub(super) async fn shake_hands(&self, tunnel: Tunnel, protocol: Protocol) -> Result<Box<dyn Stream>, ApiError> {
+        let member = || self.member.clone();
         let Some(tls) = &self.tls else {
             return Ok(Box::new(tunnel));
         };
@@ -259,7 +263,10 @@ fn configuration(
     }
     let key = PrivateKeyDer::from_pem_slice(material.key_pem.expose().as_bytes())
         .map_err(|_| "our private key is not in PEM".to_owned())?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    // A newer etcd prefers this group, and asks for it in a further round trip. As the first one, its share is sent at once, with that of X25519.
+    { &mut provider.kx_groups }.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519MLKEM768);
+    let provider = Arc::new(provider);
     let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .build()
         .map_err(|error| error.to_string())?;

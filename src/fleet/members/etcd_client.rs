@@ -302,7 +302,7 @@ impl<'a> EtcdClient<'a> {
             .await?)
     }
 
-    async fn way(
+    pub(super) async fn way(
         &self,
         name: &str,
         within: Duration,

@@ -1,6 +1,7 @@
 //! Questions and requests to the members of a running cluster, for etcd and for k3s.
 
 pub mod agreement;
+pub mod ahead;
 pub mod borrowing;
 pub mod certificates;
 pub mod claim;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::contact::{Contact, Denied};
+use super::contact::{Connecting, Contact, Denied};
 use super::coordination::{Coordination, SharedConnection};
 use crate::config::model::server::ServerModel;
 pub use crate::config::provider::AuthorityKeys;
@@ -129,8 +129,9 @@ impl Connections {
 
     /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the objects that it created.
     pub fn new_run(&self) {
-        for coordination in locked(&self.coordinations).values() {
+        for coordination in locked(&self.coordinations).values_mut() {
             coordination.session.begin_run();
+            coordination.connections.clear();
         }
         if let Ok(configured) = self.configured() {
             configured.newest.new_run();
@@ -152,8 +153,7 @@ impl Connections {
         Some(Arc::clone(&self.configured().ok()?.newest))
     }
 
-    /// The connection over which users and roles are looked at and changed. The caller holds its lock while it connects, so that others wait for
-    /// the outcome.
+    /// The connection over which users and roles are looked at and changed.
     ///
     /// # Errors
     /// If the provider is not configured.
@@ -161,7 +161,7 @@ impl Connections {
         &self,
         token: &str,
         trusted: Option<String>,
-    ) -> Result<Arc<tokio::sync::Mutex<SharedConnection>>, ConnectionError> {
+    ) -> Result<Arc<SharedConnection>, ConnectionError> {
         self.configured()?;
         Ok(self.coordination(token, |cluster| {
             Arc::clone(cluster.connections.entry(trusted).or_default())
@@ -230,6 +230,19 @@ impl Connections {
     /// The server let us log in, and refused something that each change needs.
     pub fn note_refusal(&self, server: &ServerModel, why: Denied) {
         self.contact(server, |contact| contact.denied = Some(why));
+    }
+
+    /// Keeps a connection to this server's member until its refresh takes it.
+    pub fn leave_ahead(&self, server: &ServerModel, token: &str, connecting: Connecting) {
+        self.contact(server, |contact| {
+            contact.ahead.insert((token.to_owned(), server.client_port), connecting)
+        });
+    }
+
+    pub fn take_ahead(&self, server: &ServerModel, token: &str) -> Option<Connecting> {
+        self.contact(server, |contact| {
+            contact.ahead.remove(&(token.to_owned(), server.client_port))
+        })?
     }
 
     /// `None` if the provider is not configured, or the server's SSH configuration is of no use.

@@ -1,7 +1,11 @@
 //! This process's memory of one server. It is not part of a session: an `etcd_server` has no cluster, and clusters may share a server.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::etcd::api::Api;
 use crate::host::{ConnectError, Host};
 
 /// How long a server that did not answer counts as one that does not. Each block asks for the same servers, and must not wait for a dead one again.
@@ -16,8 +20,13 @@ pub enum Denied {
     Tunnels,
 }
 
+/// A connection to a member that is being made in the background.
+pub type Connecting = AbortOnDropHandle<Option<Api>>;
+
 #[derive(Default)]
 pub(super) struct Contact {
+    /// Connections that wait for a member's refresh, by the cluster's token and the client port.
+    pub ahead: HashMap<(String, u16), Connecting>,
     pub host: Option<Host>,
     /// The last connection attempt that got no answer.
     unreached: Option<(Instant, ConnectError)>,
@@ -30,6 +39,7 @@ pub(super) struct Contact {
 impl Contact {
     pub(super) fn new_run(&mut self) {
         (self.denied, self.said_unreached, self.said_denied) = (None, false, false);
+        self.ahead.clear();
     }
 
     /// Why the server did not answer a moment ago.

@@ -13,14 +13,22 @@ use crate::etcd::api::Api;
 pub(super) struct Coordination {
     pub session: Arc<Session>,
     /// By the trusted authorities for clients, in PEM, or `None` without TLS. After an authority is replaced, older certificates no longer work.
-    pub connections: HashMap<Option<String>, Arc<Mutex<SharedConnection>>>,
+    pub connections: HashMap<Option<String>, Arc<SharedConnection>>,
 }
 
-/// The result of the last attempt to connect to a cluster. Each user and role is a block of its own, and one connection does for all.
+/// Each user and role is a block of its own, and one connection does for all. A block holds a lock while it tries, so that the others wait for the
+/// outcome.
 #[derive(Default)]
 pub struct SharedConnection {
-    /// The member that answered.
-    pub api: Option<Api>,
-    /// When no member had answered, and why.
-    pub failed: Option<(Instant, String)>,
+    /// When the last attempt to connect ended, with the member that answered or the reason that none did.
+    pub attempt: Mutex<Option<(Instant, Result<Api, String>)>>,
+    /// When a refresh gave up, and why.
+    pub outage: Mutex<Option<(Instant, Outage)>>,
+}
+
+#[derive(Clone)]
+pub enum Outage {
+    /// Root's certificates have expired.
+    Expired,
+    NoQuorum(String),
 }

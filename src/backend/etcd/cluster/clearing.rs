@@ -41,11 +41,7 @@ impl Before {
 }
 
 /// Observes all servers at once.
-pub(crate) async fn observed(
-    connections: &Connections,
-    cluster: &ClusterModel,
-    topology: &Topology,
-) -> Each<Observation> {
+async fn observed(connections: &Connections, cluster: &ClusterModel, topology: &Topology) -> Each<Observation> {
     let observed = on_each(connections, &cluster.servers, READ, false, |name, host| async move {
         observe(&host, topology, name, None).await
     });

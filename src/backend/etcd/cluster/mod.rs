@@ -6,6 +6,7 @@ pub(crate) mod establishing;
 pub(crate) mod observation;
 mod preflight;
 mod recovering;
+pub(crate) mod refreshing;
 pub(crate) mod restoring;
 pub(crate) mod servers;
 pub(crate) mod survivor;

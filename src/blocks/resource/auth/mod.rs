@@ -37,9 +37,7 @@ impl AuthResource {
 
     async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::of(&self.connections, state)?
-            .enter(Instant::now() + READ)
-            .await?;
+        let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
         if !is_enabled(&api).await? {
             return Ok(None);
         }

@@ -29,8 +29,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::backend::etcd::cluster::READ;
-use crate::backend::etcd::cluster::clearing::{Before, Previous, observed};
+use crate::backend::etcd::cluster::clearing::{Before, Previous};
 use crate::backend::etcd::cluster::establishing::Establishing;
+use crate::backend::etcd::cluster::refreshing::observed;
 use crate::backend::etcd::cluster::servers::seen;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::blocks::ownership::founded::{as_known, is_lost, note_refresh};

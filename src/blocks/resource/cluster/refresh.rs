@@ -11,7 +11,13 @@ impl ClusterResource {
         mut state: Value,
         unwritten: &BTreeSet<String>,
     ) -> (Value, Diagnostics) {
-        let observed = observed(&self.connections, cluster, topology).await;
+        let with_authorities: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
+        let observed = observed(
+            &self.connections,
+            with_authorities.as_ref().unwrap_or(cluster),
+            topology,
+        )
+        .await;
         let mut diagnostics = Diagnostics::new();
         let mut unreached = BTreeMap::new();
         let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();

@@ -43,7 +43,9 @@ impl KeyResource {
     }
 
     async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
-        let api = self.enter(&request.state).await?;
+        let api = Cluster::of(&self.connections, &request.state)?
+            .enter_to_refresh()
+            .await?;
         let thing = Thing::of(KIND, &request.state);
         let (there, private) = tokio::join!(observe(&api, key(&request.state)), thing.seen(&api, &request.private));
         let is_imported = PrivateState::read(&request.private).has(Note::Imported);

@@ -14,6 +14,7 @@ use crate::config::kind::Kind;
 use crate::config::model::service_state::ServiceState;
 use crate::core::membership::damage::Damage;
 use crate::etcd::api::{Api, Status};
+use crate::fleet::members::ahead::Answer;
 use crate::fleet::members::complaints::ClusterComplaints;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::log;
@@ -27,7 +28,7 @@ const STARTING: Duration = Duration::from_secs(5);
 
 /// The outcome of waiting for a process that did not answer at first.
 pub(super) enum Settled {
-    Answers(Box<(Api, Status)>),
+    Answers(Box<Answer>),
     /// It has ended, and systemd starts another one.
     Ended,
     Unresponsive,
@@ -93,13 +94,18 @@ impl Complaints<'_> {
         copied::of_data(member, topology, &seen, None)
     }
 
+    /// Connecting and asking may each take `within`.
+    pub(super) async fn answer(&self, within: Duration) -> Option<Box<Answer>> {
+        let api = self.etcd_client.to(&self.decoded.member.server, within).await.ok()?;
+        Answer::of(api, within).await.map(Box::new)
+    }
+
     /// Waits for the answer of a process that was started a moment ago. One that ends meanwhile is met in the middle of ending again and again.
     pub(super) async fn settles(&self, host: &Host, seen: &Seen) -> Settled {
-        let server = &self.decoded.member.server;
         let until = Instant::now() + STARTING;
         loop {
-            if let Ok(answer) = self.etcd_client.ask(server, QUESTION).await {
-                return Settled::Answers(Box::new(answer));
+            if let Some(answer) = self.answer(QUESTION).await {
+                return Settled::Answers(answer);
             }
             if let Ok(process) = observe::process(host, &self.decoded.layout, QUESTION).await
                 && process != seen.process

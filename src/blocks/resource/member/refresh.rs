@@ -19,8 +19,8 @@ use crate::core::membership::damage::copied;
 use crate::core::membership::incarnation::is_superseded;
 use crate::core::membership::member::{Data, Service};
 use crate::core::membership::member_list::MemberList;
-use crate::etcd::api::{Api, Status};
 use crate::etcd::certificates::{self, parse};
+use crate::fleet::members::ahead::{self, Answer, Asked};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers;
 use crate::fleet::servers::blind::{self, Unseen};
@@ -84,7 +84,10 @@ impl MemberResource {
             key: true,
             ..Look::default()
         };
-        let seen = observe::observe(&host, &decoded.member, &decoded.layout, look).await;
+        let (seen, asked) = tokio::join!(
+            observe::observe(&host, &decoded.member, &decoded.layout, look),
+            ahead::ask(&self.connections, &decoded.member.cluster, server, ANSWER)
+        );
         let seen = match seen {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error).into()),
@@ -99,7 +102,7 @@ impl MemberResource {
             return (Value::Null, warning.into_iter().collect());
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
-        let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen).await;
+        let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
         let cluster = &decoded.member.cluster;
         if cluster.tls_enabled() {
             let far_off = servers::clock::warning(&self.connections, cluster.token(), &host, server).await;
@@ -117,6 +120,7 @@ impl MemberResource {
         decoded: &Decoded,
         host: &Host,
         mut seen: Seen,
+        asked: Asked,
     ) -> (Value, Diagnostics) {
         state.set(MEMBER.configuration(), seen.configuration.clone());
         state.set(MEMBER.tcp_retries2(), seen.tcp_retries2);
@@ -192,12 +196,13 @@ impl MemberResource {
             diagnostics.append(looked.of_stopped().await);
             return (state, diagnostics);
         }
-        let answered = async {
-            let answer = etcd_client.ask(&decoded.member.server, ANSWER).await.ok()?;
-            Some(Settled::Answers(Box::new(answer)))
+        let answer = match asked {
+            Asked::Answered(answer) => Some(answer),
+            Asked::InVain => None,
+            Asked::Not => looked.answer(ANSWER).await,
         };
-        let settled = match answered.await {
-            Some(answers) => answers,
+        let settled = match answer {
+            Some(answer) => Settled::Answers(answer),
             None => looked.settles(host, &seen).await,
         };
         match settled {
@@ -218,9 +223,8 @@ impl MemberResource {
                     diagnostics.push(looked.of_damage(&damage).await);
                 }
             }
-            Settled::Answers(answers) => {
-                let (api, status) = *answers;
-                let said = Self::of_answer(&mut state, decoded, &looked, &api, status).await;
+            Settled::Answers(answer) => {
+                let said = Self::of_answer(&mut state, decoded, &looked, *answer).await;
                 diagnostics.append(said);
             }
         }
@@ -228,13 +232,8 @@ impl MemberResource {
     }
 
     /// Writes the status of a member that answers into the state.
-    async fn of_answer(
-        state: &mut Value,
-        decoded: &Decoded,
-        looked: &Complaints<'_>,
-        api: &Api,
-        status: Status,
-    ) -> Diagnostics {
+    async fn of_answer(state: &mut Value, decoded: &Decoded, looked: &Complaints<'_>, answer: Answer) -> Diagnostics {
+        let (api, status) = (&answer.api, answer.status);
         let mut diagnostics = looked.of_status(api, &status).await;
         let cluster = &decoded.member.cluster;
         let quota = decoded.member.quota();
@@ -282,7 +281,7 @@ impl MemberResource {
         state.set(MEMBER.cluster_id(), format!("{:x}", status.cluster_id));
         let members = match drift::is_to_be_adopted(state) {
             true => Vec::new(),
-            false => api.members(ANSWER).await.unwrap_or_default(),
+            false => answer.members,
         };
         if let Some(damage) = copied(
             &decoded.member.server,

@@ -39,11 +39,10 @@ impl RoleResource {
 
     async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::of(&self.connections, state)?
-            .enter(Instant::now() + READ)
-            .await?;
-        let observed = observe(&api, &name(state)).await?;
-        let private = Thing::of(KIND, state).seen(&api, &request.private).await?;
+        let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
+        let (name, thing) = (name(state), Thing::of(KIND, state));
+        let (observed, private) = tokio::join!(observe(&api, &name), thing.seen(&api, &request.private));
+        let (observed, private) = (observed?, private?);
         Ok(observed.map(|observed| {
             let mut now = state.clone();
             now.set(

@@ -39,11 +39,9 @@ impl UserResource {
 
     async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = Cluster::of(&self.connections, state)?
-            .enter(Instant::now() + READ)
-            .await?;
-        let observed = api.user(&name(state), READ).await?;
-        let private = Thing::of(KIND, state).seen(&api, &request.private).await?;
+        let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
+        let (name, thing) = (name(state), Thing::of(KIND, state));
+        let (observed, private) = tokio::try_join!(api.user(&name, READ), thing.seen(&api, &request.private))?;
         Ok(observed.map(|observed| {
             let mut now = state.clone();
             if observed != roles(state) {

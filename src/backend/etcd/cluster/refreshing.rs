@@ -1,0 +1,28 @@
+//! Observes the servers for a refresh.
+
+use super::READ;
+use super::observation::Observation;
+use super::servers::observe_and_borrow;
+use crate::config::model::cluster::ClusterModel;
+use crate::core::topology::Topology;
+use crate::fleet::members::ahead::Opening;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::{Each, on_each};
+
+/// Observes all servers at once, and begins the connections that the refreshes of their members will need.
+pub(crate) async fn observed(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    topology: &Topology,
+) -> Each<Observation> {
+    let observed = on_each(connections, &cluster.servers, READ, false, |name, host| async move {
+        let opening = Opening::begin(&host, topology, name);
+        let mut observation = observe_and_borrow(&host, topology, name, None, true).await?;
+        let lent = observation.lent.take();
+        if let Some(opening) = opening.filter(|_| observation.runs) {
+            opening.connect(connections, cluster, topology, name, lent).await;
+        }
+        Ok(observation)
+    });
+    observed.await
+}

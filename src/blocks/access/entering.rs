@@ -1,0 +1,179 @@
+//! Connects to a cluster as root. All blocks of a cluster share one connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, timeout_at};
+
+use super::{AccessError, Cluster, QUESTION, READ};
+use crate::etcd::api::Api;
+use crate::etcd::certificates::{ROOT, parse};
+use crate::fleet::members::borrowing::{borrow, lent};
+use crate::fleet::servers::coordination::{Outage, SharedConnection};
+
+const AGAIN: Duration = Duration::from_millis(500);
+/// How long a refresh begins further attempts.
+const ELECTION: Duration = Duration::from_secs(5);
+/// How long an outage counts for further refreshes.
+const RECALLED: Duration = Duration::from_secs(30);
+
+impl From<Outage> for AccessError {
+    fn from(outage: Outage) -> Self {
+        match outage {
+            Outage::Expired => Self::Expired,
+            Outage::NoQuorum(why) => Self::NoQuorum(why),
+        }
+    }
+}
+
+fn recall(outage: Option<&(Instant, Outage)>) -> Result<(), Outage> {
+    let recent = outage.filter(|(at, _)| at.elapsed() < RECALLED);
+    recent.map_or(Ok(()), |(_, outage)| Err(outage.clone()))
+}
+
+impl Cluster<'_> {
+    /// The first member that answers as one of a quorum; it is waited for until the deadline.
+    ///
+    /// # Errors
+    /// [`AccessError::NoQuorum`].
+    pub async fn enter(&self, deadline: Instant) -> Result<Api, AccessError> {
+        // A change waits: the same apply may be renewing the certificates.
+        let mut may_have_expired = deadline <= Instant::now() + READ;
+        loop {
+            let why = match self.try_until(deadline).await {
+                Ok(api) => return Ok(api),
+                Err(why) => why,
+            };
+            if self.connections.stopped() {
+                return Err(AccessError::Stopped);
+            }
+            let is_over = Instant::now() + AGAIN >= deadline;
+            if (std::mem::take(&mut may_have_expired) || is_over) && self.has_expired().await {
+                return Err(AccessError::Expired);
+            }
+            if is_over {
+                return Err(AccessError::NoQuorum(why));
+            }
+            self.connections.pause(AGAIN).await.map_err(|_| AccessError::Stopped)?;
+        }
+    }
+
+    /// The same for a refresh, which can keep the last known state. If no member answers, one block waits, and its outcome counts for all.
+    ///
+    /// # Errors
+    /// [`AccessError::NoQuorum`].
+    pub async fn enter_to_refresh(&self) -> Result<Api, AccessError> {
+        let (shared, began) = (self.shared().map_err(AccessError::NoQuorum)?, Instant::now());
+        recall(shared.outage.lock().await.as_ref())?;
+        let why = match self.try_until(began + READ).await {
+            Ok(api) => return Ok(api),
+            Err(why) => why,
+        };
+        let mut outage = shared.outage.lock().await;
+        recall(outage.as_ref())?;
+        let found = match self.ride_out(began, why).await? {
+            Ok(api) => return Ok(api),
+            Err(found) => found,
+        };
+        *outage = Some((Instant::now(), found.clone()));
+        Err(found.into())
+    }
+
+    /// Tries again for as long as an election takes.
+    async fn ride_out(&self, began: Instant, mut why: String) -> Result<Result<Api, Outage>, AccessError> {
+        let shared = self.shared().map_err(AccessError::NoQuorum)?;
+        // The block that waited before this one may have got in.
+        if let Some((at, Ok(api))) = shared.attempt.lock().await.clone()
+            && at >= began
+        {
+            return Ok(Ok(api));
+        }
+        if self.has_expired().await {
+            return Ok(Err(Outage::Expired));
+        }
+        while began.elapsed() < ELECTION {
+            self.connections.pause(AGAIN).await.map_err(|_| AccessError::Stopped)?;
+            match self.try_until(began + READ).await {
+                Ok(api) => return Ok(Ok(api)),
+                Err(last) => why = last,
+            }
+        }
+        Ok(Err(Outage::NoQuorum(why)))
+    }
+
+    /// Whether the servers that are reached have only expired certificates of root's. They lend their member's own then.
+    async fn has_expired(&self) -> bool {
+        let reached = self
+            .model
+            .servers
+            .iter()
+            .filter(|(_, server)| !self.connections.is_unreached(server));
+        let asked = reached.map(|(name, _)| async move {
+            let lent = parse(
+                &lent(self.connections, &self.model, name, QUESTION)
+                    .await
+                    .ok()?
+                    .certificate,
+            )
+            .ok()?;
+            Some(lent.common_name != ROOT || lent.not_after <= crate::ambient::clock::now())
+        });
+        let answers: Vec<bool> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        !answers.is_empty() && answers.into_iter().all(|expired| expired)
+    }
+
+    fn shared(&self) -> Result<Arc<SharedConnection>, String> {
+        let authorities = self.model.certificate_authorities.as_ref();
+        let trusted = authorities.map(|authorities| authorities.client.trusted().to_owned());
+        let shared = self.connections.shared_connection(self.model.token(), trusted);
+        shared.map_err(|error| error.to_string())
+    }
+
+    async fn try_until(&self, deadline: Instant) -> Result<Api, String> {
+        let tried = timeout_at(deadline, self.try_to_enter()).await;
+        tried.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+    }
+
+    /// Over the connection that another block has made, if its member still answers. An attempt that ends meanwhile counts for this block too.
+    async fn try_to_enter(&self) -> Result<Api, String> {
+        let (shared, asked) = (self.shared()?, Instant::now());
+        // Without the lock, so that the blocks don't wait for each other's round trips.
+        let last = shared.attempt.lock().await.clone();
+        if let Some((at, Ok(api))) = last
+            && (at >= asked || api.confirm_quorum(QUESTION).await.is_ok())
+        {
+            return Ok(api);
+        }
+        let mut attempt = shared.attempt.lock().await;
+        if let Some((_, outcome)) = attempt.as_ref().filter(|(at, _)| *at >= asked) {
+            return outcome.clone();
+        }
+        let connected = self.connect().await;
+        *attempt = Some((Instant::now(), connected.clone()));
+        connected
+    }
+
+    async fn connect(&self) -> Result<Api, String> {
+        let mut why = "there is no server".to_owned();
+        let etcd_client = borrow(self.connections, &self.model, &self.topology, QUESTION * 3).await?;
+        let etcd_client = &etcd_client;
+        let asked = self.model.servers.keys().map(|name| async move {
+            let api = etcd_client
+                .to(name, QUESTION)
+                .await
+                .map_err(|error| error.to_string())?;
+            // A learner refuses this.
+            let quorum = api.confirm_quorum(QUESTION).await;
+            quorum.map(|()| api).map_err(|error| error.to_string())
+        });
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        while let Some(outcome) = asked.next().await {
+            match outcome {
+                Ok(api) => return Ok(api),
+                Err(error) => why = error,
+            }
+        }
+        Err(why)
+    }
+}

@@ -1,0 +1,98 @@
+//! The cluster's refresh connects to each member ahead of that member's own refresh, which Terraform begins only afterwards. Only the connection
+//! is made ahead, and it is used once: every answer is asked for by the refresh that reports it.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::etcd_client::{EtcdClient, Lent};
+use crate::config::model::cluster::ClusterModel;
+use crate::core::topology::Topology;
+use crate::etcd::api::{Api, Elsewhere, Member, Status};
+use crate::fleet::servers::connections::Connections;
+use crate::host::{Host, Tunnel};
+
+const HANDSHAKE: Duration = Duration::from_secs(5);
+
+/// A tunnel to a member's client port that is being opened. That needs no certificate, so it runs beside the script that lends one.
+pub struct Opening(AbortOnDropHandle<Option<Tunnel>>);
+
+/// A member's first answers.
+pub struct Answer {
+    pub api: Api,
+    pub status: Status,
+    /// Its own view. Empty if it gives none, as a learner.
+    pub members: Vec<Member>,
+}
+
+impl Opening {
+    /// `None` if there is no such server.
+    pub fn begin(host: &Host, topology: &Topology, server: &str) -> Option<Self> {
+        let (_, place) = topology.find(server).ok()?;
+        let (host, address, port) = (host.clone(), place.loopback().to_string(), place.client_port);
+        let opening = tokio::spawn(async move { host.tcp(&address, port).await.ok() });
+        Some(Self(AbortOnDropHandle::new(opening)))
+    }
+
+    /// Goes on with the handshake in the background, and leaves the connection for [`ask`].
+    pub async fn connect(
+        self,
+        connections: &Connections,
+        cluster: &ClusterModel,
+        topology: &Topology,
+        server: &str,
+        lent: Option<Lent>,
+    ) {
+        let (Some(etcd_client), Ok(model)) = (
+            EtcdClient::borrow(connections, cluster, topology, lent),
+            cluster.server(server),
+        ) else {
+            return;
+        };
+        let Ok((host, target)) = etcd_client.way(server, HANDSHAKE, Elsewhere::of(&cluster.name)).await else {
+            return;
+        };
+        if cluster.tls_enabled() && target.tls.is_none() {
+            return;
+        }
+        let connecting = tokio::spawn(async move {
+            let tunnel = self.0.await.ok()??;
+            Api::connect_over(Some(tunnel), &host, &target, HANDSHAKE).await.ok()
+        });
+        connections.leave_ahead(model, cluster.token(), AbortOnDropHandle::new(connecting));
+    }
+}
+
+impl Answer {
+    /// Asks both questions at once. `None` if the member gives no status within the time.
+    pub async fn of(api: Api, within: Duration) -> Option<Self> {
+        let members = async { Ok(api.members(within).await.unwrap_or_default()) };
+        let (status, members) = tokio::try_join!(api.status(within), members).ok()?;
+        Some(Self { api, status, members })
+    }
+}
+
+/// The outcome of [`ask`].
+pub enum Asked {
+    /// No connection was made ahead.
+    Not,
+    InVain,
+    Answered(Box<Answer>),
+}
+
+/// Asks the member on this server over the connection that was made ahead. Connecting and asking may each take `within`.
+pub async fn ask(connections: &Connections, cluster: &ClusterModel, server: &str, within: Duration) -> Asked {
+    let model = cluster.server(server).ok();
+    let Some(connecting) = model.and_then(|model| connections.take_ahead(model, cluster.token())) else {
+        return Asked::Not;
+    };
+    match timeout(within, connecting).await {
+        Ok(Ok(Some(api))) => {
+            { Answer::of(api, within).await }.map_or(Asked::InVain, |answer| Asked::Answered(Box::new(answer)))
+        }
+        // A member may listen at its previous port, where only the usual way finds it.
+        Ok(_) => Asked::Not,
+        Err(_) => Asked::InVain,
+    }
+}
