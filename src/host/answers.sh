@@ -13,7 +13,14 @@ tell_each() { tell "$1[]" "$2"; }
 tell_lines() { while IFS= read -r told; do tell_each "$1" "$told"; done; }
 # tell_pairs PREFIX: lines `key=value` on standard input; the prefix is put before each key.
 tell_pairs() { while IFS= read -r told; do case $told in *=*) tell "$1${told%%=*}" "${told#*=}" ;; esac; done; }
-# tell_file KEY FILE: what a file of root's holds, if it is there.
-tell_file() { if [ -f "$2" ]; then printf '%s%s:=%s\n' "${tell_mark-}" "$1" "$(base64 <"$2" | tr -d '\n')"; fi; }
+# tell_file KEY FILE: what a file of root's holds, if it is there. The shell joins the lines, which saves two processes for each file.
+tell_file() {
+  if [ ! -f "$2" ]; then return 0; fi
+  told_ifs=$IFS IFS='
+'
+  # shellcheck disable=SC2046 # base64 has no wildcards
+  printf %s "${tell_mark-}$1:=" $(base64 <"$2") "$IFS"
+  IFS=$told_ifs
+}
 # tell_first_line KEY FILE: the same for its first line, without blanks around it. Sets `line`, and starts no process.
 tell_first_line() { if [ -f "$2" ] && { read -r line || true; } 2>/dev/null <"$2"; then tell "$1" "$line"; fi; }

@@ -64,6 +64,11 @@ impl Cluster<'_> {
     /// # Errors
     /// [`AccessError::NoQuorum`].
     pub async fn enter_to_refresh(&self) -> Result<Api, AccessError> {
+        if self.connections.session(self.model.token()).seen.has_no_quorum() {
+            return Err(AccessError::NoQuorum(
+                "the refresh of its members found none".to_owned(),
+            ));
+        }
         let (shared, began) = (self.shared().map_err(AccessError::NoQuorum)?, Instant::now());
         recall(shared.outage.lock().await.as_ref())?;
         let why = match self.try_until(began + READ).await {

@@ -49,6 +49,7 @@ impl ClusterComplaints<'_> {
         if standing.has_quorum() != Some(false) || !self.claim_message("quorum") {
             return None;
         }
+        self.connections.session(self.cluster.token()).seen.note_no_quorum();
         let (voters, well) = standing.voters();
         let (kind, name, down) = (self.kind, self.name, lines(&standing.down));
         Some(

@@ -20,7 +20,7 @@ use crate::core::membership::refounding::Clusters;
 use crate::core::reconcile::limits::{Limits, Stopped};
 use crate::core::reconcile::session::Session;
 use crate::fleet::newest::Newest;
-use crate::host::{ConnectError, ConnectOptions, Host, HostKey, Hosts, Target};
+use crate::host::{ConnectError, ConnectOptions, Facts, Host, HostKey, Hosts, RunError, Target};
 use crate::plugin::block::Deferral;
 use crate::store::stores::Stores;
 
@@ -230,6 +230,24 @@ impl Connections {
     /// The server let us log in, and refused something that each change needs.
     pub fn note_refusal(&self, server: &ServerModel, why: Denied) {
         self.contact(server, |contact| contact.denied = Some(why));
+    }
+
+    /// The machine's facts, for a refresh. Several `etcd_server` may be one machine: an answer that comes while they wait does for all.
+    ///
+    /// # Errors
+    /// [`RunError`].
+    pub async fn facts(&self, server: &ServerModel, host: &Host) -> Result<Facts, RunError> {
+        let asked = std::time::Instant::now();
+        let shared = self
+            .contact(server, |contact| Arc::clone(&contact.facts))
+            .unwrap_or_default();
+        let mut last = shared.lock().await;
+        if let Some((_, facts)) = last.as_ref().filter(|(at, _)| *at > asked) {
+            return Ok(facts.clone());
+        }
+        let facts = host.facts().await?;
+        *last = Some((std::time::Instant::now(), facts.clone()));
+        Ok(facts)
     }
 
     /// Keeps a connection to this server's member until its refresh takes it.

@@ -1,12 +1,13 @@
 //! This process's memory of one server. It is not part of a session: an `etcd_server` has no cluster, and clusters may share a server.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::etcd::api::Api;
-use crate::host::{ConnectError, Host};
+use crate::host::{ConnectError, Facts, Host};
 
 /// How long a server that did not answer counts as one that does not. Each block asks for the same servers, and must not wait for a dead one again.
 const FOR: Duration = Duration::from_secs(30);
@@ -28,6 +29,8 @@ pub(super) struct Contact {
     /// Connections that wait for a member's refresh, by the cluster's token and the client port.
     pub ahead: HashMap<(String, u16), Connecting>,
     pub host: Option<Host>,
+    /// The last facts of a refresh, and when they came. The lock is held while they are asked for.
+    pub facts: Arc<tokio::sync::Mutex<Option<(Instant, Facts)>>>,
     /// The last connection attempt that got no answer.
     unreached: Option<(Instant, ConnectError)>,
     pub denied: Option<Denied>,

@@ -3,7 +3,7 @@ report_ports() {
   any=
   for port in $1; do any="${any:+$any or }sport = :$port"; done
   if [ -z "$any" ]; then return 0; fi
-  if command -v ss >/dev/null 2>&1; then
+  if [ "$2" = 0 ] && command -v ss >/dev/null 2>&1; then
     # Usually no process listens. One call for all ports shows that, without a search through all processes.
     listening=$(ss -Hltn "( $any )" 2>/dev/null)
     if [ -z "$listening" ]; then return 0; fi
@@ -12,6 +12,8 @@ report_ports() {
     if command -v ss >/dev/null 2>&1; then
       listening=$(ss -Hltnp "sport = :$port" 2>/dev/null | head -n 1)
       # A process can choose any name. The name comes before the process ID, so only the last match counts.
+      port_owner=${listening##*\",pid=}
+      case $port_owner in '') continue ;; *\"*) ;; "$2,fd="*) continue ;; esac
       pid=$(printf '%s' "$listening" | sed -n 's/.*",pid=\([0-9]*\),fd=[0-9]*))[^"]*$/\1/p')
       process=
       preflight=

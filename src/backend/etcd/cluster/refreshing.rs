@@ -2,8 +2,9 @@
 
 use super::READ;
 use super::observation::Observation;
-use super::servers::observe_and_borrow;
+use super::servers::{observe_and_borrow, observe_founded};
 use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::phase::Phase;
 use crate::core::topology::Topology;
 use crate::fleet::members::ahead::Opening;
 use crate::fleet::servers::connections::Connections;
@@ -14,10 +15,14 @@ pub(crate) async fn observed(
     connections: &Connections,
     cluster: &ClusterModel,
     topology: &Topology,
+    phase: Phase,
 ) -> Each<Observation> {
     let observed = on_each(connections, &cluster.servers, READ, false, |name, host| async move {
         let opening = Opening::begin(&host, topology, name);
-        let mut observation = observe_and_borrow(&host, topology, name, None, true).await?;
+        let mut observation = match phase {
+            Phase::Founded => observe_founded(&host, topology, name).await?,
+            Phase::Prepared | Phase::Stranded => observe_and_borrow(&host, topology, name, None, true).await?,
+        };
         let lent = observation.lent.take();
         if let Some(opening) = opening.filter(|_| observation.runs) {
             opening.connect(connections, cluster, topology, name, lent).await;

@@ -73,11 +73,27 @@ pub(super) async fn observe_and_borrow(
     preflight: Option<&Preflight<'_>>,
     borrow: bool,
 ) -> Result<Observation, RunError> {
-    let cluster = topology.cluster();
     let ports = topology
         .find(server)
         .map(|(_, server)| format!("{} {}", server.peer_port, server.client_port))
         .unwrap_or_default();
+    observe_with(host, topology, server, preflight, borrow, ports).await
+}
+
+/// The same for a founded cluster, without the search for the processes on its ports. Only a founding depends on those.
+pub(super) async fn observe_founded(host: &Host, topology: &Topology, server: &str) -> Result<Observation, RunError> {
+    observe_with(host, topology, server, None, true, String::new()).await
+}
+
+async fn observe_with(
+    host: &Host,
+    topology: &Topology,
+    server: &str,
+    preflight: Option<&Preflight<'_>>,
+    borrow: bool,
+    ports: String,
+) -> Result<Observation, RunError> {
+    let cluster = topology.cluster();
     let mut script = Script::new("observing the server");
     if let Some(preflight) = preflight {
         // A listener from an earlier preflight may still hold the port.

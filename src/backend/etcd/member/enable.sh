@@ -1,3 +1,3 @@
-# Has the member start at boot. Given: unit, new_unit (whether its file was not there before).
-# A reload of systemd takes a tenth of a second and more. It reads a new unit without one.
-if [ -n "$new_unit" ]; then service_enable_new "$unit"; else service_enable "$unit"; fi
+# Has the member start at boot. Given: unit, new_unit (whether its file was not there before), restarts_enabled.
+# A reload of systemd takes a tenth of a second and more. It reads a new unit without one, and a restart reloads if the unit has changed.
+if [ -n "$new_unit$restarts_enabled" ]; then service_enable_new "$unit"; else service_enable "$unit"; fi

@@ -349,6 +349,8 @@ impl BringUp<'_> {
                 .include(command::SCRIPT)
                 .line("link_command \"$cluster\"");
         }
+        let restarts_enabled = start == Start::Restart && seen.enabled;
+        script = script.set("restarts_enabled", if restarts_enabled { "yes" } else { "" });
         script = script.line(include_str!("enable.sh"));
         if start == Start::Found {
             script = script.line(format!("sleep {:.2}", self.head_start().as_secs_f64()));

@@ -12,12 +12,8 @@ impl ClusterResource {
         unwritten: &BTreeSet<String>,
     ) -> (Value, Diagnostics) {
         let with_authorities: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
-        let observed = observed(
-            &self.connections,
-            with_authorities.as_ref().unwrap_or(cluster),
-            topology,
-        )
-        .await;
+        let asked = with_authorities.as_ref().unwrap_or(cluster);
+        let observed = observed(&self.connections, asked, topology, phase(&state)).await;
         let mut diagnostics = Diagnostics::new();
         let mut unreached = BTreeMap::new();
         let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();

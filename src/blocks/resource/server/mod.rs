@@ -112,7 +112,11 @@ impl ServerResource {
             .await
             .map_err(|error| not_reached(server, &error))?;
         let facts = loop {
-            let facts = host.facts().await.map_err(|error| {
+            let facts = match patient {
+                Some(_) => host.facts().await,
+                None => self.connections.facts(server, &host).await,
+            };
+            let facts = facts.map_err(|error| {
                 Diagnostic::error(format!("Server {} can't be used", server.name), error_chain(&error)).at(SERVER.ssh())
             })?;
             let starting = facts.cloud_init == Some(CloudInit::Running);

@@ -17,6 +17,7 @@ struct Facts {
     absent: Absent,
     /// The refresh has reached all servers, and none has a member's data.
     no_data: bool,
+    no_quorum: bool,
 }
 
 impl Sightings {
@@ -55,6 +56,15 @@ impl Sightings {
     /// Whether this run's refresh reached all servers of the founded cluster, and found no data.
     pub fn is_all_data_gone(&self) -> bool {
         locked(&self.facts).all_data_gone
+    }
+
+    pub fn note_no_quorum(&self) {
+        locked(&self.facts).no_quorum = true;
+    }
+
+    /// Whether a member's refresh in this run found that the cluster has no quorum.
+    pub fn has_no_quorum(&self) -> bool {
+        locked(&self.facts).no_quorum
     }
 
     pub fn note_no_data(&self, no_data: bool) {
