@@ -18,7 +18,6 @@ use etcd_lab::cache_folder;
 use tempfile::TempDir;
 
 const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
-const NAME: &str = "terraform-provider-etcd";
 
 /// Measures plans of many servers.
 #[derive(Parser)]
