@@ -284,11 +284,11 @@ mod tests {
         let server = Value::object([
             ("name", "a1".into()),
             ("network", "a".into()),
-            ("private_address", "127.0.0.1".into()),
+            ("private_address", "192.0.2.1".into()),
             ("peer_port", 2380.into()),
             ("client_port", 2379.into()),
             // Nothing listens there.
-            ("ssh", Value::object([("port", 1.into())])),
+            ("ssh", Value::object([("host", "127.0.0.1".into()), ("port", 1.into())])),
         ]);
         let cluster = Value::object([("name", "main".into()), ("servers", Value::object([("a1", server)]))]);
         Value::object([("cluster", cluster), ("name", "writer".into())])
