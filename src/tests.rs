@@ -8,6 +8,7 @@ use crate::{blocks, config, core, etcd, fleet, plugin};
 
 const CODES: &[&[&str]] = &[
     core::access::AccessRefusal::VARIANTS,
+    blocks::access::warnings::Warning::VARIANTS,
     blocks::ephemeral::tunnel::warnings::Warning::VARIANTS,
     etcd::foreign::Obstacle::VARIANTS,
     etcd::version::VersionRefusal::VARIANTS,

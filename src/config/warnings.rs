@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::schema::access::AUTH;
 use super::schema::cluster::CLUSTER;
 use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
@@ -149,15 +148,6 @@ pub(crate) enum Warning<'a> {
     OldSnapshotsStay {
         file: &'a str,
         error: &'a std::io::Error,
-    },
-    AccessNotObserved {
-        what: &'a str,
-        why: String,
-    },
-    #[strum(serialize = "access-not-deleted")]
-    AccessLeft {
-        what: &'a str,
-        why: String,
     },
 }
 
@@ -457,14 +447,6 @@ impl From<Warning<'_>> for Diagnostic {
                      again."
                 );
                 Diagnostic::warning(code, "Old snapshots stay", detail).at(SNAPSHOT.directory())
-            }
-            Warning::AccessNotObserved { what, why } => {
-                let detail = format!("Keeping the last known state. {why}");
-                Diagnostic::warning(code, format!("{what} could not be looked at"), detail)
-            }
-            Warning::AccessLeft { what, why } => {
-                let detail = format!("It is deleted with the cluster. {why}");
-                Diagnostic::warning(code, format!("{what} was left in the cluster's data"), detail).at(AUTH.cluster())
             }
         }
     }

@@ -53,6 +53,36 @@ pub fn is_told_to_destroy() -> bool {
     crate::host::platform::parent_arguments().is_some_and(|arguments| arguments.split_whitespace().any(destroys))
 }
 
+/// Whether Terraform plans each block once in a process, if the system tells. `terraform test` may keep one process for all its runs.
+pub(crate) fn plans_once() -> bool {
+    static ONCE: LazyLock<bool> = LazyLock::new(|| {
+        let arguments = crate::host::platform::parent_arguments().unwrap_or_default();
+        let command = arguments
+            .split_whitespace()
+            .find(|word| matches!(*word, "plan" | "apply" | "test"));
+        matches!(command, Some("plan" | "apply")) && !is_told_to_destroy()
+    });
+    *ONCE
+}
+
+/// The name of this run, by which a later run finds its notes.
+pub(crate) fn this_run() -> Option<String> {
+    notes()?.run().map(str::to_owned)
+}
+
+/// Notes an event for all processes of this run, and for the run that applies its saved plan.
+pub(crate) fn tell(subject: &str, event: Event) {
+    if let Some(Err(error)) = notes().map(|notes| notes.write(TOLD, event, &thing(subject))) {
+        tracing::debug!(%error, "other processes won't know of this plan");
+    }
+}
+
+/// The last event that a run has noted with [`tell`]. Only runs of the last hour on this machine are known.
+pub(crate) fn told(run: &str, subject: &str) -> Option<Event> {
+    notes()?.last(run, TOLD, &thing(subject))
+}
+
+const TOLD: &str = "told";
 /// The kind of everything but clusters.
 const THING: &str = "thing";
 

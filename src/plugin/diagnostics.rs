@@ -15,6 +15,7 @@ pub(crate) enum ProtocolCode {
     #[strum(serialize = "private-state-missing")]
     NotRemembered,
     MessagesLeftOut,
+    TextWithheld,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

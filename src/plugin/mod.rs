@@ -3,7 +3,8 @@
 //! Blocks see [`declare`], [`field`], [`value`], [`schema`], [`path`], [`diagnostics`] and the traits of [`block`]; everything else is the
 //! way from those to Terraform: [`serve`] (the process), [`handshake`], [`listener`], [`tls`] and [`companions`]
 //! (what go-plugin expects), [`service`] (the RPCs), [`plan`] and [`remembered`] (what the framework owes to every
-//! block), [`codec`] and [`wire`] (values, schemas and diagnostics as messages), [`text`] (what of a text may reach a terminal), [`log`].
+//! block), [`codec`] and [`wire`] (values, schemas and diagnostics as messages), [`text`] (what of a text may reach a terminal),
+//! [`verbatim`] (the user's data, which is never altered), [`log`].
 
 pub mod block;
 pub mod codec;
@@ -25,4 +26,5 @@ pub mod service;
 pub mod text;
 pub mod tls;
 pub mod value;
+pub mod verbatim;
 pub mod wire;

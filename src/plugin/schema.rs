@@ -77,7 +77,7 @@ pub struct Attribute {
     pub requires_replace: bool,
     /// A computed value stays as it is when others change.
     pub use_state: bool,
-    /// Its computed value is made of the configuration's text and is read again, so it is not cleaned for a terminal.
+    /// Its computed value is the user's data, or is made of it. So it is not cleaned for a terminal ([`super::verbatim`]).
     pub verbatim: bool,
     /// Checks its value in a configuration.
     pub check: Option<Check>,

@@ -2,6 +2,9 @@
 //!
 //! Everything leaves through here: diagnostics, the errors of functions, what actions say, the names of what was found, log lines, and computed
 //! attributes. A terminal that gets it shows text and does nothing else, and no line of it is taken for one of Terraform's own.
+//! The user's data is never cleaned: see [`super::verbatim`].
+
+use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
 
@@ -103,66 +106,70 @@ fn has_a_shape(character: char) -> bool {
     pair.escape_debug().nth(1) == Some(character)
 }
 
-/// Cleans the computed values of a state. The user's values stay, because Terraform compares them. Terraform escapes the state that it shows, except
-/// for texts of several lines.
+/// An `id`, which Terraform writes behind what it does, as it is. Cleaning it again changes nothing, so that plan and state agree.
+#[must_use]
+pub fn id(text: &str) -> String {
+    let cleaned = line(text);
+    match cleaned.char_indices().nth(LONGEST_LINE) {
+        Some(_) => cleaned.chars().take(LONGEST_LINE - 1).chain(['…']).collect(),
+        None => cleaned,
+    }
+}
+
+/// Cleans the computed values of a state, except for those that are `verbatim`. Terraform escapes the state that it shows, except for texts of
+/// several lines.
 pub fn clean_computed(attributes: &[Attribute], state: &mut Value) {
+    clean_object(attributes, state, false);
+}
+
+fn clean_object(attributes: &[Attribute], state: &mut Value, in_computed: bool) {
     let Value::Map(object) = state else { return };
-    for one in attributes {
+    for one in attributes.iter().filter(|one| !one.verbatim) {
         let Some(value) = object.get_mut(one.name) else {
             continue;
         };
-        match (&one.kind, one.presence) {
-            _ if one.verbatim => {}
-            // Terraform writes it behind what it does, as it is.
-            (_, Presence::Computed) if one.name == "id" => {
-                if let Value::String(text) = value {
-                    *text = line(text);
-                }
+        let is_computed = in_computed || one.presence == Presence::Computed;
+        match (&one.kind, value) {
+            (_, Value::String(text)) if is_computed && one.name == "id" => *text = id(text),
+            (Kind::Plain(_), value) if is_computed => clean_all(value),
+            (Kind::Single(nested), value) => clean_object(nested, value, is_computed),
+            (Kind::List(nested) | Kind::Set(nested), Value::List(items)) => {
+                items
+                    .iter_mut()
+                    .for_each(|item| clean_object(nested, item, is_computed));
             }
-            (_, Presence::Computed) => clean_all(value),
-            (Kind::Plain(_), _) => {}
-            (Kind::Single(nested), _) => clean_computed(nested, value),
-            (Kind::List(nested) | Kind::Set(nested) | Kind::Map(nested), _) => match value {
-                Value::List(items) => items.iter_mut().for_each(|item| clean_computed(nested, item)),
-                Value::Map(entries) => entries.values_mut().for_each(|entry| clean_computed(nested, entry)),
-                _ => {}
-            },
+            (Kind::Map(nested), Value::Map(entries)) => {
+                if is_computed {
+                    clean_names(entries);
+                }
+                entries
+                    .values_mut()
+                    .for_each(|entry| clean_object(nested, entry, is_computed));
+            }
+            _ => {}
         }
     }
 }
 
-/// Cleans the values that a refresh or an import changed since `before`. The user's values are unchanged, so they stay.
-pub fn clean_found(found: &mut Value, before: &Value) {
-    if found == before {
-        return;
-    }
-    match found {
+fn clean_all(value: &mut Value) {
+    match value {
         Value::String(text) => *text = clean_shown(text),
-        Value::List(items) => {
-            let known = before.as_list().unwrap_or_default();
-            let news = items.iter_mut().filter(|item| !known.contains(item));
-            news.for_each(|item| clean_found(item, &Value::Null));
-        }
+        Value::List(items) => items.iter_mut().for_each(clean_all),
         Value::Map(entries) => {
-            *entries = std::mem::take(entries)
-                .into_iter()
-                .map(|(name, mut value)| {
-                    clean_found(&mut value, before.entry(&name));
-                    let is_known = before.as_map().is_some_and(|before| before.contains_key(&name));
-                    (if is_known { name } else { clean(&name) }, value)
-                })
-                .collect();
+            clean_names(entries);
+            entries.values_mut().for_each(clean_all);
         }
         _ => {}
     }
 }
 
-fn clean_all(value: &mut Value) {
-    clean_found(value, &Value::Null);
+fn clean_names(entries: &mut BTreeMap<String, Value>) {
+    let cleaned = std::mem::take(entries).into_iter();
+    *entries = cleaned.map(|(name, value)| (clean(&name), value)).collect();
 }
 
 /// Terraform shows a text that is JSON as what it means, and the texts in it as they are. So escapes in it count too.
-fn clean_shown(text: &str) -> String {
+pub(super) fn clean_shown(text: &str) -> String {
     // A file from a server may have Windows' line ends, and is read again from the state.
     let cleaned = clean(&text.replace("\r\n", "\n"));
     if !cleaned.starts_with(['[', '{']) || !cleaned.contains('\\') {
@@ -304,19 +311,18 @@ mod tests {
     }
 
     #[test]
-    fn refreshed_text_is_cleaned_unless_the_user_wrote_it() {
-        let hostile = "x\n\u{1b}[2KNo changes.";
-        let role = |keys: &[&str]| {
-            let permissions: Vec<Value> = keys.iter().map(|key| Value::object([("key", (*key).into())])).collect();
-            Value::object([("name", "r\u{0}".into()), ("permissions", permissions.into())])
+    fn a_verbatim_part_of_a_computed_object_stays() {
+        let parts = vec![
+            Attribute::string("file").computed().verbatim(),
+            Attribute::string("seen"),
+        ];
+        let state = |seen: &str| {
+            let one = Value::object([("file", "a\u{a0}b".into()), ("seen", seen.into())]);
+            Value::object([("all", vec![one].into())])
         };
-        let mut found = role(&["a\u{0}", hostile]);
-        clean_found(&mut found, &role(&["a\u{0}"]));
-        assert!(found == role(&["a\u{0}", "x\n�[2KNo changes."]));
-        let config = |name: &str| Value::object([("config", Value::Map([(name.to_owned(), "1".into())].into()))]);
-        let mut found = config(hostile);
-        clean_found(&mut found, &Value::Null);
-        assert!(found == config("x\n�[2KNo changes."));
+        let mut cleaned = state("a\u{a0}b");
+        clean_computed(&[Attribute::list_of("all", parts).computed()], &mut cleaned);
+        assert!(cleaned == state("a b"));
     }
 
     proptest! {
@@ -329,6 +335,7 @@ mod tests {
             prop_assert!(one.chars().count() <= LONGEST_LINE + 40 && many.len() <= 3 * LONGEST_DETAIL);
             prop_assert!(many.split('\n').all(|line| TERRAFORMS_OWN.iter().all(|own| !line.starts_with(own))));
             prop_assert_eq!(clean(&clean(&text)), clean(&text));
+            prop_assert_eq!(id(&id(&text)), id(&text));
         }
     }
 }

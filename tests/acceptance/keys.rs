@@ -1,7 +1,17 @@
 //! `etcd_key` and `etcd_keys`.
 
-use anyhow::{Result, ensure};
-use etcd_lab::Builder;
+mod bytes;
+mod deletes;
+mod owners;
+mod updates;
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use etcd_lab::{Builder, Lab};
+use serde_json::Value;
 
 use crate::configuration::Configuration;
 use crate::outside::{ctl, on};
@@ -18,6 +28,39 @@ fn key(name: &str, value: &str) -> String {
         "resource \"etcd_key\"",
         name,
         &format!("key = \"/app/{name}\"\n{value}"),
+    )
+}
+
+const SERVERS: &str = r#"{"a1":{"network":"A","private_address":"10.0.0.11","public_address":"203.0.113.11"}}"#;
+
+fn lab(test: &str) -> Result<Lab> {
+    Builder::standard(&prefix(test)).only(&["a1"]).up()
+}
+
+fn cluster(lab: &Lab) -> Result<Configuration> {
+    Configuration::new(lab, &["a1"], VERSION)
+}
+
+/// The keys with this prefix, each with etcd's own record of it.
+fn records(lab: &Lab, prefix: &str) -> Result<BTreeMap<Vec<u8>, Value>> {
+    let answer: Value = serde_json::from_str(&ctl(lab, "a1", &format!("get -w json --prefix {prefix}"))?)?;
+    let all = answer["kvs"].as_array().into_iter().flatten();
+    all.map(|record| Ok((decoded(&record["key"])?, record.clone())))
+        .collect()
+}
+
+fn decoded(base64: &Value) -> Result<Vec<u8>> {
+    Ok(STANDARD.decode(base64.as_str().unwrap_or_default())?)
+}
+
+/// The value of a key that [`key`] declares.
+fn stored(lab: &Lab, name: &str) -> Result<Vec<u8>> {
+    let key = format!("/app/{name}");
+    let records = records(lab, &key)?;
+    decoded(
+        &records
+            .get(key.as_bytes())
+            .with_context(|| format!("{key} is missing"))?["value"],
     )
 }
 

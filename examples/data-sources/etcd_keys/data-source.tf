@@ -1,10 +1,10 @@
 data "etcd_keys" "app" {
   cluster    = etcd_cluster.main
-  prefix     = "/app/"
+  prefix     = "/config/app/"
   depends_on = [etcd_member.this]
 }
 
 output "motd" {
   description = "The message of the day."
-  value       = lookup(data.etcd_keys.app.values, "/app/motd", "")
+  value       = lookup(data.etcd_keys.app.values, "/config/app/motd", "")
 }

@@ -3,7 +3,7 @@ import {
   to = etcd_key.motd
   identity = {
     cluster = "main"
-    name    = "/app/motd"
+    name    = "/config/app/motd"
     servers = jsonencode({
       a1 = { network = "site-a", private_address = "10.0.0.11", public_address = "203.0.113.11" }
       b1 = { network = "site-b", private_address = "10.0.0.11", public_address = "203.0.113.21" }

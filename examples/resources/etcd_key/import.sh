@@ -1,7 +1,7 @@
 # The cluster, the key as its name, and all servers by name with the arguments of etcd_server, in JSON.
 terraform import 'etcd_key.motd' '{
   "cluster": "main",
-  "name": "/app/motd",
+  "name": "/config/app/motd",
   "servers": {
     "a1": { "network": "site-a", "private_address": "10.0.0.11", "public_address": "203.0.113.11" },
     "b1": { "network": "site-b", "private_address": "10.0.0.11", "public_address": "203.0.113.21" },

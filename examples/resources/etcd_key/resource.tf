@@ -1,6 +1,6 @@
 resource "etcd_key" "motd" {
   cluster    = etcd_cluster.main
-  key        = "/app/motd"
+  key        = "/config/app/motd"
   value      = "hello"
   depends_on = [etcd_member.this]
 }
@@ -13,7 +13,7 @@ variable "password" {
 
 resource "etcd_key" "password" {
   cluster          = etcd_cluster.main
-  key              = "/app/password"
+  key              = "/secrets/app/password"
   value_wo         = var.password
   value_wo_version = 1
   depends_on       = [etcd_member.this]

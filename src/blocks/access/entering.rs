@@ -59,6 +59,20 @@ impl Cluster<'_> {
         }
     }
 
+    /// The same for a delete. If one delete has waited in vain, the next ones don't wait again.
+    ///
+    /// # Errors
+    /// [`AccessError::NoQuorum`].
+    pub async fn enter_to_delete(&self) -> Result<Api, AccessError> {
+        let shared = self.shared().map_err(AccessError::NoQuorum)?;
+        recall(shared.outage.lock().await.as_ref())?;
+        let entered = self.enter(Instant::now() + READ).await;
+        if let Err(AccessError::NoQuorum(why)) = &entered {
+            *shared.outage.lock().await = Some((Instant::now(), Outage::NoQuorum(why.clone())));
+        }
+        entered
+    }
+
     /// The same for a refresh, which can keep the last known state. If no member answers, one block waits, and its outcome counts for all.
     ///
     /// # Errors

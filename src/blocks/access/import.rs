@@ -1,5 +1,6 @@
 //! Import of roles, users and access control: the cluster is read back from its servers, the rest from etcd.
 
+use super::{failure, name_not_text};
 use crate::blocks::import::{find, given};
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::schema::access::{AUTH, name_of};
@@ -11,6 +12,7 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Kind};
 use crate::plugin::value::Value;
+use crate::plugin::verbatim::{Flaw, as_text};
 
 /// The attributes of the identity. They include a name if a cluster can have several such resources.
 pub fn identity(name: Option<&'static str>) -> Vec<Attribute> {
@@ -54,6 +56,14 @@ async fn found(
     named: Option<Field<String>>,
 ) -> Result<(Value, Diagnostics), Diagnostics> {
     let (given, name) = given::in_cluster(request, what, named.is_some())?;
+    // Terraform would normalize the name, and then manage another key, user or role.
+    if let Some(name) = name
+        .as_ref()
+        .filter(|name| as_text(name.as_bytes()) == Err(Flaw::NotNormalized))
+    {
+        let refusal = name_not_text(name.as_bytes(), Flaw::NotNormalized, "Manage it with etcdctl");
+        return Err(failure(&format!("{what} can't be imported"), &refusal.into()).into());
+    }
     let found = find(connections, &given).await?;
     let mut state = object!(AUTH {
         cluster: known_to(&AUTH.cluster().attribute(), &found.cluster),

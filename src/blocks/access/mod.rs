@@ -1,18 +1,21 @@
 //! The code that `etcd_role`, `etcd_user`, `etcd_auth` and `etcd_key` share: connecting to their cluster as root, and performing calls.
 
+pub mod by_hand;
 mod entering;
 pub mod import;
 pub mod objects;
+mod planning;
 mod responses;
+pub mod updating;
+pub(crate) mod warnings;
 
 use std::time::Duration;
 
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::refusals::{Code, SharedRefusal};
-use crate::config::schema::access::{AUTH, name_of};
+use crate::config::refusals::Code;
+use crate::config::schema::access::AUTH;
 use crate::core::access::{AccessRefusal, Call};
-use crate::core::membership::incarnation::Incarnation;
 use crate::core::topology::Topology;
 use crate::etcd::api::{Api, ApiError};
 use crate::etcd::certificates::{ROOT, parse};
@@ -20,11 +23,12 @@ use crate::etcd::version::{Minor, Version};
 use crate::fleet::members::borrowing::{borrow, lent};
 use crate::fleet::servers::connections::Connections;
 use crate::host::Secret;
-use crate::plugin::block::{PlanRequest, PlanResponse};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
+use crate::plugin::verbatim::Flaw;
 use objects::Thing;
-pub use responses::{changed, deleted, looked, unread};
+pub use planning::{known, plan, plan_destroy};
+pub use responses::{deleted, failure, looked, unread};
 
 /// How long a refresh waits for an answer.
 pub const READ: Duration = Duration::from_secs(20);
@@ -39,10 +43,7 @@ pub enum AccessError {
     #[error("{0}")]
     Cluster(String),
     /// No member of a quorum answers.
-    #[error(
-        "no member of a quorum answered ({0}). The cluster itself stores users, roles and keys, so its members have to run first: depends_on = \
-         [etcd_member.<name>]"
-    )]
+    #[error("no member of a quorum answered ({0})")]
     NoQuorum(String),
     /// No server has a certificate with which the provider is root.
     #[error("root's certificate on the servers has expired. `terraform apply` renews it, without a restart")]
@@ -63,6 +64,15 @@ impl AccessError {
             Self::Expired => Some(Code::AccessCertificateExpired.into()),
             _ => None,
         }
+    }
+}
+
+/// Refuses a name that can't be given to Terraform.
+pub fn name_not_text(name: &[u8], flaw: Flaw, advice: &'static str) -> AccessRefusal {
+    AccessRefusal::NameNotText {
+        name: name.escape_ascii().to_string().chars().take(200).collect(),
+        flaw: flaw.to_string(),
+        advice,
     }
 }
 
@@ -153,101 +163,6 @@ pub async fn is_enabled(api: &Api) -> Result<bool, AccessError> {
     Ok(api.auth_enabled(QUESTION).await?)
 }
 
-/// The state of one that is created or changed, everything known.
-pub fn known(planned: &Value) -> Value {
-    let mut state = planned.unknown_as_null();
-    let id = id_of(&state);
-    state.set(AUTH.id(), id);
-    state
-}
-
-fn id_of(block: &Value) -> Value {
-    let cluster = block.known(AUTH.cluster().name());
-    match (cluster, name_of(block)) {
-        (None, _) | (_, Value::Unknown) => Value::Unknown,
-        (Some(cluster), name) => name
-            .as_str()
-            .map_or_else(|| cluster.to_owned(), |name| format!("{cluster}/{name}"))
-            .into(),
-    }
-}
-
-/// Plans the ID of a block, and a replacement if its cluster changes. A recovered or restored cluster of the same name keeps its users and roles. So
-/// they are observed there, and not deleted from the dead cluster.
-pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
-    let mut planned = request.planned;
-    let (before, now) = (Thing::of(kind, &request.prior), Thing::of(kind, &planned));
-    let goes = !request.prior.is_null() && !name_of(&planned).is_unknown() && before.key() != now.key();
-    let belongs_to_another = !request.prior.is_null() && !goes && before.stays(connections, &request.private);
-    let id = if belongs_to_another {
-        Value::Unknown
-    } else {
-        id_of(&planned)
-    };
-    planned.set(AUTH.id(), id);
-    let mut diagnostics = Diagnostics::new();
-    if !request.prior.is_null() && !goes {
-        diagnostics.append(before.refuse_twice(connections, &request.private, false));
-    }
-    // A replacement, whose delete gets this, is no deposed object.
-    if goes {
-        let own = PrivateState::read(&request.private).object;
-        diagnostics.append(refuse_moved(connections, (kind, &before), true, own.as_ref()));
-    }
-    let private = match request.prior.is_null() {
-        true => {
-            let thing = now;
-            if planned.get(AUTH.id()).is_unknown() {
-                PrivateState::of_create(&request.private).write()
-            } else {
-                let private = thing.of_create(&request.private);
-                diagnostics.append(refuse_moved(
-                    connections,
-                    (kind, &thing),
-                    false,
-                    private.object.as_ref(),
-                ));
-                private.write()
-            }
-        }
-        false => request.private,
-    };
-    let cluster = |block: &Value| block.get(AUTH.cluster().name()).clone();
-    let other = !request.prior.is_null() && cluster(&request.prior) != cluster(&planned);
-    PlanResponse {
-        planned,
-        requires_replace: other.then(|| AUTH.cluster().to_path()).into_iter().collect(),
-        private,
-        diagnostics,
-    }
-}
-
-/// Refuses a plan that deletes one and creates the same again, since its block has another address. A delete in the middle would shut clients out,
-/// or let everyone in.
-fn refuse_moved(
-    connections: &Connections,
-    (kind, thing): (&str, &Thing),
-    goes: bool,
-    own: Option<&Incarnation>,
-) -> Diagnostics {
-    if !thing.moves(connections, goes, own) {
-        return Diagnostics::new();
-    }
-    let thing = thing.to_string();
-    Diagnostic::from(SharedRefusal::AccessBlockMoved { kind, thing }).into()
-}
-
-/// Plans a delete, and returns the private state for it.
-pub fn plan_destroy(connections: &Connections, kind: &str, prior: &Value, private: &[u8]) -> (Vec<u8>, Diagnostics) {
-    let token = prior.known(AUTH.cluster().token());
-    let stays = token.is_some_and(|token| connections.session(token).plans.cluster_stays());
-    let private_state = PrivateState::of(PrivateState::read(private).object).with_if(stays, Note::ClusterStays);
-    let thing = Thing::of(kind, prior);
-    let mut refused = refuse_moved(connections, (kind, &thing), true, private_state.object.as_ref());
-    refused.append(thing.refuse_twice(connections, private, true));
-    (private_state.write(), refused)
-}
-
 /// The first check of a delete: whether another Terraform object owns the thing now.
 ///
 /// # Errors
@@ -278,7 +193,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::plugin::block::ReadRequest;
+    use crate::plugin::block::{PlanRequest, ReadRequest};
 
     fn unreachable_role() -> Value {
         let server = Value::object([

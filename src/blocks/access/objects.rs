@@ -1,5 +1,5 @@
-//! To which object of Terraform's a user, a role or access control belongs. They have no server to note it on, so a key in etcd says it. It is
-//! written if a create finds the thing there already, and removed with the thing.
+//! To which object of Terraform's a key, a user, a role or access control belongs. They have no server to note it on, so a key in etcd says it. A
+//! create writes it, for access control only if that is on already. It is removed with the thing.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::random::fresh_incarnation;
 use crate::core::membership::incarnation::{Incarnation, is_superseded};
 use crate::etcd::api::{Api, ApiError};
-use crate::fleet::other_aliases;
+use crate::fleet::other_aliases::{self, Event};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -107,9 +107,19 @@ impl Thing {
         objects::refuse_twice(connections, (&block, &name), (&self.known_as, &private), goes)
     }
 
+    /// The note in etcd, if there is one.
+    ///
+    /// # Errors
+    /// If etcd does not answer.
+    pub async fn note(&self, api: &Api) -> Result<Option<OwnerNote>, ApiError> {
+        Ok(api.entry(&self.key, QUESTION).await?.map(|entry| OwnerNote {
+            object: Incarnation::parse(&String::from_utf8_lossy(&entry.value.unwrap_or_default())),
+            revision: entry.revision,
+        }))
+    }
+
     async fn belongs_to(&self, api: &Api) -> Result<Option<Incarnation>, ApiError> {
-        let value = api.get(&self.key, QUESTION).await?;
-        Ok(value.and_then(|value| Incarnation::parse(&String::from_utf8_lossy(&value))))
+        Ok(self.note(api).await?.and_then(|note| note.object))
     }
 
     /// Private state as a refresh leaves it.
@@ -179,6 +189,42 @@ impl Thing {
 /// The key's value for a thing whose delete left it to the next object. No identity has this text.
 const LEFT: &str = "left";
 
+/// The key in etcd that names the owner of a thing.
+#[derive(Clone, Debug)]
+pub struct OwnerNote {
+    pub object: Option<Incarnation>,
+    /// The revision at which it was written.
+    pub revision: i64,
+}
+
+impl OwnerNote {
+    /// Whether the delete of the thing's previous object left it to the next one.
+    pub fn is_left(&self) -> bool {
+        self.object.as_ref().is_some_and(|object| object.to_string() == LEFT)
+    }
+
+    /// Whether it came with the snapshot that the cluster of this block was restored from.
+    pub fn is_from_snapshot(&self, block: &Value) -> bool {
+        let restored = block.known(AUTH.cluster().restored().revision());
+        restored.is_some_and(|revision| self.revision <= revision)
+    }
+
+    /// Whether this run keeps the object that it names ([`Event::Comes`]), or deletes or replaces it ([`Event::Goes`]).
+    pub(crate) fn in_this_run(&self) -> Option<Event> {
+        other_aliases::told(
+            &other_aliases::this_run()?,
+            &format!("object {}", self.object.as_ref()?),
+        )
+    }
+}
+
+/// Notes what this run does with an object, for [`OwnerNote::in_this_run`].
+pub(crate) fn note_object(object: Option<&Incarnation>, event: Event) {
+    if let Some(object) = object {
+        other_aliases::tell(&format!("object {object}"), event);
+    }
+}
+
 /// An object that is created or changed.
 pub struct Claim<'a> {
     thing: Thing,
@@ -187,7 +233,7 @@ pub struct Claim<'a> {
     /// Whether its private state had an identity, or the thing has got one.
     known: bool,
     /// The previous claim in etcd, if it was changed.
-    before: Option<Option<Incarnation>>,
+    before: Option<Option<OwnerNote>>,
 }
 
 impl<'a> Claim<'a> {
@@ -201,6 +247,7 @@ impl<'a> Claim<'a> {
         let object = own.map_or_else(fresh_incarnation, Ok)?;
         if creates {
             thing.done();
+            note_object(Some(&object), Event::Comes);
         }
         let creating = creates.then(|| Creating::new(connections, thing.known_as.clone(), &object));
         Ok(Self {
@@ -234,15 +281,15 @@ impl<'a> Claim<'a> {
         (self.end(api.as_ref(), &outcome).await, outcome)
     }
 
-    /// Takes the thing, before anything else is changed. `there`: it is there already.
+    /// Takes the thing, before anything else is changed. A create writes a first note only with `first_note`.
     ///
     /// # Errors
     /// If etcd does not write.
-    pub async fn take(&mut self, api: &Api, there: bool) -> Result<(), ApiError> {
-        let before = self.thing.belongs_to(api).await?;
-        let write = match self.creating {
-            Some(_) => there || before.is_some(),
-            None => before.is_some() && before.as_ref() != Some(&self.object),
+    pub async fn take(&mut self, api: &Api, first_note: bool) -> Result<(), ApiError> {
+        let before = self.thing.note(api).await?;
+        let write = match before.as_ref().and_then(|note| note.object.as_ref()) {
+            Some(owner) => *owner != self.object,
+            None => first_note && self.creating.is_some(),
         };
         if write {
             let object = self.object.to_string();
@@ -253,15 +300,27 @@ impl<'a> Claim<'a> {
         Ok(())
     }
 
-    /// Whether any object had the thing. Known once it was taken as one that is there.
-    pub fn was_claimed(&self) -> bool {
-        matches!(self.before, Some(Some(_)))
+    pub fn thing(&self) -> &Thing {
+        &self.thing
     }
 
-    /// Whether the delete of its previous object left the thing to this one. Known once it was taken.
-    pub fn was_left(&self) -> bool {
-        let before = self.before.as_ref().and_then(Option::as_ref);
-        before.is_some_and(|before| before.to_string() == LEFT)
+    pub fn object(&self) -> &Incarnation {
+        &self.object
+    }
+
+    /// The caller has written the note itself.
+    pub fn noted(&mut self) {
+        self.known = true;
+    }
+
+    /// Whether the previous object left the thing to this block, by its delete or in a snapshot. Known once the thing was taken.
+    pub fn is_inherited(&self, block: &Value) -> bool {
+        matches!(&self.before, Some(Some(note)) if note.is_left()) || self.is_from_snapshot(block)
+    }
+
+    /// Whether the thing came with a snapshot, as another object's. Known once the thing was taken.
+    pub fn is_from_snapshot(&self, block: &Value) -> bool {
+        matches!(&self.before, Some(Some(note)) if note.is_from_snapshot(block))
     }
 
     /// The private state to keep. Where a create failed Terraform keeps the object before it, and the thing is that one's again.
@@ -272,7 +331,7 @@ impl<'a> Claim<'a> {
         if outcome.is_ok() {
             creating.keep();
         } else if let (Some(api), Some(before)) = (api, &self.before) {
-            let given = match before {
+            let given = match before.as_ref().and_then(|note| note.object.as_ref()) {
                 Some(before) => api.put(&self.thing.key, before.to_string().as_bytes(), QUESTION).await,
                 None => api.delete(&self.thing.key, QUESTION).await,
             };

@@ -1,13 +1,17 @@
 //! What Terraform is told about a refresh, a change or a delete of a user, a role, a key or access control.
 
-use super::{AccessError, QUESTION};
+use super::updating::Cause;
+use super::warnings::Warning;
+use super::{AccessError, QUESTION, by_hand};
+use crate::blocks::ownership::cluster_fate;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::private_state::{Note, PrivateState};
-use crate::config::schema::access::AUTH;
-use crate::config::warnings::Warning;
+use crate::config::model::private_state::PrivateState;
+use crate::config::schema::access::{AUTH, name_of};
+use crate::core::membership::leaving::ClusterPlan;
+use crate::etcd::api::ApiError;
 use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{ApplyResponse, ReadRequest, ReadResponse};
+use crate::plugin::block::{ApplyRequest, ApplyResponse, ReadRequest, ReadResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
@@ -26,14 +30,24 @@ pub async fn looked(
             private = private_state;
             (state, Diagnostics::new())
         }
-        Err(AccessError::Expired) if !says_expired_first(connections, &before) => (before, Diagnostics::new()),
+        // The members' refreshes have the same to say.
+        Err(AccessError::Expired) if !says_first(connections, &before, "expired") => (before, Diagnostics::new()),
+        Err(AccessError::NoQuorum(why)) => {
+            let said = refuse_blind(connections, &before).await.or_else(|| {
+                let cluster = before.known(AUTH.cluster().name()).unwrap_or_default();
+                let warning = Warning::NotRefreshed { cluster, why };
+                says_first(connections, &before, "access without a quorum").then(|| warning.into())
+            });
+            (
+                before,
+                said.map(|said: Diagnostic| said.at(AUTH.cluster()))
+                    .into_iter()
+                    .collect(),
+            )
+        }
         Err(error) => {
-            let blind = match &error {
-                AccessError::NoQuorum(_) => refuse_blind(connections, &before).await,
-                _ => None,
-            };
             let why = sentence(&error);
-            let said = blind.unwrap_or_else(|| Warning::AccessNotObserved { what, why }.into());
+            let said = Diagnostic::from(Warning::NotObserved { what, why });
             (before, said.at(AUTH.cluster()).into())
         }
     };
@@ -44,10 +58,9 @@ pub async fn looked(
     }
 }
 
-/// The members' refreshes have the same to say.
-fn says_expired_first(connections: &Connections, block: &Value) -> bool {
+fn says_first(connections: &Connections, block: &Value, message: &str) -> bool {
     let token = block.known(AUTH.cluster().token()).unwrap_or_default();
-    connections.session(token).once.claim_message("expired")
+    connections.session(token).once.claim_message(message)
 }
 
 /// An error, if no server of this block's cluster is reached.
@@ -57,53 +70,86 @@ async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagno
 }
 
 /// Builds the response to a change. `state` is the current state.
-pub fn changed(what: &str, state: Value, private: Vec<u8>, outcome: Result<(), (Path, AccessError)>) -> ApplyResponse {
-    let diagnostics = match outcome {
-        Ok(()) => Diagnostics::new(),
-        Err((path, error)) => {
-            let of_cluster = matches!(
-                error,
-                AccessError::NoQuorum(_) | AccessError::Expired | AccessError::Cluster(_)
-            );
-            let path = if of_cluster { AUTH.cluster().to_path() } else { path };
-            let summary = format!("{what} could not be created or changed");
-            Diagnostic::error(summary, sentence(&error))
-                .at(path)
-                .coded(error.code())
-                .into()
+pub(super) fn changed(
+    (what, cause): (&str, Cause),
+    state: Value,
+    private: Vec<u8>,
+    outcome: Result<(), (Path, AccessError)>,
+) -> ApplyResponse {
+    let failed = outcome.err().map(|(path, error)| {
+        let of_cluster = matches!(
+            error,
+            AccessError::NoQuorum(_) | AccessError::Expired | AccessError::Cluster(_)
+        );
+        let mut said = failure(&format!("{what} could not be created or changed"), &error);
+        if matches!(error, AccessError::NoQuorum(_)) {
+            said.detail += REPAIR;
+            said.detail += if cause == Cause::Create { ORDER } else { "" };
         }
-    };
+        said.at(if of_cluster { AUTH.cluster().to_path() } else { path })
+    });
     ApplyResponse {
         state,
         private,
-        diagnostics,
+        diagnostics: failed.into_iter().collect(),
     }
 }
 
-/// Builds the response to a delete. Where the cluster goes too, it takes its users and roles with it, whether it answers or not.
-pub fn deleted(what: &str, prior: Value, private: &[u8], outcome: Result<(), AccessError>) -> ApplyResponse {
-    let private = PrivateState::read(private);
-    let (state, diagnostics) = match outcome {
-        Ok(()) => (Value::Null, Diagnostics::new()),
-        Err(error @ (AccessError::NoQuorum(_) | AccessError::Expired)) if !private.has(Note::ClusterStays) => {
-            let why = sentence(&error);
-            (Value::Null, Diagnostic::from(Warning::AccessLeft { what, why }).into())
+const REPAIR: &str = " etcd itself stores keys, users and roles, so a majority of the members has to run. Bring the members back, and run the command again.";
+const ORDER: &str = " If this apply creates the members, check that the block has `depends_on = [etcd_member.<name>]`.";
+
+/// Builds the response to a delete. If the cluster does not answer, the resource is forgotten only if the cluster goes too, or may go.
+pub fn deleted((kind, what): (&str, &str), request: ApplyRequest, outcome: Result<(), AccessError>) -> ApplyResponse {
+    let private = PrivateState::read(&request.private);
+    let said = outcome.err().map(|error| {
+        let mut failed = failure(&format!("{what} could not be removed"), &error);
+        if !is_silence(&error) {
+            return failed.at(AUTH.cluster());
         }
-        Err(error) => {
-            let said = Diagnostic::error(format!("{what} could not be removed"), sentence(&error));
-            (prior, said.at(AUTH.cluster()).coded(error.code()).into())
-        }
-    };
-    ApplyResponse {
-        state,
-        private: PrivateState::of(private.object).write(),
-        diagnostics,
-    }
+        let (prior, why) = (&request.prior, sentence(&error));
+        let cluster = prior.known(AUTH.cluster().name()).unwrap_or_default();
+        let command = by_hand::remove(cluster, kind, name_of(prior).as_str().unwrap_or_default());
+        let said = match cluster_fate::of(prior.get(AUTH.cluster()), &private) {
+            ClusterPlan::Goes => Warning::Left { what, why }.into(),
+            ClusterPlan::Unknown => Warning::MayRemain { what, why, command }.into(),
+            ClusterPlan::Stays => {
+                failed.detail += &format!(
+                    " This run does not destroy the cluster {cluster}, so the resource stays in the state. Bring a majority of the members back, and \
+                     run the command again.\n\n\
+                     To give the resource up on purpose, run `terraform state rm` with its address. It then remains in etcd, until you run this on \
+                     a server of the cluster:\n\n  {command}"
+                );
+                failed
+            }
+        };
+        said.at(AUTH.cluster())
+    });
+    let private = PrivateState::of(private.object).write();
+    ApplyResponse::deleted(request.prior, private, said.into_iter().collect())
+}
+
+/// Whether the cluster could not be asked, or lost its quorum meanwhile.
+fn is_silence(error: &AccessError) -> bool {
+    matches!(
+        error,
+        AccessError::NoQuorum(_)
+            | AccessError::Expired
+            | AccessError::Api(ApiError::NoLeader { .. } | ApiError::Timeout { .. } | ApiError::Unreachable { .. })
+    )
 }
 
 /// Builds the error of a data source.
 pub fn unread(what: &str, error: &AccessError) -> Diagnostic {
-    Diagnostic::error(format!("{what} can't be read"), sentence(error)).coded(error.code())
+    let mut said = failure(&format!("{what} can't be read"), error);
+    if matches!(error, AccessError::NoQuorum(_)) {
+        said.detail = said.detail + REPAIR + ORDER;
+    }
+    said
+}
+
+/// An error with the code and the text of its cause.
+pub fn failure(summary: &str, error: &AccessError) -> Diagnostic {
+    Diagnostic::error(summary, sentence(error)).coded(error.code())
 }
 
 fn sentence(error: &AccessError) -> String {

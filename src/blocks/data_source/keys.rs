@@ -4,19 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use tokio::time::Instant;
 
-use crate::blocks::access::{AccessError, Cluster, READ, unread};
+use crate::blocks::access::{AccessError, Cluster, READ, name_not_text, unread};
 use crate::config::schema::access::AUTH;
 use crate::config::schema::cluster::ClusterModel;
 use crate::core::access::{AccessRefusal, KeyRange};
-use crate::etcd::api::keys::{Listing, Stored};
+use crate::etcd::api::keys::Listing;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataResponse, DataSource};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
+use crate::plugin::verbatim::as_text;
 
 attributes! {
     /// The data source.
@@ -26,8 +29,11 @@ attributes! {
         key: String,
         /// Reads all keys that begin so; `""` for all keys. They may be 10,000 keys with 2 MiB in all.
         prefix: String,
-        /// The values by their whole keys. A key that does not exist is not in the map, and a value that is not UTF-8 is null.
-        values: BTreeMap<String, String> [computed],
+        /// The values by their whole keys. A key that does not exist is not in the map. A value that can't be a string is null here, and is in
+        /// `values_base64`.
+        values: BTreeMap<String, String> [computed, verbatim],
+        /// The values of the same keys in base64, whatever their bytes are.
+        values_base64: BTreeMap<String, String> [computed, verbatim],
         /// The revision of the cluster at which all keys were read.
         revision: i64 [computed],
     }
@@ -53,19 +59,27 @@ impl Keys {
                 .unwrap_or_default();
             return Err(AccessRefusal::KeysTooLarge(format!("the listing of {asked:?}")).into());
         };
-        let values: Result<BTreeMap<String, Value>, AccessRefusal> = keys.into_iter().map(entry).collect();
+        let (mut values, mut encoded) = (BTreeMap::new(), BTreeMap::new());
+        for stored in &keys {
+            let name = name(&stored.key, config)?;
+            values.insert(name.to_owned(), Value::from(as_text(&stored.value).ok()));
+            encoded.insert(name.to_owned(), Value::from(STANDARD.encode(&stored.value)));
+        }
         let mut state = config.clone();
-        state.set(KEYS.values(), values?);
+        state.set(KEYS.values(), values);
+        state.set(KEYS.values_base64(), encoded);
         state.set(KEYS.revision(), revision);
         Ok(state)
     }
 }
 
-fn entry(stored: Stored) -> Result<(String, Value), AccessRefusal> {
-    let key = String::from_utf8(stored.key).map_err(|error| {
-        AccessRefusal::KeyNotText(String::from_utf8_lossy(error.as_bytes()).chars().take(200).collect())
-    })?;
-    Ok((key, String::from_utf8(stored.value).ok().into()))
+/// A name that the configuration has written passes with any characters.
+fn name<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> {
+    let asked = config.known(KEYS.key()).or(config.known(KEYS.prefix()));
+    match asked.filter(|asked| asked.as_bytes() == key) {
+        Some(asked) => Ok(asked),
+        None => as_text(key).map_err(|flaw| name_not_text(key, flaw, "Choose a prefix that leaves this key out")),
+    }
 }
 
 fn range(config: &Value) -> Result<KeyRange, Diagnostic> {

@@ -38,7 +38,7 @@ attributes! {
     /// One snapshot.
     struct Stored as STORED {
         /// Its path, for `restore.snapshot_file`.
-        file: String [computed],
+        file: String [computed, verbatim],
         /// When it was taken, in RFC 3339.
         taken_at: String [computed],
         /// The revision of the newest change in it.

@@ -37,10 +37,16 @@ pub enum Note {
     FromImport,
     /// The member has answered as one of a quorum. No founding permit is for it any more.
     HadQuorum,
+    /// The plan keeps the object's block. The create of a replacement gets this, and is the same block.
+    Planned,
+    /// The state has a key's value byte for byte. Earlier providers stored a cleaned copy.
+    ExactValue,
+    /// The configuration gives a key's value in base64.
+    Base64,
 }
 
 impl Note {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 13] = [
         Self::Unverified,
         Self::Created,
         Self::ClusterStays,
@@ -51,6 +57,9 @@ impl Note {
         Self::Imported,
         Self::FromImport,
         Self::HadQuorum,
+        Self::Planned,
+        Self::ExactValue,
+        Self::Base64,
     ];
 
     /// Its code, in both forms. Never changed: it is in the states of users.
@@ -66,6 +75,9 @@ impl Note {
             Self::Imported => "imported",
             Self::FromImport => "from-import",
             Self::HadQuorum => "had-quorum",
+            Self::Planned => "planned",
+            Self::ExactValue => "exact-value",
+            Self::Base64 => "base64",
         }
     }
 
@@ -81,6 +93,8 @@ pub struct PrivateState {
     pub object: Option<Incarnation>,
     /// The role, the user or the access control that is to be created.
     pub thing: Option<String>,
+    /// The run of Terraform that has planned the object's delete.
+    pub run: Option<String>,
     notes: BTreeSet<Note>,
 }
 
@@ -93,6 +107,8 @@ struct Written {
     object: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     thing: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notes: Vec<String>,
 }
@@ -103,6 +119,7 @@ impl PrivateState {
         Self {
             object,
             thing: None,
+            run: None,
             notes: BTreeSet::new(),
         }
     }
@@ -119,6 +136,7 @@ impl PrivateState {
             return Self {
                 object: written.object.as_deref().and_then(Incarnation::parse),
                 thing: written.thing,
+                run: written.run,
                 notes: written.notes.iter().filter_map(|code| Note::parse(code)).collect(),
             };
         }
@@ -126,6 +144,7 @@ impl PrivateState {
         let words = || text.split_ascii_whitespace();
         Self {
             thing: None,
+            run: None,
             object: words().find_map(|word| Incarnation::parse(word.strip_prefix("object=")?)),
             notes: words().filter_map(Note::parse).collect(),
         }
@@ -140,6 +159,7 @@ impl PrivateState {
             version: VERSION,
             object: self.object.as_ref().map(ToString::to_string),
             thing: self.thing.clone(),
+            run: self.run.clone(),
             notes: self.notes.iter().map(|note| note.code().to_owned()).collect(),
         };
         serde_json::to_vec(&written).unwrap_or_default()

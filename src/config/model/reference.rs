@@ -11,7 +11,7 @@ attributes! {
         /// `cluster` as a plan shows it: its name, its number of servers, and a digest of the object.
         cluster_revision: String [computed, use_state],
         /// The value of `cluster` from a state of an older provider version, until the next refresh. Null otherwise.
-        cluster_carried_over: String [computed, sensitive],
+        cluster_carried_over: String [computed, sensitive, verbatim],
     }
 }
 

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
 use super::cluster::{ClusterModel, inputs_of_clients};
 use crate::plugin::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
@@ -48,11 +51,16 @@ attributes! {
         cluster: ClusterModel [like(AUTH.cluster().attribute())],
         /// The key. Keys that begin with `terraform-provider-etcd/` belong to the provider.
         key: String [required, requires_replace, check(key)],
-        /// Its value, which plans and the state show. Set this or `value_wo`.
+        /// The key's value, which plans and the state show. Set this, `value_base64`, `value_wo` or `value_base64_wo`. A refresh gives null
+        /// and `value_base64` if etcd has bytes that can't be a string.
         value: String,
-        /// Its value, if that is a secret. Never stored. Needs `value_wo_version`.
+        /// The key's value in base64, for any bytes. Null while `value` has the value.
+        value_base64: String [or_computed, check(base64)],
+        /// The key's value, if that is a secret. Never stored. Needs `value_wo_version`.
         value_wo: String [sensitive, write_only],
-        /// Raise it to write `value_wo` again.
+        /// The key's value in base64, if that is a secret. Never stored. Needs `value_wo_version`.
+        value_base64_wo: String [sensitive, write_only, check(base64)],
+        /// Raise this number to write `value_wo` or `value_base64_wo` again.
         value_wo_version: i64,
         /// The revision of the key's last change.
         revision: i64 [computed],
@@ -79,6 +87,19 @@ fn key(value: &Value) -> Option<Diagnostic> {
         .is_some_and(|key| key.is_empty() || key.starts_with("terraform-provider-etcd/"));
     let detail = "A key can't be empty, and the provider keeps its lock and its notes under \"terraform-provider-etcd/\". Choose another key.";
     is_unfit.then(|| Diagnostic::error("This key can't be managed", detail))
+}
+
+/// The bytes of a value in base64. Programs and heredocs break it into lines.
+pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    let text: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+    STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
+}
+
+fn base64(value: &Value) -> Option<Diagnostic> {
+    let detail = "The value is not valid base64. Make it with `base64encode` or `filebase64`.";
+    decode_base64(value.as_str()?)
+        .is_none()
+        .then(|| Diagnostic::error("Invalid base64", detail))
 }
 
 /// The name of a user or role, or the key of an `etcd_key`.

@@ -22,11 +22,11 @@ attributes! {
         /// The private key of your own authority for clients, in PEM. Needed if the provider does not have it.
         client_ca_private_key: String [sensitive],
         /// The certificate in PEM.
-        certificate_pem: String [computed],
+        certificate_pem: String [computed, verbatim],
         /// Its private key in PEM.
         private_key_pem: String [computed, sensitive],
         /// The certificate authority that the client has to trust, in PEM.
-        ca_pem: String [computed],
+        ca_pem: String [computed, verbatim],
         /// When it expires, in RFC 3339.
         expires_at: String [computed],
     }

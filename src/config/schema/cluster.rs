@@ -53,9 +53,9 @@ attributes! {
         /// Each server's view, by the server's name.
         members: BTreeMap<String, View> [computed, use_state],
         /// Where clients reach the members. Known in the plan if the servers' addresses are.
-        endpoints: Endpoints [computed, use_state],
+        endpoints: Endpoints [computed, use_state, verbatim],
         /// The losses that it tolerates when all its members run.
-        failure_domains: FailureDomains [computed, use_state],
+        failure_domains: FailureDomains [computed, use_state, verbatim],
         /// For each server that is `outbound_only`: the servers that take its links. Null if there is no such server.
         links: BTreeMap<String, Vec<String>> [computed],
         /// The servers that found the cluster together. None for a cluster that was made by other means.
@@ -305,5 +305,12 @@ pub fn inputs_without_keys() -> Vec<Attribute> {
 pub fn inputs_of_clients() -> Vec<Attribute> {
     let mut all = inputs_without_keys();
     all.push(CLUSTER.adopted_from().input("The service that ran its members before."));
+    let snapshot = [RESTORED.sha256().as_input(), RESTORED.revision().as_input()];
+    all.push(
+        CLUSTER
+            .restored()
+            .input("The snapshot that the cluster was restored from.")
+            .nested(snapshot.into()),
+    );
     all
 }

@@ -97,12 +97,12 @@ attributes! {
         /// Cluster and server: `<cluster>/<server>`. Not known before k3s is there.
         id: String [computed, use_state],
         /// The program on the server.
-        pub binary: Option<String> [computed],
+        pub binary: Option<String> [computed, verbatim],
         /// The SHA-256 of that program, as the last apply left it. If it is replaced by other means, a plan warns, and the next apply restarts k3s.
         /// With `upload` and `url` the apply first installs the right program again.
         pub binary_sha256: Option<String> [computed],
         /// Its options, as they are on the server; the token is in a file of its own.
-        configuration: String [computed],
+        configuration: String [computed, verbatim],
         /// The address of its etcd member. Null with a `datastore`.
         member_address: String [computed, use_state],
         /// The URL at which agents, `kubectl` and other servers reach it.
@@ -117,7 +117,7 @@ attributes! {
         /// The configuration with which `kubectl` reaches the cluster as its administrator, through this server.
         kubeconfig: String [computed, use_state, sensitive],
         /// The token for agents, which also tells them the cluster's certificate authority. Null with `token_wo`.
-        join_token: String [computed, use_state, sensitive],
+        join_token: String [computed, use_state, sensitive, verbatim],
         timeouts: Timeouts [like(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long it may take to start and become a voter. Default: `10m`."),
             (TIMEOUTS.update(), "How long a restart may take, waiting for its turn included. Default: `10m`."),

@@ -78,7 +78,7 @@ attributes! {
         /// Its own `initial-cluster`: the peer URLs with the addresses that it uses.
         initial_cluster: String [computed, use_state],
         /// Its configuration file, as it is on the server.
-        configuration: String [computed, use_state],
+        configuration: String [computed, use_state, verbatim],
         /// The state of its service: `running`, `stopped` or `failed`. `restarting`: it ends again and again. `silent`: it runs and does not
         /// answer, though the others have a quorum. `learner`: the member runs and does not vote yet.
         service: String [computed, use_state],

@@ -96,23 +96,45 @@ pub enum AccessRefusal {
     )]
     #[strum(serialize = "mixed-versions")]
     MixedVersions,
-    /// Another writer has made the key, or has just changed it.
-    #[error(
-        "the key {0:?} exists, and this resource did not write it. Its value was not changed. Import it (`terraform import`) to manage it, or choose \
-         another key"
-    )]
+    /// Another writer has made the key, or has just changed it. `advice` is a sentence.
+    #[error("the key {key:?} exists, and this resource did not write it. Its value was not changed. {advice}")]
     #[strum(serialize = "key-exists")]
-    KeyExists(String),
+    KeyExists { key: String, advice: String },
+    #[error(
+        "two etcd_key blocks of this configuration have the key {0:?}. They would overwrite each other, and removing one would delete the key. \
+         The key was not changed. Remove one of the blocks, or give it another key"
+    )]
+    #[strum(serialize = "key-declared-twice")]
+    KeyTwice(String),
+    #[error("other writers kept changing the key, so this resource did not change it. Apply again")]
+    #[strum(serialize = "key-contended")]
+    KeyContended,
     #[error(
         "{0} has more than 10,000 keys or 2 MiB, which is too much for Terraform's state. Choose a longer prefix, or read the keys with etcdctl"
     )]
     #[strum(serialize = "keys-too-large")]
     KeysTooLarge(String),
     #[error(
-        "the name of the key {0:?} is not UTF-8, and Terraform has no type for it. Choose a prefix that leaves it out"
+        "the key and its value have {0} bytes. A refresh reads at most 2 MiB (2097152 bytes), whatever `max-request-bytes` allows, so the \
+         provider does not manage a larger key. Split the value, or manage the key with etcdctl"
     )]
+    #[strum(serialize = "value-too-large")]
+    ValueTooLarge(usize),
+    #[error(
+        "etcd refused the request, in which the key and its value have {0} bytes. Nothing was written. etcd's limit for a request is \
+         `max-request-bytes`, by default 1.5 MiB (1572864 bytes). Split the value, or set `\"max-request-bytes\" = \"2200000\"` in the `config` of \
+         every etcd_member, and apply again"
+    )]
+    #[strum(serialize = "request-too-large")]
+    RequestTooLarge(usize),
+    /// `name` is escaped, and `flaw` goes on from it.
+    #[error("the name \"{name}\" {flaw}. So it can't be given to Terraform unchanged. {advice}")]
     #[strum(serialize = "key-not-text")]
-    KeyNotText(String),
+    NameNotText {
+        name: String,
+        flaw: String,
+        advice: &'static str,
+    },
 }
 
 /// The calls that give a role these permissions. `ours`: the role is known to belong to this configuration. A new role may exist with some of its

@@ -69,18 +69,18 @@ impl KeyRange {
         &self.end
     }
 
-    /// As a configuration would say it: key, prefix, `range_end`. Bytes that are no text are shown as such.
+    /// As a configuration would say it: key, prefix, `range_end`.
     #[must_use]
-    pub fn to_attributes(&self) -> [Option<String>; 3] {
-        let text = |bytes: &[u8]| Some(String::from_utf8_lossy(bytes).into_owned());
+    pub fn to_attributes(&self) -> [Option<&[u8]>; 3] {
+        let (key, end) = (Some(self.key.as_slice()), Some(self.end.as_slice()));
         if self.end.is_empty() {
-            [text(&self.key), None, None]
+            [key, None, None]
         } else if self.key == b"\0" && self.end == TO_THE_END {
-            [None, text(b""), None]
+            [None, Some(b""), None]
         } else if self.end == end_of(&self.key) {
-            [None, text(&self.key), None]
+            [None, key, None]
         } else {
-            [text(&self.key), None, text(&self.end)]
+            [key, None, end]
         }
     }
 }

@@ -15,14 +15,20 @@ fn a_prefix_ends_where_etcd_has_it_end() {
     assert_eq!(prefix("/app/").end(), b"/app0");
     assert_eq!(
         KeyRange::of(b"a\xff\xff", b"b").to_attributes(),
-        [None, Some("a\u{fffd}\u{fffd}".into()), None]
+        [None, Some(&b"a\xff\xff"[..]), None]
     );
     assert_eq!((prefix("").key(), prefix("").end()), (&b"\0"[..], &b"\0"[..]));
 }
 
 #[test]
 fn a_range_is_said_as_it_would_be_configured() {
-    let said = |key, prefix, end| KeyRange::new(key, prefix, end).map(|range| range.to_attributes());
+    let said = |key, prefix, end| {
+        KeyRange::new(key, prefix, end).map(|range| {
+            range
+                .to_attributes()
+                .map(|part| part.map(|bytes| String::from_utf8_lossy(bytes).into_owned()))
+        })
+    };
     assert_eq!(said(Some("a"), None, None), Ok([Some("a".into()), None, None]));
     assert_eq!(said(None, Some(""), None), Ok([None, Some(String::new()), None]));
     assert_eq!(

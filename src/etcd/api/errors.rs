@@ -92,6 +92,11 @@ impl ApiError {
             || self.is_rejected_for(Reason::InvalidToken)
     }
 
+    /// Whether the request is above the member's `max-request-bytes`.
+    pub fn is_request_too_large(&self) -> bool {
+        self.is_rejected_for(Reason::RequestTooLarge)
+    }
+
     /// Whether the revision that was asked for is compacted already.
     pub fn is_compacted(&self) -> bool {
         self.is_rejected_for(Reason::Compacted)

@@ -22,6 +22,15 @@ pub struct Stored {
     pub revision: i64,
 }
 
+/// One key that was asked for by its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// `None` if key and value have more than [`MOST_BYTES`].
+    pub value: Option<Vec<u8>>,
+    /// The revision of its last change.
+    pub revision: i64,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub enum Listing {
     /// All keys as they were at this revision.
@@ -84,21 +93,46 @@ impl Api {
         }
     }
 
-    /// Writes a key if its last change has the revision `seen`, which is 0 for a key that is not there. Returns the new revision if it wrote.
+    /// One key, if it exists. A value that is too large to be read is left out.
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn put_unless_changed(
+    pub async fn entry(&self, key: &str, timeout: Duration) -> Result<Option<Entry>, ApiError> {
+        if let Listing::Complete { mut keys, .. } = self.list(key.as_bytes(), &[], timeout).await? {
+            return Ok(keys.pop().map(|stored| Entry {
+                value: Some(stored.value),
+                revision: stored.revision,
+            }));
+        }
+        let mut client = self.client_of_keys().await?;
+        let asked = client.get(key, Some(GetOptions::new().with_keys_only()));
+        let answer = self.call("get", timeout, asked).await?;
+        Ok(answer.kvs().first().map(|pair| Entry {
+            value: None,
+            revision: pair.mod_revision(),
+        }))
+    }
+
+    /// Makes all changes at once, if each key in `seen` was last changed at its revision. A missing key has the revision 0. A change without a value
+    /// deletes its key. Returns the cluster's revision if the changes were made.
+    ///
+    /// # Errors
+    /// [`ApiError`].
+    pub async fn change_unless_changed(
         &self,
-        key: &str,
-        value: &str,
-        seen: i64,
+        seen: &[(&str, i64)],
+        changes: &[(&str, Option<&[u8]>)],
         timeout: Duration,
     ) -> Result<Option<i64>, ApiError> {
-        let mut client = self.client();
+        let unchanged = |(key, revision): &(&str, i64)| Compare::mod_revision(*key, CompareOp::Equal, *revision);
+        let change = |(key, value): &(&str, Option<&[u8]>)| match value {
+            Some(value) => TxnOp::put(*key, *value, None),
+            None => TxnOp::delete(*key, None),
+        };
         let txn = Txn::new()
-            .when([Compare::mod_revision(key, CompareOp::Equal, seen)])
-            .and_then([TxnOp::put(key, value, None)]);
+            .when(seen.iter().map(unchanged).collect::<Vec<_>>())
+            .and_then(changes.iter().map(change).collect::<Vec<_>>());
+        let mut client = self.client();
         let answer = self.call("txn", timeout, client.txn(txn)).await?;
         Ok(answer
             .header()

@@ -14,6 +14,7 @@ pub(super) enum Reason {
     NoSuchRole,
     NoSuchUser,
     Compacted,
+    RequestTooLarge,
 }
 
 impl Reason {
@@ -31,6 +32,8 @@ impl Reason {
             _ if has("role name not found") => Self::NoSuchRole,
             _ if has("user name not found") => Self::NoSuchUser,
             _ if has("has been compacted") => Self::Compacted,
+            // gRPC refuses a request that is far above etcd's limit.
+            _ if has("request is too large") || has("received message larger than max") => Self::RequestTooLarge,
             _ => return None,
         })
     }
@@ -64,6 +67,7 @@ mod tests {
             ("role name not found", Reason::NoSuchRole),
             ("user name not found", Reason::NoSuchUser),
             ("mvcc: required revision has been compacted", Reason::Compacted),
+            ("request is too large", Reason::RequestTooLarge),
         ] {
             assert_eq!(Reason::of(&format!("etcdserver: {message}")), Some(reason));
         }

@@ -62,12 +62,18 @@ impl Notes {
         })
     }
 
+    /// The name of this run.
+    pub(super) fn run(&self) -> Option<&str> {
+        self.file.file_stem()?.to_str()
+    }
+
     /// Adds a note. Returns the clusters on the same servers to which another process does the opposite.
     pub(super) fn add(&self, kind: &str, event: Event, cluster: &Planned) -> Vec<Planned> {
-        match self
-            .write(kind, event, cluster)
-            .and_then(|()| fs::read_to_string(&self.file))
-        {
+        let read = || match event {
+            Event::Done => Ok(String::new()),
+            _ => fs::read_to_string(&self.file),
+        };
+        match self.write(kind, event, cluster).and_then(|()| read()) {
             Ok(text) => self.opposites(&text, kind, event, cluster),
             Err(error) => {
                 tracing::debug!(%error, "the plans of other aliases are not known");
@@ -76,12 +82,21 @@ impl Notes {
         }
     }
 
+    /// The last event that any process of a run on this machine has noted for this.
+    pub(super) fn last(&self, run: &str, kind: &str, cluster: &Planned) -> Option<Event> {
+        // The name comes from a saved plan, and must not lead out of the folder.
+        let is_name = run.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let file = is_name.then(|| self.file.with_file_name(format!("{run}.plans")))?;
+        let text = fs::read_to_string(file).ok()?;
+        about(&text, kind, cluster).last().map(|note| note.event)
+    }
+
     /// Whether no process of this run has noted a refresh.
     pub(super) fn none_refreshed(&self) -> bool {
         !read(&fs::read_to_string(&self.file).unwrap_or_default()).any(|note| note.refreshed)
     }
 
-    fn write(&self, kind: &str, event: Event, cluster: &Planned) -> io::Result<()> {
+    pub(super) fn write(&self, kind: &str, event: Event, cluster: &Planned) -> io::Result<()> {
         let note = Note {
             process: self.process,
             refreshed: self.refreshed.load(Ordering::Relaxed),
@@ -102,7 +117,7 @@ impl Notes {
             Event::Done => return Vec::new(),
         };
         let mut open: Vec<Note> = Vec::new();
-        for note in read(text).filter(|note| note.kind == kind && note.cluster.shares_servers(cluster)) {
+        for note in about(text, kind, cluster) {
             match note.event {
                 Event::Done => open.retain(|one| one.cluster.name != note.cluster.name),
                 _ => open.push(note),
@@ -119,6 +134,19 @@ impl Notes {
 
 fn read(text: &str) -> impl Iterator<Item = Note> {
     text.lines().filter_map(|line| serde_json::from_str(line).ok())
+}
+
+/// A run has several notes for each key, user and role, so only the lines that may fit are parsed.
+fn about<'a>(text: &'a str, kind: &'a str, cluster: &'a Planned) -> impl Iterator<Item = Note> + 'a {
+    let places: Vec<String> = { cluster.places.iter() }
+        .filter_map(|place| serde_json::to_string(place).ok())
+        .collect();
+    let lines = text
+        .lines()
+        .filter(move |line| places.iter().any(|place| line.contains(place)));
+    lines
+        .flat_map(read)
+        .filter(move |note| note.kind == kind && note.cluster.shares_servers(cluster))
 }
 
 fn delete_old(folder: &Path) {

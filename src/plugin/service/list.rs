@@ -14,7 +14,7 @@ use crate::plugin::plan;
 use crate::plugin::proto::tfplugin6::{list_resource, validate_list_resource_config};
 use crate::plugin::schema::check;
 use crate::plugin::value::Value;
-use crate::plugin::{text, wire};
+use crate::plugin::{text, verbatim, wire};
 
 impl Service {
     pub(super) async fn validate_list(
@@ -75,8 +75,9 @@ impl Service {
             )
             .into());
         };
+        let mut diagnostics = found.diagnostics;
         let resource = found.resource.map(|mut state| {
-            text::clean_found(&mut state, &Value::Null);
+            diagnostics.append(verbatim::withhold(&entry.schema.attributes, &mut state, &Value::Null));
             entry.clean_state(&mut state);
             self.client.store(entry, &mut state, Vec::new(), &[]);
             entry.encode("resource that was found", &state)
@@ -85,7 +86,7 @@ impl Service {
             identity: Some(entry.identity_data(&found.identity)?),
             display_name: text::line(&found.display_name),
             resource_object: resource.transpose()?,
-            diagnostic: wire::diagnostics(found.diagnostics),
+            diagnostic: wire::diagnostics(diagnostics),
         })
     }
 }

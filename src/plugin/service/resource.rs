@@ -18,8 +18,8 @@ use crate::plugin::proto::tfplugin6::{
 };
 use crate::plugin::schema::Presence;
 use crate::plugin::schema::check;
-use crate::plugin::value::Value;
-use crate::plugin::{remembered, text, wire};
+use crate::plugin::value::{Value, to_value};
+use crate::plugin::{remembered, text, verbatim, wire};
 
 impl ResourceEntry {
     fn decode(&self, what: &str, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {
@@ -217,7 +217,8 @@ impl Service {
             async move { block.block(&*provider).read(&context, request).await }.boxed()
         };
         let mut answer = self.run("ReadResource", &request.type_name, task).await?;
-        text::clean_found(&mut answer.state, &before);
+        let withheld = verbatim::withhold(&entry.schema.attributes, &mut answer.state, &before);
+        answer.diagnostics.append(withheld);
         entry.clean_state(&mut answer.state);
         let new_identity = entry.identity(&*self.provider, &answer.state)?;
         let private = self.client.store(&entry, &mut answer.state, answer.private, &[&before]);
@@ -439,6 +440,10 @@ impl Service {
             .map_err(|error| misfit(entry.name, "identity", &error))?;
         let id = Some(request.id).filter(|id| !id.is_empty());
         let said = id.clone().unwrap_or_else(|| "that identity".into());
+        let given = match serde_json::from_str::<serde_json::Value>(&said) {
+            Ok(json) => to_value(&json).unwrap_or_default(),
+            Err(_) => identity.clone(),
+        };
         let block = Arc::clone(&entry);
         let task = move |provider: Arc<dyn Provider>, context| {
             async move {
@@ -450,7 +455,8 @@ impl Service {
             .boxed()
         };
         let mut answer = self.run("ImportResourceState", &request.type_name, task).await?;
-        text::clean_found(&mut answer.state, &Value::Null);
+        let withheld = verbatim::withhold(&entry.schema.attributes, &mut answer.state, &given);
+        answer.diagnostics.append(withheld);
         entry.clean_state(&mut answer.state);
         let identity = entry.identity(&*self.provider, &answer.state)?;
         let private = self.client.store(&entry, &mut answer.state, answer.private, &[]);

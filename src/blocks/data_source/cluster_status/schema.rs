@@ -50,7 +50,7 @@ attributes! {
         /// How many more of them may fail before nothing can be written any more.
         failures_tolerated: i64 [computed],
         /// The networks that may be lost now, one at a time, with a quorum left.
-        expendable_networks: Vec<String> [computed],
+        expendable_networks: Vec<String> [computed, verbatim],
         /// How far the clocks of the servers are apart at least, in ms, in steps of 500.
         clock_difference_ms: i64 [computed],
         /// The connections that the members need, as the function `peer_flows` returns them.

@@ -47,7 +47,7 @@ attributes! {
         /// A name for which every member's certificate is valid, if a client needs one. Null without TLS.
         server_name: String [computed],
         /// The certificate authority that the client has to trust, in PEM. Null without TLS.
-        ca_pem: String [computed],
+        ca_pem: String [computed, verbatim],
     }
 }
 

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tokio::time::Instant;
 
 use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::updating::{self, Cause};
 use crate::blocks::access::{
-    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
-    perform, plan, plan_destroy,
+    AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
 };
 use crate::config::model::reference::remember_cluster;
 use crate::config::schema::access::AUTH;
@@ -72,9 +71,7 @@ impl AuthResource {
         if thing.is_replaced(private) {
             return Ok(());
         }
-        let api = Cluster::of(&self.connections, prior)?
-            .enter(Instant::now() + READ)
-            .await?;
+        let api = Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         if belongs_to_another(&self.connections, &thing, &api, private).await? {
             return Ok(());
         }
@@ -85,23 +82,13 @@ impl AuthResource {
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
-        let state = known(&request.planned);
-        let thing = Thing::of(KIND, &state);
-        let claim = match Claim::new(&self.connections, thing, request.prior.is_null(), &request.private) {
-            Ok(claim) => claim,
-            Err(diagnostic) => return ApplyResponse::refused(request.prior, request.private, diagnostic.into()),
+        let only_claim = Cause::of(&request.prior, &request.planned, &request.private) == Cause::Claim;
+        let work = async |cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| match only_claim {
+            true => Ok(claim.take(api, true).await?),
+            false => self.switch_on(cluster, api, claim).await,
         };
-        let work =
-            async |cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| self.switch_on(cluster, api, claim).await;
-        let cluster = Cluster::of(&self.connections, &state);
-        let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
-        let state = if outcome.is_ok() { state } else { request.prior };
-        changed(
-            "Access control",
-            state,
-            private,
-            outcome.map_err(|error| (AUTH.cluster().to_path(), error)),
-        )
+        let named = (KIND, "Access control", AUTH.cluster().to_path());
+        updating::apply(&self.connections, named, &request, work).await
     }
 }
 
@@ -173,6 +160,6 @@ impl Resource for AuthResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.switch_off(&request.prior, &request.private).await;
-        deleted("Access control", request.prior, &request.private, outcome)
+        deleted((KIND, "Access control"), request, outcome)
     }
 }

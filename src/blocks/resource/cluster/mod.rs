@@ -35,8 +35,8 @@ use crate::backend::etcd::cluster::refreshing::observed;
 use crate::backend::etcd::cluster::servers::seen;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::blocks::ownership::founded::{as_known, is_lost, note_refresh};
-use crate::blocks::ownership::refounding;
 use crate::blocks::ownership::replacing::{self, Holds};
+use crate::blocks::ownership::{cluster_fate, refounding};
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED, phase};
@@ -352,6 +352,11 @@ impl Resource for ClusterResource {
         }
         let mut requires_replace = plan::another_cluster(&request.prior, &planned, &request.config, recovery.is_some());
         requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
+        if request.prior.is_null() {
+            cluster_fate::note_replacement(&planned);
+        } else if request.prior.get(CLUSTER.name()) != planned.get(CLUSTER.name()) {
+            cluster_fate::note_replacement(&request.prior);
+        }
         PlanResponse {
             requires_replace,
             planned,
@@ -361,6 +366,7 @@ impl Resource for ClusterResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        cluster_fate::note_destroy(prior);
         (private, refounding::goes(&self.connections, refounding::ETCD, prior))
     }
 
@@ -394,6 +400,7 @@ impl Resource for ClusterResource {
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let within = timeouts::get(&request.planned, CLUSTER.timeouts().create(), CREATE);
         refounding::done(refounding::ETCD, &request.planned);
+        cluster_fate::note_created(&request.planned);
         self.carry_out(request, within).await
     }
 

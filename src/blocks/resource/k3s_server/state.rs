@@ -8,6 +8,7 @@ use crate::config::model::reference;
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::plugin::value::Value;
+use crate::plugin::verbatim::as_text;
 
 /// Writes the observed state into the attributes.
 pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
@@ -28,6 +29,7 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
     // Where the token is never stored this, which has it, isn't either.
     if let Some(token) = &seen.join_token
         && !state.get(K3S_SERVER.join_token()).is_null()
+        && as_text(token.expose().as_bytes()).is_ok()
     {
         state.set(K3S_SERVER.join_token(), token.expose());
     }

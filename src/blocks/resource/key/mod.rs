@@ -1,31 +1,34 @@
 //! `etcd_key`: one key and its value.
 
+mod value;
+mod write;
+
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tokio::time::Instant;
 
 use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::updating::{self, Cause};
 use crate::blocks::access::{
-    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, known, looked, plan, plan_destroy,
+    AccessError, Cluster, READ, belongs_to_another, deleted, import, looked, plan, plan_destroy,
 };
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::reference::remember_cluster;
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
-use crate::core::access::key::{Owner, is_to_write};
 use crate::etcd::api::Api;
-use crate::etcd::api::keys::{Listing, Stored};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
 };
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 
 const KIND: &str = "key";
+/// How often a change is tried while other writers get in between.
+const ATTEMPTS: usize = 5;
 
 pub struct KeyResource {
     connections: Arc<Connections>,
@@ -36,122 +39,76 @@ impl KeyResource {
         Self { connections }
     }
 
-    async fn enter(&self, state: &Value) -> Result<Api, AccessError> {
-        Cluster::of(&self.connections, state)?
-            .enter(Instant::now() + READ)
-            .await
-    }
-
     async fn look(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
-        let api = Cluster::of(&self.connections, &request.state)?
-            .enter_to_refresh()
-            .await?;
-        let thing = Thing::of(KIND, &request.state);
-        let (there, private) = tokio::join!(observe(&api, key(&request.state)), thing.seen(&api, &request.private));
-        let is_imported = PrivateState::read(&request.private).has(Note::Imported);
-        let private = private?;
-        Ok(there?.map(|there| (refreshed(request.state.clone(), &there, is_imported), private)))
+        let state = &request.state;
+        let api = Cluster::of(&self.connections, state)?.enter_to_refresh().await?;
+        let thing = Thing::of(KIND, state);
+        let (there, private) = tokio::try_join!(api.entry(key(state), READ), thing.seen(&api, &request.private))?;
+        let Some(there) = there else { return Ok(None) };
+        let before = PrivateState::read(&request.private);
+        let private = PrivateState::read(&private).with(Note::ExactValue);
+        let private = private.with_if(before.has(Note::Base64), Note::Base64);
+        Ok(Some((
+            value::refreshed(state.clone(), &there, &before)?,
+            private.write(),
+        )))
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
-        let mut state = known(&request.planned);
-        let thing = Thing::of(KIND, &state);
-        let claim = match Claim::new(&self.connections, thing, request.prior.is_null(), &request.private) {
-            Ok(claim) => claim,
-            Err(diagnostic) => return ApplyResponse::refused(request.prior, request.private, diagnostic.into()),
-        };
-        let cluster = Cluster::of(&self.connections, &state);
-        let mut revision = 0;
+        let mut written = None;
         let work = async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| {
-            revision = write(api, &request, claim).await?;
+            written = Some(write::write(api, &request, claim).await?);
             Ok(())
         };
-        let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
-        let what = format!("The key {}", key(&state));
-        if request.planned.get(KEY.revision()).is_unknown() {
-            state.set(KEY.revision(), revision);
+        let what = format!("The key {}", key(&request.planned));
+        let named = (KIND, what.as_str(), KEY.key().to_path());
+        let mut response = updating::apply(&self.connections, named, &request, work).await;
+        if response.diagnostics.has_errors() {
+            response.private = request.private;
+            return response;
         }
-        let state = if outcome.is_ok() { state } else { request.prior };
-        changed(
-            &what,
-            state,
-            private,
-            outcome.map_err(|error| (KEY.key().to_path(), error)),
-        )
+        if request.planned.get(KEY.revision()).is_unknown() {
+            let revision = written.as_ref().and_then(|written| written.revision);
+            response
+                .state
+                .set(KEY.revision(), revision.or(request.prior.known(KEY.revision())));
+        }
+        response
+            .diagnostics
+            .append(written.into_iter().flat_map(|written| written.warnings).collect());
+        let private = PrivateState::read(&response.private)
+            .with_if(value::is_exact(&request), Note::ExactValue)
+            .with_if(!request.config.get(KEY.value_base64()).is_null(), Note::Base64);
+        response.private = private.write();
+        response
     }
 
     async fn take_away(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &self.enter(prior).await?;
+        let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         let thing = Thing::of(KIND, prior);
-        if belongs_to_another(&self.connections, &thing, api, private).await? {
-            return Ok(());
+        for _ in 0..ATTEMPTS {
+            let noted = thing.note(api).await?.map_or(0, |note| note.revision);
+            if belongs_to_another(&self.connections, &thing, api, private).await? {
+                return Ok(());
+            }
+            if thing.is_replaced(private) {
+                return Ok(thing.leave_to_successor(api).await?);
+            }
+            let both = [(key(prior), None), (thing.key(), None)];
+            if api
+                .change_unless_changed(&[(thing.key(), noted)], &both, READ)
+                .await?
+                .is_some()
+            {
+                return Ok(());
+            }
         }
-        if thing.is_replaced(private) {
-            return Ok(thing.leave_to_successor(api).await?);
-        }
-        api.delete(key(prior), READ).await?;
-        Ok(thing.forget(api).await?)
+        Err(AccessRefusal::KeyContended.into())
     }
 }
 
 fn key(block: &Value) -> &str {
     block.known(KEY.key()).unwrap_or_default()
-}
-
-async fn observe(api: &Api, key: &str) -> Result<Option<Stored>, AccessError> {
-    match api.list(key.as_bytes(), &[], READ).await? {
-        Listing::Complete { mut keys, .. } => Ok(keys.pop()),
-        Listing::TooLarge => Err(AccessRefusal::KeysTooLarge(format!("the key {key:?}")).into()),
-    }
-}
-
-/// A secret value stays out of the state. Its drift is another revision, and shows as a version that is missing.
-fn refreshed(mut state: Value, there: &Stored, is_imported: bool) -> Value {
-    if is_imported || !state.get(KEY.value()).is_null() {
-        state.set(KEY.value(), String::from_utf8_lossy(&there.value).into_owned());
-    } else if state.known(KEY.revision()) != Some(there.revision) {
-        state.set(KEY.value_wo_version(), Value::Null);
-    }
-    state.set(KEY.revision(), there.revision);
-    state
-}
-
-/// Returns the revision to keep in the state.
-async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'_>) -> Result<i64, AccessError> {
-    let (prior, planned) = (&request.prior, &request.planned);
-    let (key, secret) = (key(planned), request.config.known(KEY.value_wo()));
-    let wanted = secret.or(planned.known(KEY.value())).unwrap_or_default();
-    let mut there = observe(api, key).await?;
-    let is_same_version = !prior.is_null() && prior.get(KEY.value_wo_version()) == planned.get(KEY.value_wo_version());
-    let revision = |there: &Option<Stored>| there.as_ref().map_or(0, |there| there.revision);
-    // An ephemeral value may differ in each run.
-    if secret.is_some() && is_same_version && prior.known(KEY.revision()) == Some(revision(&there)) {
-        return claim
-            .take(api, true)
-            .await
-            .map(|()| revision(&there))
-            .map_err(Into::into);
-    }
-    // The claim is written first, so that the next apply knows the key if this one is interrupted.
-    claim.take(api, true).await?;
-    let owner = match (!prior.is_null() || claim.was_left(), claim.was_claimed()) {
-        (true, _) => Owner::This,
-        (false, true) => Owner::SomeResource,
-        (false, false) => Owner::Unknown,
-    };
-    if !is_to_write(key, wanted, there.as_ref().map(|there| there.value.as_slice()), owner)? {
-        return Ok(revision(&there));
-    }
-    for _ in 0..3 {
-        if let Some(written) = api.put_unless_changed(key, wanted, revision(&there), READ).await? {
-            return Ok(written);
-        }
-        if owner != Owner::This {
-            break;
-        }
-        there = observe(api, key).await?;
-    }
-    Err(AccessRefusal::KeyExists(key.to_owned()).into())
 }
 
 #[async_trait]
@@ -181,25 +138,18 @@ impl Resource for KeyResource {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        let parts =
-            [KEY.value().any(), KEY.value_wo().any(), KEY.value_wo_version().any()].map(|part| config.get(part));
-        let [plain, secret, version] = parts.map(|part| !part.is_null());
-        if parts.iter().any(|part| part.is_unknown()) || (plain != secret && secret == version) {
-            return Diagnostics::new();
-        }
-        let detail = "Set `value`, or set `value_wo` and `value_wo_version`. Terraform does not store `value_wo`, so only its version shows a change.";
-        Diagnostic::error("A key needs exactly one value", detail)
-            .at(KEY.value())
-            .into()
+        value::validate(config).into_iter().collect()
     }
 
-    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+    async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
         let prior = request.prior.clone();
-        let mut response = plan(&self.connections, KIND, request);
-        if response.planned != prior {
-            response.planned.set(KEY.revision(), Value::Unknown);
-        }
-        response
+        value::plan(&prior, &request.config, &mut request.planned);
+        let revision = match Cause::of(&prior, &request.planned, &request.private) {
+            Cause::Cluster | Cause::Claim => prior.get(KEY.revision()).clone(),
+            Cause::Create | Cause::Arguments | Cause::OtherData => Value::Unknown,
+        };
+        request.planned.set(KEY.revision(), revision);
+        plan(&self.connections, KIND, request)
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
@@ -223,6 +173,6 @@ impl Resource for KeyResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.take_away(&request.prior, &request.private).await;
         let what = format!("The key {}", key(&request.prior));
-        deleted(&what, request.prior, &request.private, outcome)
+        deleted((KIND, &what), request, outcome)
     }
 }

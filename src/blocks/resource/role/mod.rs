@@ -5,12 +5,12 @@ mod permissions;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tokio::time::Instant;
 
 use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::updating::{self, Cause};
+use crate::blocks::access::warnings::Warning;
 use crate::blocks::access::{
-    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
-    perform, plan, plan_destroy,
+    AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
 };
 use crate::config::model::reference::remember_cluster;
 use crate::config::schema::access::ROLE;
@@ -53,41 +53,33 @@ impl RoleResource {
         }))
     }
 
-    async fn make(&self, api: &Api, planned: &Value, ours: bool, claim: &mut Claim<'_>) -> Result<(), AccessError> {
+    async fn make(api: &Api, request: &ApplyRequest, claim: &mut Claim<'_>) -> Result<(), AccessError> {
+        let (prior, planned) = (&request.prior, &request.planned);
+        claim.take(api, true).await?;
+        if Cause::of(prior, planned, &request.private) == Cause::Claim {
+            return Ok(());
+        }
         let name = &name(planned);
         let observed = observe(api, name).await?;
-        claim.take(api, observed.is_some()).await?;
         let wanted = permissions::of(planned.get(ROLE.permissions()), &mut Diagnostics::new());
-        let ours = ours || claim.was_left();
+        let ours = !prior.is_null() || claim.is_inherited(planned);
         perform(api, access::role(name, &wanted, observed.as_ref(), ours)?, None).await
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
-        let ours = !request.prior.is_null();
-        let state = known(&request.planned);
-        let thing = Thing::of(KIND, &state);
-        let claim = match Claim::new(&self.connections, thing, !ours, &request.private) {
-            Ok(claim) => claim,
-            Err(diagnostic) => return ApplyResponse::refused(request.prior, request.private, diagnostic.into()),
-        };
-        let cluster = Cluster::of(&self.connections, &state);
-        let work = async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| self.make(api, &state, ours, claim).await;
-        let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
-        let what = format!("The role {}", name(&state));
-        // After a failure, keep the prior state. The next apply completes a partial change.
-        let state = if outcome.is_ok() { state } else { request.prior };
-        changed(
-            &what,
-            state,
-            private,
-            outcome.map_err(|error| (ROLE.permissions().to_path(), error)),
+        let what = format!("The role {}", name(&request.planned));
+        let work = async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| Self::make(api, &request, claim).await;
+        updating::apply(
+            &self.connections,
+            (KIND, &what, ROLE.permissions().to_path()),
+            &request,
+            work,
         )
+        .await
     }
 
     async fn take_away(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &Cluster::of(&self.connections, prior)?
-            .enter(Instant::now() + READ)
-            .await?;
+        let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         let name = &name(prior);
         let thing = Thing::of(KIND, prior);
         if belongs_to_another(&self.connections, &thing, api, private).await? {
@@ -154,7 +146,15 @@ impl Resource for RoleResource {
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let found = self.look(&request).await;
         let what = format!("The role {}", name(&request.state));
-        looked(&self.connections, &what, request, found).await
+        let mut response = looked(&self.connections, &what, request, found).await;
+        if permissions::has_withheld(response.state.get(ROLE.permissions())) {
+            let cluster = response.state.known(ROLE.cluster().name()).unwrap_or_default();
+            let role = &name(&response.state);
+            response
+                .diagnostics
+                .push(Warning::PermissionNotText { cluster, role }.into());
+        }
+        response
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -168,6 +168,6 @@ impl Resource for RoleResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.take_away(&request.prior, &request.private).await;
         let what = format!("The role {}", name(&request.prior));
-        deleted(&what, request.prior, &request.private, outcome)
+        deleted((KIND, &what), request, outcome)
     }
 }

@@ -6,6 +6,7 @@ use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::Value;
+use crate::plugin::verbatim::as_text;
 
 /// Parses the known entries of the attribute `permissions`.
 pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
@@ -72,7 +73,10 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
         }
     }
     all.extend(left.iter().map(|(range, access)| {
-        let [key, prefix, range_end] = range.to_attributes();
+        let parts = range.to_attributes().map(|part| part.map(as_text).transpose());
+        // A part of a range would be another range.
+        let is_text = parts.iter().all(Result::is_ok);
+        let [key, prefix, range_end] = parts.map(|part| part.ok().flatten().filter(|_| is_text));
         object!(PERMISSION {
             access: access.as_str(),
             key,
@@ -81,6 +85,12 @@ pub(super) fn as_configured(before: &Value, observed: &Permissions) -> Value {
         })
     }));
     Value::List(all)
+}
+
+/// Whether a refresh has found a permission whose range can't be given to Terraform.
+pub(super) fn has_withheld(permissions: &Value) -> bool {
+    let has_no_range = |one: &Value| one.get(PERMISSION.key()).is_null() && one.get(PERMISSION.prefix()).is_null();
+    permissions.as_list().unwrap_or_default().iter().any(has_no_range)
 }
 
 #[cfg(test)]
@@ -111,6 +121,15 @@ mod tests {
         );
         let now = Value::List(vec![range, permission("readwrite", "prefix", "/")]);
         assert_eq!(as_configured(&before, &after), now);
+    }
+
+    #[test]
+    fn a_range_is_exact_or_withheld() {
+        let found =
+            |key: &[u8], end: &[u8]| as_configured(&Value::Null, &[(KeyRange::of(key, end), Access::Read)].into());
+        let exact = found("a\u{a0}\r\n".as_bytes(), b"");
+        assert_eq!(exact, Value::List(vec![permission("read", "key", "a\u{a0}\r\n")]));
+        assert!(!has_withheld(&exact) && has_withheld(&found(b"a", b"\xff")));
     }
 
     #[test]

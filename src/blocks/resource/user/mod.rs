@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tokio::time::Instant;
 
 use crate::blocks::access::objects::{Claim, Thing};
+use crate::blocks::access::updating::{self, Cause, has_other_data};
 use crate::blocks::access::{
-    AccessError, CHANGE, Cluster, READ, belongs_to_another, changed, deleted, import, is_enabled, known, looked,
-    perform, plan, plan_destroy,
+    AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
 };
 use crate::config::model::reference::remember_cluster;
 use crate::config::schema::access::USER;
@@ -52,59 +51,47 @@ impl UserResource {
     }
 
     async fn make(
-        &self,
+        cluster: &Cluster<'_>,
         api: &Api,
         request: &ApplyRequest,
-        planned: &Value,
         claim: &mut Claim<'_>,
     ) -> Result<(), AccessError> {
+        let (prior, planned) = (&request.prior, &request.planned);
+        claim.take(api, true).await?;
+        if Cause::of(prior, planned, &request.private) == Cause::Claim {
+            return Ok(());
+        }
         let observed = api.user(&name(planned), READ).await?;
-        claim.take(api, observed.is_some()).await?;
         let password = request.config.known(USER.password_wo()).map(Secret::from);
         let version = |block: &Value| block.get(USER.password_wo_version()).clone();
-        let token = |block: &Value| block.get(USER.cluster().token()).clone();
-        let updates = !request.prior.is_null();
+        let updates = !prior.is_null();
         let wanted = &User {
             name: name(planned),
             roles: roles(planned),
             password: password.is_some(),
-            new_password: version(&request.prior) != version(planned),
-            old_data: updates && token(&request.prior) != token(planned),
+            new_password: version(prior) != version(planned),
+            old_data: if updates {
+                has_other_data(prior, planned)
+            } else {
+                claim.is_from_snapshot(planned)
+            },
         };
-        let ours = updates || claim.was_left();
+        let ours = updates || claim.is_inherited(planned);
         let calls = access::user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
-        Cluster::of(&self.connections, planned)?
-            .check_passwords(api, &calls)
-            .await?;
+        cluster.check_passwords(api, &calls).await?;
         perform(api, calls, password.as_ref()).await
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {
-        let state = known(&request.planned);
-        let thing = Thing::of(KIND, &state);
-        let claim = match Claim::new(&self.connections, thing, request.prior.is_null(), &request.private) {
-            Ok(claim) => claim,
-            Err(diagnostic) => return ApplyResponse::refused(request.prior, request.private, diagnostic.into()),
+        let what = format!("The user {}", name(&request.planned));
+        let work = async |cluster: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| {
+            Self::make(cluster, api, &request, claim).await
         };
-        let cluster = Cluster::of(&self.connections, &state);
-        let work =
-            async |_: &Cluster<'_>, api: &Api, claim: &mut Claim<'_>| self.make(api, &request, &state, claim).await;
-        let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
-        let what = format!("The user {}", name(&state));
-        // One that was begun has some of its roles at most: the next apply goes on with it.
-        let state = if outcome.is_ok() { state } else { request.prior };
-        changed(
-            &what,
-            state,
-            private,
-            outcome.map_err(|error| (USER.name().to_path(), error)),
-        )
+        updating::apply(&self.connections, (KIND, &what, USER.name().to_path()), &request, work).await
     }
 
     async fn take_away(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &Cluster::of(&self.connections, prior)?
-            .enter(Instant::now() + READ)
-            .await?;
+        let api = &Cluster::of(&self.connections, prior)?.enter_to_delete().await?;
         let name = &name(prior);
         let thing = Thing::of(KIND, prior);
         if belongs_to_another(&self.connections, &thing, api, private).await? {
@@ -202,6 +189,6 @@ impl Resource for UserResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.take_away(&request.prior, &request.private).await;
         let what = format!("The user {}", name(&request.prior));
-        deleted(&what, request.prior, &request.private, outcome)
+        deleted((KIND, &what), request, outcome)
     }
 }

@@ -26,6 +26,8 @@ struct Facts {
     refreshes: bool,
     /// The roles, users and access control that a plan of this process creates, and those that it deletes.
     planned: [BTreeSet<String>; 2],
+    /// The keys, users and roles that a block of this plan creates or keeps.
+    declared: BTreeSet<String>,
     /// The shared options that this process has planned for each k3s server.
     options: BTreeMap<String, Shared>,
     /// The servers that a plan of this process says are gone for good.
@@ -91,6 +93,11 @@ impl Plans {
         let mut facts = locked(&self.facts);
         facts.planned[usize::from(goes)].insert(thing.to_owned());
         facts.planned.iter().all(|planned| planned.contains(thing))
+    }
+
+    /// Notes that a block of this plan creates or keeps this thing. Returns `false` if another block does so too.
+    pub fn declare(&self, thing: &str) -> bool {
+        locked(&self.facts).declared.insert(thing.to_owned())
     }
 
     /// Notes a server's planned shared options, and returns those of the others. Terraform plans server by server, so a later one learns of them.

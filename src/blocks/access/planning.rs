@@ -1,0 +1,142 @@
+//! The plans of keys, users, roles and access control.
+
+use super::objects::{Thing, note_object};
+use super::warnings::Warning;
+use crate::blocks::ownership::cluster_fate;
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::access::{AUTH, KEY, name_of};
+use crate::config::schema::server::SERVER;
+use crate::core::access::AccessRefusal;
+use crate::core::membership::incarnation::Incarnation;
+use crate::fleet::other_aliases::{self, Event};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{PlanRequest, PlanResponse};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::text;
+use crate::plugin::value::Value;
+
+/// The state of one that is created or changed, everything known.
+pub fn known(planned: &Value) -> Value {
+    let mut state = planned.unknown_as_null();
+    let id = id_of(&state);
+    state.set(AUTH.id(), id);
+    state
+}
+
+fn id_of(block: &Value) -> Value {
+    match (block.known(AUTH.cluster().name()), name_of(block)) {
+        (None, _) | (_, Value::Unknown) => Value::Unknown,
+        (Some(cluster), Value::String(name)) => text::id(&format!("{cluster}/{name}")).into(),
+        (Some(cluster), _) => cluster.into(),
+    }
+}
+
+/// Plans the ID of a block, and a replacement if its cluster changes. A recovered or restored cluster of the same name keeps its users and roles. So
+/// they are observed there, and not deleted from the dead cluster.
+pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
+    let (prior, mut planned) = (request.prior, request.planned);
+    let (before, now) = (Thing::of(kind, &prior), Thing::of(kind, &planned));
+    let mut private = PrivateState::read(&request.private);
+    let goes = !prior.is_null() && !name_of(&planned).is_unknown() && before.key() != now.key();
+    let stays = !prior.is_null() && !goes;
+    let belongs_to_another = stays && before.stays(connections, &request.private);
+    let id = if belongs_to_another {
+        Value::Unknown
+    } else {
+        id_of(&planned)
+    };
+    planned.set(AUTH.id(), id);
+    let mut diagnostics = Diagnostics::new();
+    note_object(private.object.as_ref(), if stays { Event::Comes } else { Event::Goes });
+    if stays || (prior.is_null() && !private.has(Note::Planned)) {
+        diagnostics.append(declare(connections, (kind, &now), &planned).into_iter().collect());
+    }
+    if stays {
+        diagnostics.append(before.refuse_twice(connections, &request.private, false));
+        private = private.with(Note::Planned);
+    } else if goes {
+        // A replacement, whose delete gets this, is no deposed object.
+        diagnostics.append(refuse_moved(
+            connections,
+            (kind, &before),
+            true,
+            private.object.as_ref(),
+        ));
+        private = private.without(Note::Planned);
+    } else {
+        if planned.get(AUTH.id()).is_unknown() {
+            private = PrivateState::of_create(&request.private);
+        } else {
+            private = now.of_create(&request.private);
+            diagnostics.append(refuse_moved(connections, (kind, &now), false, private.object.as_ref()));
+        }
+        private = cluster_fate::remember(connections, planned.get(AUTH.cluster()), private);
+    }
+    let other = !prior.is_null() && prior.get(AUTH.cluster().name()) != planned.get(AUTH.cluster().name());
+    PlanResponse {
+        planned,
+        requires_replace: other.then(|| AUTH.cluster().to_path()).into_iter().collect(),
+        private: private.write(),
+        diagnostics,
+    }
+}
+
+/// Objects to a second block for the same thing. If the plan can't tell, the create of a key does.
+fn declare(connections: &Connections, (kind, thing): (&str, &Thing), planned: &Value) -> Option<Diagnostic> {
+    if name_of(planned).is_unknown() || !other_aliases::plans_once() {
+        return None;
+    }
+    if connections.session(&cluster_of(planned)?).plans.declare(thing.key()) {
+        return None;
+    }
+    let Some(key) = planned.known(KEY.key()) else {
+        let thing = thing.to_string();
+        return Some(Warning::DeclaredTwice { kind, thing }.into());
+    };
+    let refusal = AccessRefusal::KeyTwice(key.to_owned()).into();
+    Some(super::responses::failure("Two blocks manage one key", &refusal).at(KEY.key()))
+}
+
+/// What sets the block's cluster apart. A new one has no token yet, and two clusters may have one name.
+fn cluster_of(block: &Value) -> Option<String> {
+    if let Some(token) = block.known(AUTH.cluster().token()) {
+        return Some(token.to_owned());
+    }
+    let mut parts = vec![block.known(AUTH.cluster().name())?];
+    for server in block.known(AUTH.cluster().servers())?.values() {
+        let public = server.get(SERVER.public_address());
+        parts.extend([
+            server.known(SERVER.network())?,
+            server.known(SERVER.private_address())?,
+            (!public.is_unknown()).then(|| public.as_str().unwrap_or_default())?,
+        ]);
+    }
+    Some(parts.join(" "))
+}
+
+/// Refuses a plan that deletes one and creates the same again, since its block has another address. A delete in the middle would shut clients out,
+/// or let everyone in.
+fn refuse_moved(
+    connections: &Connections,
+    (kind, thing): (&str, &Thing),
+    goes: bool,
+    own: Option<&Incarnation>,
+) -> Diagnostics {
+    if !thing.moves(connections, goes, own) {
+        return Diagnostics::new();
+    }
+    let thing = thing.to_string();
+    Diagnostic::from(SharedRefusal::AccessBlockMoved { kind, thing }).into()
+}
+
+/// Plans a delete, and returns the private state for it.
+pub fn plan_destroy(connections: &Connections, kind: &str, prior: &Value, private: &[u8]) -> (Vec<u8>, Diagnostics) {
+    let own = PrivateState::of(PrivateState::read(private).object);
+    let own = cluster_fate::remember(connections, prior.get(AUTH.cluster()), own);
+    note_object(own.object.as_ref(), Event::Goes);
+    let thing = Thing::of(kind, prior);
+    let mut refused = refuse_moved(connections, (kind, &thing), true, own.object.as_ref());
+    refused.append(thing.refuse_twice(connections, private, true));
+    (own.write(), refused)
+}

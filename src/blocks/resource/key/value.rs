@@ -1,0 +1,150 @@
+//! A key's value in configuration, plan and state: as text, in base64, or as a secret that is not stored.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use super::key;
+use crate::blocks::access::{AccessError, failure};
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::schema::access::{KEY, decode_base64};
+use crate::core::access::AccessRefusal;
+use crate::etcd::api::keys::{Entry, MOST_BYTES};
+use crate::plugin::block::ApplyRequest;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+use crate::plugin::verbatim::as_text;
+
+fn bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Option<Vec<u8>> {
+    block
+        .known(text)
+        .map(Into::into)
+        .or_else(|| decode_base64(block.known(base64)?))
+}
+
+/// The value that plans and the state show.
+pub(super) fn shown(block: &Value) -> Option<Vec<u8>> {
+    bytes(block, KEY.value(), KEY.value_base64())
+}
+
+pub(super) fn secret(config: &Value) -> Option<Vec<u8>> {
+    bytes(config, KEY.value_wo(), KEY.value_base64_wo())
+}
+
+/// Whether the planned value may be written. With `ignore_changes` it comes from the state, where an earlier provider may have altered it.
+pub(super) fn is_exact(request: &ApplyRequest) -> bool {
+    shown(&request.planned) == shown(&request.config) || PrivateState::read(&request.private).has(Note::ExactValue)
+}
+
+pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
+    let forms = [KEY.value(), KEY.value_base64(), KEY.value_wo(), KEY.value_base64_wo()].map(|form| config.get(form));
+    let version = config.get(KEY.value_wo_version());
+    if version.is_unknown() || forms.iter().any(|form| form.is_unknown()) {
+        return None;
+    }
+    let given = |forms: &[&Value]| forms.iter().filter(|form| !form.is_null()).count();
+    if given(&forms) != 1 || (given(&forms[2..]) == 1) == version.is_null() {
+        let detail = "Set `value` or `value_base64`. For a secret, set `value_wo` or `value_base64_wo` instead, together with `value_wo_version`. \
+                      Terraform does not store a secret, so only its version shows a change.";
+        return Some(Diagnostic::error("A key needs exactly one value", detail).at(KEY.value()));
+    }
+    let refusal = check_size(key(config), &secret(config).or_else(|| shown(config))?).err()?;
+    Some(failure("The key's value is too large", &refusal).at(KEY.value()))
+}
+
+/// Refuses what a refresh could not read back.
+pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), AccessError> {
+    match key.len() + value.len() {
+        size if size > MOST_BYTES => Err(AccessRefusal::ValueTooLarge(size).into()),
+        _ => Ok(()),
+    }
+}
+
+/// Plans `value_base64` where the configuration has none. A configuration has no value at all if `ignore_changes` gave it the null of the state.
+pub(super) fn plan(prior: &Value, config: &Value, planned: &mut Value) {
+    if config.get(KEY.value_base64()).is_null() {
+        let has_none = [KEY.value(), KEY.value_wo(), KEY.value_base64_wo()]
+            .iter()
+            .all(|form| config.get(*form).is_null());
+        let kept = if has_none {
+            prior.get(KEY.value_base64()).clone()
+        } else {
+            Value::Null
+        };
+        planned.set(KEY.value_base64(), kept);
+    }
+}
+
+/// A secret stays out of the state. Its drift is another revision, and shows as a version that is missing.
+pub(super) fn refreshed(mut state: Value, there: &Entry, private: &PrivateState) -> Result<Value, AccessError> {
+    let known = shown(&state);
+    let is_secret = !state.get(KEY.value_wo_version()).is_null() || (known.is_none() && !private.has(Note::Imported));
+    if is_secret {
+        if state.known(KEY.revision()) != Some(there.revision) {
+            state.set(KEY.value_wo_version(), Value::Null);
+            // `ignore_changes` may have kept the value from before the secret.
+            state.set(KEY.value(), Value::Null);
+        }
+    } else {
+        let too_large = || AccessRefusal::KeysTooLarge(format!("the key {:?}", key(&state)));
+        let value = there.value.as_deref().ok_or_else(too_large)?;
+        // The configuration's own spelling stays, also with escape sequences.
+        if known.as_deref() != Some(value) {
+            let text = as_text(value).ok().filter(|_| !private.has(Note::Base64));
+            state.set(KEY.value(), text);
+            state.set(KEY.value_base64(), text.is_none().then(|| STANDARD.encode(value)));
+        }
+    }
+    state.set(KEY.revision(), there.revision);
+    Ok(state)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn block(attributes: &[(&str, Value)]) -> Value {
+        let named = attributes
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), value.clone()));
+        Value::Map(named.collect())
+    }
+
+    fn read(state: &[(&str, Value)], value: &[u8], private: &PrivateState) -> [Option<String>; 2] {
+        let there = Entry {
+            value: Some(value.to_vec()),
+            revision: 7,
+        };
+        let state = refreshed(block(state), &there, private).unwrap();
+        ["value", "value_base64"].map(|name| state.get(name).as_str().map(str::to_owned))
+    }
+
+    #[test]
+    fn a_refresh_gives_text_or_base64_and_no_secret() {
+        let (plain, none) = (|text: &str| [Some(text.to_owned()), None], PrivateState::default());
+        let encoded = |text: &str| [None, Some(text.to_owned())];
+        let old = [("value", "old".into())];
+        assert_eq!(read(&old, b"a\r\n", &none), plain("a\r\n"));
+        assert_eq!(read(&old, b"\xff", &none), encoded("/w=="));
+        assert_eq!(read(&old, b"\x1b", &none), encoded("Gw=="));
+        assert_eq!(read(&[("value", "\u{1b}".into())], b"\x1b", &none), plain("\u{1b}"));
+        let binary = [("value_base64", "/w\r\n".into())];
+        assert_eq!(read(&binary, b"\xff", &none), encoded("/w\r\n"));
+        assert_eq!(read(&binary, b"a", &none), plain("a"));
+        assert_eq!(read(&binary, b"a", &none.clone().with(Note::Base64)), encoded("YQ=="));
+        assert_eq!(read(&[], b"hush", &none), [None, None]);
+        let switched = [("value", "old".into()), ("value_wo_version", 1.into())];
+        assert_eq!(read(&switched, b"hush", &none), [None, None]);
+    }
+
+    #[test]
+    fn a_key_has_one_value_that_can_be_read_back() {
+        let version = ("value_wo_version", Value::from(1));
+        assert!(validate(&block(&[("value_base64", "".into())])).is_none());
+        assert!(validate(&block(&[("value_base64_wo", "YQ==".into()), version.clone()])).is_none());
+        assert!(validate(&block(&[("value", "a".into()), ("value_base64", "YQ==".into())])).is_some());
+        assert!(validate(&block(&[("value", "a".into()), version])).is_some());
+        let large = validate(&block(&[("key", "k".into()), ("value", "v".repeat(MOST_BYTES).into())]));
+        assert_eq!(large.unwrap().code, Some("access-value-too-large"));
+    }
+}

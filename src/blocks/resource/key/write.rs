@@ -1,0 +1,128 @@
+//! Writes a key. Its value and the note of its owner change in one transaction. So if both have the same revision, Terraform wrote the value.
+
+use super::{ATTEMPTS, key, value};
+use crate::blocks::access::objects::{Claim, OwnerNote};
+use crate::blocks::access::updating::{Cause, has_other_data};
+use crate::blocks::access::warnings::Warning;
+use crate::blocks::access::{AccessError, READ, by_hand};
+use crate::config::schema::access::KEY;
+use crate::core::access::AccessRefusal;
+use crate::core::access::key::{Found, Occasion, Owner, Step, step};
+use crate::etcd::api::Api;
+use crate::etcd::api::keys::Entry;
+use crate::fleet::other_aliases::Event;
+use crate::plugin::block::ApplyRequest;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+
+pub(super) struct Written {
+    /// The revision for the state. `None` if the key does not have the planned value: the next refresh then finds the drift, also of a secret.
+    pub revision: Option<i64>,
+    pub warnings: Diagnostics,
+}
+
+pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'_>) -> Result<Written, AccessError> {
+    let (key, occasion) = (key(&request.planned), occasion(request));
+    let secret = value::secret(&request.config);
+    let is_secret = secret.is_some();
+    let wanted = secret.or_else(|| value::shown(&request.planned).filter(|_| value::is_exact(request)));
+    let (note_key, object) = (claim.thing().key().to_owned(), claim.object().to_string());
+    for _ in 0..ATTEMPTS {
+        let (there, note) = tokio::try_join!(api.entry(key, READ), claim.thing().note(api))?;
+        let (revision, noted) = (
+            there.as_ref().map(|there| there.revision),
+            note.as_ref().map(|note| note.revision),
+        );
+        // An ephemeral secret may differ in each run.
+        let is_untouched =
+            is_secret && occasion != Occasion::NewValue && request.prior.known(KEY.revision()) == revision;
+        let found = match &there {
+            None => Found::Missing,
+            Some(there) if is_untouched || (wanted.is_some() && there.value == wanted) => Found::Same,
+            Some(_) => Found::Different,
+        };
+        let owner = owner(request, claim, note.as_ref(), there.as_ref());
+        let mut seen = vec![(note_key.as_str(), noted.unwrap_or(0))];
+        let mut changes = vec![(note_key.as_str(), Some(object.as_bytes()))];
+        let mut warnings = Vec::new();
+        let step = step(occasion, found, owner);
+        match (step, &wanted) {
+            (Step::RefuseForeign, _) => return Err(foreign(request, is_secret).into()),
+            (Step::RefuseTwice, _) => return Err(AccessRefusal::KeyTwice(key.to_owned()).into()),
+            (Step::Write, Some(wanted)) => {
+                value::check_size(key, wanted)?;
+                changes.push((key, Some(wanted)));
+                // A planned change overwrites whatever the key has, however often an application writes it.
+                seen.extend((occasion != Occasion::NewValue).then_some((key, revision.unwrap_or(0))));
+            }
+            (Step::Write, None) => warnings.push(Warning::KeyNotWritten { key }),
+            (Step::Claim | Step::Nothing, _) => {
+                let is_news = found == Found::Different && occasion != Occasion::Retake;
+                warnings.extend(is_news.then_some(Warning::KeyDiffers { key }));
+            }
+        }
+        let mut revision = revision.filter(|_| found == Found::Same);
+        if step != Step::Nothing {
+            let size = key.len() + wanted.as_ref().map_or(0, Vec::len);
+            let changed = match api.change_unless_changed(&seen, &changes, READ).await {
+                Err(error) if error.is_request_too_large() => return Err(AccessRefusal::RequestTooLarge(size).into()),
+                changed => changed?,
+            };
+            let Some(now) = changed else { continue };
+            claim.noted();
+            revision = if changes.len() > 1 { Some(now) } else { revision };
+        }
+        let is_taken = owner == Owner::OtherResource && found != Found::Missing && occasion != Occasion::OtherData;
+        warnings.extend(is_taken.then_some(Warning::KeyTaken { key }));
+        let warnings = warnings
+            .into_iter()
+            .map(|warning| Diagnostic::from(warning).at(KEY.key()))
+            .collect();
+        return Ok(Written { revision, warnings });
+    }
+    Err(AccessRefusal::KeyContended.into())
+}
+
+/// A value that only changes its form, such as from base64 to text, is no new value.
+fn occasion(request: &ApplyRequest) -> Occasion {
+    let (prior, planned) = (&request.prior, &request.planned);
+    let is_new = value::shown(prior) != value::shown(planned)
+        || prior.get(KEY.value_wo_version()) != planned.get(KEY.value_wo_version());
+    match Cause::of(prior, planned, &request.private) {
+        Cause::Create => Occasion::Create,
+        _ if is_new => Occasion::NewValue,
+        _ if has_other_data(prior, planned) => Occasion::OtherData,
+        _ => Occasion::Retake,
+    }
+}
+
+fn owner(request: &ApplyRequest, claim: &Claim<'_>, note: Option<&OwnerNote>, there: Option<&Entry>) -> Owner {
+    let Some(note) = note.filter(|note| note.object.is_some()) else {
+        return Owner::Unknown;
+    };
+    if note.object.as_ref() == Some(claim.object()) {
+        return Owner::This;
+    }
+    match note.in_this_run() {
+        _ if note.is_left() => Owner::Predecessor,
+        Some(Event::Comes) => Owner::OtherBlock,
+        Some(_) => Owner::Predecessor,
+        None if note.is_from_snapshot(&request.planned) => Owner::Snapshot {
+            wrote_value: there.is_some_and(|there| there.revision == note.revision),
+        },
+        None => Owner::OtherResource,
+    }
+}
+
+/// An import would show a secret in the plan.
+fn foreign(request: &ApplyRequest, is_secret: bool) -> AccessRefusal {
+    let (key, cluster) = (key(&request.planned), request.planned.known(KEY.cluster().name()));
+    let advice = match is_secret {
+        true => format!(
+            "Choose another key. Or, to replace its value with your secret, run `{}` on a server of the cluster, and apply again",
+            by_hand::remove(cluster.unwrap_or_default(), super::KIND, key)
+        ),
+        false => "Import it (`terraform import`) to manage it, or choose another key".to_owned(),
+    };
+    let key = key.to_owned();
+    AccessRefusal::KeyExists { key, advice }
+}
