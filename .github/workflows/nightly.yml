@@ -24,6 +24,7 @@ jobs:
           - life
           - vms
           - ten-clusters
+          - many-keys
           - survivors-log
           - rare-cases
           - opentofu

@@ -114,6 +114,12 @@ fn a_kept_cluster_with_sentences_as_drift_is_followed() -> Result<()> {
     is_followed("0.1.0")
 }
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_with_machine_identities_is_followed() -> Result<()> {
+    is_followed("machine-identities")
+}
+
 /// The files that an earlier release wrote on its servers are put back, and found the cluster once more, under the same IDs.
 fn is_followed(name: &str) -> Result<()> {
     let release = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -174,9 +180,11 @@ fn goes_on(lab: &Lab, terraform: &Terraform, text: &str) -> Result<()> {
         said.matches(" restarts: ").count() == restarted,
         "{restarted} restarted: {said}"
     );
-    ensure!(said.contains("tls.certificate_lifetime"), "{said}");
+    // Releases that note the time of an empty founding also compact by default, and issue lasting certificates.
+    let is_recent = stored(terraform, "etcd_cluster")?["founded_empty_at"].is_string();
+    ensure!(is_recent || said.contains("tls.certificate_lifetime"), "{said}");
     for host in HOSTS {
-        ensure!(!etcd_configuration(lab, host)?.0.contains("auto-compaction"));
+        ensure!(etcd_configuration(lab, host)?.0.contains("auto-compaction") == is_recent);
         on(
             lab,
             host,

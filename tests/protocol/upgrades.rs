@@ -97,7 +97,13 @@ async fn nothing_of_an_older_state_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_no_member() {
-    for folder in states() {
+    // The plan of a state with machine identities connects to its servers. Acceptance tests make those plans in the lab.
+    let needs_servers = |folder: &PathBuf| {
+        std::fs::read_to_string(folder.join("terraform.tfstate"))
+            .unwrap()
+            .contains("machine_revision")
+    };
+    for folder in states().into_iter().filter(|folder| !needs_servers(folder)) {
         let Some(workspace) = Workspace::of("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
             return;
         };

@@ -131,7 +131,19 @@ fn refuse_moved(
 }
 
 /// Plans a delete, and returns the private state for it.
-pub fn plan_destroy(connections: &Connections, kind: &str, prior: &Value, private: &[u8]) -> (Vec<u8>, Diagnostics) {
+pub async fn plan_destroy(
+    connections: &Connections,
+    kind: &str,
+    prior: &Value,
+    private: &[u8],
+) -> (Vec<u8>, Diagnostics) {
+    // A saved plan may be applied on another machine, where only the private state can tell that the cluster stays.
+    if let Some(token) = prior
+        .known(AUTH.cluster().token())
+        .filter(|_| !other_aliases::is_told_to_destroy())
+    {
+        connections.session(token).plans.await_cluster_plan().await;
+    }
     let own = PrivateState::of(PrivateState::read(private).object);
     let own = cluster_fate::remember(connections, prior.get(AUTH.cluster()), own);
     note_object(own.object.as_ref(), Event::Goes);

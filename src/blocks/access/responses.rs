@@ -1,6 +1,5 @@
 //! What Terraform is told about a refresh, a change or a delete of a user, a role, a key or access control.
 
-use super::updating::Cause;
 use super::warnings::Warning;
 use super::{AccessError, QUESTION, by_hand};
 use crate::blocks::ownership::cluster_fate;
@@ -71,7 +70,7 @@ async fn refuse_blind(connections: &Connections, block: &Value) -> Option<Diagno
 
 /// Builds the response to a change. `state` is the current state.
 pub(super) fn changed(
-    (what, cause): (&str, Cause),
+    (what, creates): (&str, bool),
     state: Value,
     private: Vec<u8>,
     outcome: Result<(), (Path, AccessError)>,
@@ -84,7 +83,7 @@ pub(super) fn changed(
         let mut said = failure(&format!("{what} could not be created or changed"), &error);
         if matches!(error, AccessError::NoQuorum(_)) {
             said.detail += REPAIR;
-            said.detail += if cause == Cause::Create { ORDER } else { "" };
+            said.detail += if creates { ORDER } else { "" };
         }
         said.at(if of_cluster { AUTH.cluster().to_path() } else { path })
     });
@@ -103,7 +102,7 @@ pub fn deleted((kind, what): (&str, &str), request: ApplyRequest, outcome: Resul
     let private = PrivateState::read(&request.private);
     let said = outcome.err().map(|error| {
         let mut failed = failure(&format!("{what} could not be removed"), &error);
-        if !is_silence(&error) {
+        if !is_outage(&error) {
             return failed.at(AUTH.cluster());
         }
         let (prior, why) = (&request.prior, sentence(&error));
@@ -129,7 +128,7 @@ pub fn deleted((kind, what): (&str, &str), request: ApplyRequest, outcome: Resul
 }
 
 /// Whether the cluster could not be asked, or lost its quorum meanwhile.
-fn is_silence(error: &AccessError) -> bool {
+fn is_outage(error: &AccessError) -> bool {
     matches!(
         error,
         AccessError::NoQuorum(_)

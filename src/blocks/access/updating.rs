@@ -84,7 +84,7 @@ pub async fn apply<'a>(
     let cause = Cause::of(&request.prior, &state, &request.private);
     if cause == Cause::Cluster {
         let private = PrivateState::of(PrivateState::read(&request.private).object);
-        return changed((what, cause), state, private.write(), Ok(()));
+        return changed((what, cause == Cause::Create), state, private.write(), Ok(()));
     }
     let claim = match Claim::new(
         connections,
@@ -99,7 +99,12 @@ pub async fn apply<'a>(
     let (private, outcome) = claim.around(cluster, Instant::now() + CHANGE, work).await;
     // After a failure the next apply completes a partial change.
     let state = if outcome.is_ok() { state } else { request.prior.clone() };
-    changed((what, cause), state, private, outcome.map_err(|error| (path, error)))
+    changed(
+        (what, cause == Cause::Create),
+        state,
+        private,
+        outcome.map_err(|error| (path, error)),
+    )
 }
 
 #[cfg(test)]

@@ -87,7 +87,7 @@ impl From<Warning<'_>> for Diagnostic {
                 format!("The key {key:?} has another value in etcd"),
                 "The cluster was restored, recovered or replaced, and its value differs from the one in Terraform. The value in etcd may be an \
                  application's, so it was not overwritten. Run `terraform plan` to see the difference, and `terraform apply` to write the \
-                 configured value."
+                 configured value. With `ignore_changes`, the value in etcd stays."
                     .to_owned(),
             ),
             Warning::KeyNotWritten { key } => (

@@ -54,8 +54,9 @@ attributes! {
         /// The key's value, which plans and the state show. Set this, `value_base64`, `value_wo` or `value_base64_wo`. A refresh gives null
         /// and `value_base64` if etcd has bytes that can't be a string.
         value: String,
-        /// The key's value in base64, for any bytes. Null while `value` has the value.
-        value_base64: String [or_computed, check(base64)],
+        /// The key's value in base64, for any bytes. Null while `value` has the value. Sensitive, since a refresh may put a secret of
+        /// `value` here.
+        value_base64: String [or_computed, sensitive, check(base64)],
         /// The key's value, if that is a secret. Never stored. Needs `value_wo_version`.
         value_wo: String [sensitive, write_only],
         /// The key's value in base64, if that is a secret. Never stored. Needs `value_wo_version`.

@@ -76,10 +76,16 @@ fn each_destroy_of_the_cluster_passes_without_a_quorum() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
     let lab = lab("keys-kept")?;
-    let terraform = Terraform::new(&lab, "1.15")?;
+    let mut terraform = Terraform::new(&lab, "1.15")?;
     let base = cluster(&lab)?.render();
     terraform.configure(&(base.clone() + "output \"cluster\" {\nvalue = etcd_cluster.main\nsensitive = true\n}\n"))?;
     terraform.apply()?;
+    let elsewhere = tempfile::tempdir()?;
+    let on_another_machine = |terraform: &mut Terraform<'_>| {
+        for variable in ["TMPDIR", "XDG_RUNTIME_DIR"] {
+            terraform.set_environment(variable, &elsewhere.path().display().to_string());
+        }
+    };
     let mut other = Terraform::new(&lab, "1.15")?;
     other.write("cluster.json", &terraform.output("cluster")?.to_string())?;
     let provider = &base[..base.find("resource ").unwrap_or_default()];
@@ -96,10 +102,7 @@ fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
 
     // A plan that is applied on another machine has no notes of its run.
     other.coded("plan", &["-destroy", "-out=saved"])?.ok()?;
-    let elsewhere = tempfile::tempdir()?;
-    for variable in ["TMPDIR", "XDG_RUNTIME_DIR"] {
-        other.set_environment(variable, &elsewhere.path().display().to_string());
-    }
+    on_another_machine(&mut other);
     other
         .coded("apply", &["saved"])?
         .warned("access-may-remain", &[REMOVE])?;
@@ -109,5 +112,17 @@ fn no_other_delete_is_forgotten_in_silence() -> Result<()> {
     })?;
     on(&lab, "a1", REMOVE)?;
     ensure!(!ctl(&lab, "a1", "user list")?.contains("app"));
-    Ok(())
+
+    // If the plan has the cluster too, the saved plan itself says that the cluster stays.
+    found_and_stop(
+        &lab,
+        &terraform,
+        &(base.clone() + &block("resource \"etcd_user\"", "app", "name = \"app\"")),
+    )?;
+    on(&lab, "a1", "systemctl start etcd-main")?;
+    terraform.write("main.tf", &base)?;
+    terraform.coded("plan", &["-out=saved"])?.ok()?;
+    on(&lab, "a1", "systemctl stop etcd-main")?;
+    on_another_machine(&mut terraform);
+    is_kept(&terraform, "apply", &["saved"])
 }

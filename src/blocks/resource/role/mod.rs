@@ -140,7 +140,7 @@ impl Resource for RoleResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        plan_destroy(&self.connections, KIND, prior, &private)
+        plan_destroy(&self.connections, KIND, prior, &private).await
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {

@@ -24,6 +24,8 @@ pub struct Plans {
 struct Facts {
     /// This process refreshes members. If it plans too, it plans the cluster.
     refreshes: bool,
+    /// A call has waited in vain for the plan of the cluster.
+    waited: bool,
     /// The roles, users and access control that a plan of this process creates, and those that it deletes.
     planned: [BTreeSet<String>; 2],
     /// The keys, users and roles that a block of this plan creates or keeps.
@@ -85,6 +87,19 @@ impl Plans {
             Some(true) => ClusterPlan::Stays,
             None if may_stay => ClusterPlan::Unknown,
             Some(false) | None => ClusterPlan::Goes,
+        }
+    }
+
+    /// Gives Terraform a moment to plan the cluster. It may never do so in this process, so only the first calls wait.
+    pub async fn await_cluster_plan(&self) {
+        let mut stays = self.stays.subscribe();
+        let has_waited = locked(&self.facts).waited;
+        if !has_waited
+            && tokio::time::timeout(PLANS, stays.wait_for(Option::is_some))
+                .await
+                .is_err()
+        {
+            locked(&self.facts).waited = true;
         }
     }
 
