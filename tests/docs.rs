@@ -42,7 +42,7 @@ fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
 fn functions_have_pages_with_their_parameters() {
     for function in provider::provider().functions() {
         let page = read(format!("docs/functions/{}.md", function.name()));
-        for parameter in function.parameters() {
+        for parameter in function.parameters().into_iter().chain(function.optional_parameter()) {
             let listed = format!("`{}` ({})", parameter.name, type_label(&parameter.r#type));
             assert!(page.contains(&listed), "{}: {listed}", function.name());
         }

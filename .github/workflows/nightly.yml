@@ -25,6 +25,7 @@ jobs:
           - vms
           - ten-clusters
           - many-keys
+          - kube-proxy
           - survivors-log
           - rare-cases
           - opentofu
@@ -45,6 +46,9 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
+      # The runner has conda, which takes the same arguments.
+      - run: sudo ln -s "$CONDA/bin/conda" /usr/local/bin/micromamba
+        if: matrix.trial == 'kube-proxy'
       - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/slow ${{ matrix.trial }}
 
   same-bytes:

@@ -6,6 +6,8 @@ locals {
     b1 = { network = "hetzner", private = "10.0.0.11", public = "203.0.113.21" } # the same address as a1
     c1 = { network = "office", private = "192.168.7.31", public = "203.0.113.30" }
   }
+  # Agents may be in any network, also if all servers are in one.
+  remote_agents = true
 }
 
 provider "etcd" {
@@ -24,8 +26,10 @@ resource "etcd_server" "this" {
 }
 
 resource "etcd_k3s_cluster" "main" {
-  name    = "main"
-  servers = etcd_server.this
+  name          = "main"
+  servers       = etcd_server.this
+  agent_token   = var.agent_token
+  remote_agents = local.remote_agents
 }
 
 resource "etcd_k3s_server" "this" {
@@ -51,8 +55,8 @@ output "agent_configurations" {
   description = "/etc/rancher/k3s/config.yaml of each agent. Write it there, and run `k3s agent`."
   sensitive   = true
   value = { for name, agent in var.agents : name => yamlencode({
-    server           = etcd_k3s_server.this["a1"].url
-    token            = etcd_k3s_server.this["a1"].join_token
+    server           = etcd_k3s_server.this["a1"][agent.network == local.servers.a1.network ? "private_url" : "url"]
+    token            = etcd_k3s_server.this["a1"].agent_join_token
     node-name        = name
     node-ip          = agent.private_address
     node-external-ip = agent.public_address
@@ -64,5 +68,5 @@ output "flows" {
   value = provider::etcd::k3s_flows(merge(
     { for name, server in local.servers : name => { network = server.network, private_address = server.private, public_address = server.public } },
     { for name, agent in var.agents : name => merge(agent, { agent = true }) },
-  ))
+  ), { remote_agents = local.remote_agents })
 }

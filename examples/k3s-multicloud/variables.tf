@@ -9,3 +9,9 @@ variable "k3s_version" {
   type        = string
   default     = "v1.36.3+k3s1"
 }
+
+variable "agent_token" {
+  description = "The secret that agents join with. Unlike the server token, it gives no control of the cluster."
+  type        = string
+  sensitive   = true
+}

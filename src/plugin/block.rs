@@ -267,6 +267,10 @@ pub trait Function: Send + Sync {
     /// Its description, in Markdown.
     fn description(&self) -> &'static str;
     fn parameters(&self) -> Vec<Parameter>;
+    /// A last parameter that a call may leave out. Terraform knows it as a variadic one.
+    fn optional_parameter(&self) -> Option<Parameter> {
+        None
+    }
     fn returns(&self) -> Type;
     /// Computes. Arguments are known, unless a parameter may be unknown.
     ///

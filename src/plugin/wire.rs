@@ -91,6 +91,7 @@ pub fn function(function: &dyn Function) -> pb::Function {
     };
     pb::Function {
         parameters: function.parameters().iter().map(parameter).collect(),
+        variadic_parameter: function.optional_parameter().as_ref().map(parameter),
         r#return: Some(pb::function::Return {
             r#type: type_bytes(&function.returns()),
         }),

@@ -30,18 +30,32 @@ type Flows = Map<String, Value>;
 
 /// The flows of this function between these hosts, and those of SSH.
 pub(crate) fn flows(lab: &Lab, function: &str, hosts: &[&str]) -> Result<Flows> {
+    flows_with_agents(lab, function, hosts, &[], "")
+}
+
+/// The same with agents of k3s. `more` is the text of further arguments.
+pub(crate) fn flows_with_agents(
+    lab: &Lab,
+    function: &str,
+    hosts: &[&str],
+    agents: &[&str],
+    more: &str,
+) -> Result<Flows> {
     let mut servers = json!({});
-    for host in hosts {
+    for host in hosts.iter().chain(agents) {
         servers[host] = json!({
             "network": lab.spec().site_of(host)?,
             "private_address": lab.private_address(host)?,
             "public_address": lab.public_address(host)?,
         });
+        if agents.contains(host) {
+            servers[host]["agent"] = true.into();
+        }
     }
     let access = json!({ "ssh": { "terraform": format!("{}/32", lab.controller_address()) } });
     let terraform = Terraform::new(lab, "1.11")?;
     terraform.configure(&format!(
-        "{}output \"flows\" {{ value = merge(provider::etcd::{function}({servers}), provider::etcd::access_flows({servers}, {access})) }}\n",
+        "{}output \"flows\" {{ value = merge(provider::etcd::{function}({servers}{more}), provider::etcd::access_flows({servers}, {access})) }}\n",
         Configuration::new(lab, &[], "3.6.16")?.only_servers().render()
     ))?;
     terraform.apply()?;

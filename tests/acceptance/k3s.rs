@@ -16,11 +16,16 @@ use crate::stripped::stripped;
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
+mod agents;
 mod certificates;
 mod datastore;
 mod field;
 mod firewalls;
+mod flannel;
 mod guide;
+mod interfaces;
+mod kept;
+mod layouts;
 mod lost;
 mod names;
 mod objects;
@@ -55,7 +60,14 @@ fn program() -> Result<PathBuf> {
 
 /// A lab with the program on every host, its sites 50 ms apart and their routers without hairpin.
 fn lab(test: &str, hosts: &[&str]) -> Result<Lab> {
-    let builder = Builder::standard(&prefix(test)).hairpin(Hairpin::Dropped);
+    lab_with(test, hosts, &[])
+}
+
+/// The same, and the hosts of `two_interfaces` have their public address on an interface.
+fn lab_with(test: &str, hosts: &[&str], two_interfaces: &[&str]) -> Result<Lab> {
+    let builder = Builder::standard(&prefix(test))
+        .hairpin(Hairpin::Dropped)
+        .two_interfaces(two_interfaces);
     let lab = builder.only(hosts).up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
     for host in hosts {
@@ -72,6 +84,14 @@ fn give_program(lab: &Lab, host: &str) -> Result<()> {
         "chmod 755 {PROGRAM}; mkdir -p $(dirname {NEXT}); ln {PROGRAM} {NEXT}; echo {NEXT_VERSION} >{NEXT}.version"
     );
     lab.exec(host, &script)?.ok().map(drop)
+}
+
+/// The process of k3s on each host.
+fn processes(lab: &Lab, hosts: &[&str]) -> Result<Vec<String>> {
+    let each = hosts
+        .iter()
+        .map(|host| lab.exec(host, "systemctl show -p MainPID --value k3s")?.ok());
+    each.collect()
 }
 
 /// How long each step of a test took.
@@ -131,6 +151,25 @@ impl K3s {
     fn cluster(mut self, name: &str, expression: impl Into<String>) -> Self {
         self.cluster.insert(name.to_owned(), expression.into());
         self
+    }
+
+    /// Runs k3s on the `etcd_member` of each server.
+    fn on_members(mut self) -> Self {
+        let pki = "/etc/etcd/main/pki";
+        let files = format!(
+            "ca_file = \"{pki}/client-ca.crt\", cert_file = \"{pki}/server.crt\", key_file = \"{pki}/server.key\""
+        );
+        self.base.only_servers = false;
+        self.cluster(
+            "datastore",
+            format!("{{ endpoint = \"https://127.0.0.1:2379\", {files} }}"),
+        )
+        .server("depends_on", "[etcd_member.this]")
+    }
+
+    /// Has the servers run pods, with k3s' defaults.
+    fn with_pods(self) -> Self {
+        self.server("config", "{}")
     }
 
     fn render(&self) -> String {

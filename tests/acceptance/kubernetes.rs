@@ -22,13 +22,19 @@ pub(crate) const FLAGS: &str = "--token-auth-file=/root/tokens --service-cluster
 
 /// Gives a1 and b1 the program, and the files that [`FLAGS`] name.
 pub(crate) fn install(lab: &Lab, programs: &Path) -> Result<()> {
-    let program = std::fs::read(programs.join("kube-apiserver"))?;
-    for host in API_SERVERS {
-        lab.write_file(host, "/root/kube-apiserver", &program)?;
+    install_on(lab, &API_SERVERS, programs, &["kube-apiserver"])
+}
+
+/// The same for any hosts and programs.
+pub(crate) fn install_on(lab: &Lab, hosts: &[&str], folder: &Path, programs: &[&str]) -> Result<()> {
+    for host in hosts {
+        for program in programs {
+            lab.write_file(host, &format!("/root/{program}"), &std::fs::read(folder.join(program))?)?;
+        }
         on(
             lab,
             host,
-            "cd /root && chmod +x kube-apiserver && echo secret,admin,1,system:masters >tokens && openssl genrsa -out accounts.key",
+            "cd /root && chmod +x kube-* && echo secret,admin,1,system:masters >tokens && openssl genrsa -out accounts.key",
         )?;
     }
     Ok(())

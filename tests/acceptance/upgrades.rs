@@ -216,12 +216,12 @@ fn goes_on(lab: &Lab, terraform: &Terraform, text: &str) -> Result<()> {
 }
 
 /// Keeps what the provider wrote on the servers, and their host keys, which the state has.
-fn keep_files(lab: &Lab, folder: &Path) -> Result<()> {
-    for host in HOSTS {
+pub(crate) fn keep_files(lab: &Lab, folder: &Path) -> Result<()> {
+    for host in lab.hosts() {
         let paths = on(
             lab,
             host,
-            "find /etc -type f '(' -path '*etcd*' -o -name 'ssh_host_ed25519_key*' -o -path /etc/hosts ')'",
+            "find /etc -type f '(' -path '*etcd*' -o -name k3s.service -o -name 'ssh_host_ed25519_key*' -o -path /etc/hosts ')'",
         )?;
         for path in paths.lines() {
             let kept = folder.join("servers").join(host).join(path.trim_start_matches('/'));
@@ -233,7 +233,7 @@ fn keep_files(lab: &Lab, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn put_back(lab: &Lab, host: &str, from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn put_back(lab: &Lab, host: &str, from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from)? {
         let from = entry?.path();
         let to = to.join(from.file_name().context("a file without a name")?);

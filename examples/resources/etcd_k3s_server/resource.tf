@@ -15,9 +15,16 @@ resource "etcd_server" "this" {
   public_address  = each.value.public
 }
 
+variable "agent_token" {
+  description = "The secret that agents join with."
+  type        = string
+  sensitive   = true
+}
+
 resource "etcd_k3s_cluster" "main" {
-  name    = "main"
-  servers = etcd_server.this
+  name        = "main"
+  servers     = etcd_server.this
+  agent_token = var.agent_token
 }
 
 resource "etcd_k3s_server" "this" {
@@ -38,5 +45,5 @@ resource "etcd_k3s_server" "this" {
 # Agents join with these: K3S_URL and K3S_TOKEN.
 output "join" {
   sensitive = true
-  value     = { for name, server in etcd_k3s_server.this : name => { url = server.url, token = server.join_token } }
+  value     = { for name, server in etcd_k3s_server.this : name => { url = server.url, token = server.agent_join_token } }
 }

@@ -1,4 +1,4 @@
-# Starts k3s. Needs host/disk.sh, wal/has_log.sh and trust.sh. Left to itself k3s founds a cluster where it finds no data; here it does so once, by a permit that is
+# Starts k3s. Needs host/disk.sh, wal/has_log.sh, installed.sh and trust.sh. Left to itself k3s founds a cluster where it finds no data; here it does so once, by a permit that is
 # used up before it starts, and joins by a permit that stands until it has data. Without data and permit it is not started at all. Nor is it with the data
 # of a member that was removed: k3s notes that in a file, puts the data away at its next start, and founds a cluster if it is told of none to join.
 here=/etc/etcd-k3s/@CLUSTER@ start=/etc/rancher/k3s/config.yaml.d/51-etcd-k3s-start.yaml
@@ -38,4 +38,9 @@ else
   echo "There is no data of etcd's in /var/lib/rancher/k3s/server/db, and no permit to found a cluster or to join one: k3s would found one by itself. Apply the Terraform configuration of this server." >&2
   exit 78
 fi
+# k3s writes the agent token into this file and not into its datastore, and then refuses to start with a file that is newer than the datastore's
+# (k3s#8066). Without the file it takes the datastore's, and adds the token again.
+if [ -f "$here/had-agent-token" ]; then rm -f /var/lib/rancher/k3s/server/cred/passwd; fi
+# A relabelling of the file system takes the label away.
+label_k3s "$binary"
 exec "$binary" server

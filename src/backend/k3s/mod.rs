@@ -21,5 +21,5 @@ pub fn directory(cluster: &str) -> String {
 
 /// The shell functions `datastore_authority` and `trusts_former FOLDER`.
 pub const TRUST: Fragment = Fragment::functions(include_str!("trust.sh"), &[]);
-/// The shell functions `tell_options`, `tell_join_token`, `was_removed` and `as_planned [FILE]`.
+/// The shell functions `tell_options`, `tell_join_token`, `tell_agent_token`, `was_removed` and `as_planned [FILE]`.
 pub const PROBES: Fragment = Fragment::functions(include_str!("probes.sh"), &[]);

@@ -25,6 +25,10 @@ pub struct Observation {
     pub holding: Holding,
     /// Its rules, if it has any and they are in force.
     pub rules: Option<String>,
+    /// Why it can take no rules. With a `datastore` that is no reason to refuse it.
+    pub no_nftables: Option<String>,
+    /// Whether its cluster has an agent token, or had one.
+    pub had_agent_token: bool,
     /// Data of a previous k3s, which was set aside.
     pub aside: Vec<String>,
     /// Its options, as this provider wrote them.
@@ -88,6 +92,10 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
                 .map(lacking),
         },
         rules: rules.map(str::to_owned),
+        no_nftables: { output.values("lacks") }
+            .find(|what| !["systemd", "ip"].contains(what))
+            .map(lacking),
+        had_agent_token: output.value("had-agent-token").is_some(),
         aside: output.values("aside").map(str::to_owned).collect(),
         options: output.text("options").map(str::to_owned),
         peer_authority: output.text("peer-authority").map(str::to_owned),
@@ -102,8 +110,8 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
 fn lacking(what: &str) -> String {
     match what.split_once(' ') {
         Some(("kernel", why)) => format!(
-            "has a kernel that does not take rules for translating addresses (nft said: {why}). To span networks, k3s' own etcd needs them. Load \
-             the modules nf_tables and nft_nat, or use another kernel"
+            "has a kernel that does not take rules for translating addresses (nft said: {why}). Load \
+             the modules nf_tables, nft_nat, nft_masq and nft_fib_ipv4, or use another kernel"
         ),
         None if what == "systemd" => "does not run systemd. The provider runs k3s only with systemd".to_owned(),
         _ => format!(

@@ -13,6 +13,7 @@ tell_options
 tell_file peer-authority /var/lib/rancher/k3s/server/tls/etcd/peer-ca.crt
 if [ -f "$etc/founding-permit" ]; then tell permit yes; fi
 if [ -f "$etc/resting" ]; then tell resting yes; fi
+if [ -f "$etc/had-agent-token" ]; then tell had-agent-token yes; fi
 tell_first_line object "$etc/object"
 if whole_line "$etc/founded"; then tell founded "$line"; elif [ -f "$etc/founded" ]; then tell founded-damaged yes; fi
 data=
@@ -32,7 +33,7 @@ PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 runs_systemd || tell_each lacks systemd
 command -v nft >/dev/null 2>&1 || tell_each lacks nft
 command -v ip >/dev/null 2>&1 || tell_each lacks ip
-if command -v nft >/dev/null 2>&1 && ! why=$(printf 'table ip etcd_k3s_try {\n chain try { type nat hook output priority -110; policy accept; ip daddr 192.0.2.1 tcp dport { 2379, 2380 } dnat to 192.0.2.2; }\n}\n' | nft -c -f - 2>&1); then
+if command -v nft >/dev/null 2>&1 && ! why=$(printf 'table ip etcd_k3s_try {\n chain try { type nat hook output priority -110; policy accept; ip daddr 192.0.2.1 tcp dport { 2379, 2380 } dnat to 192.0.2.2; }\n chain source { type nat hook postrouting priority 90; policy accept; fib saddr . oif type != local masquerade; }\n}\n' | nft -c -f - 2>&1); then
   tell_each lacks "kernel $(printf %s "$why" | head -n 1)"
 fi
 if [ -f "$etc/rules.nft" ]; then

@@ -29,6 +29,7 @@ pub async fn peers(connections: &Connections, cluster: &K3sClusterModel) -> BTre
         previous: output.text("former").map(Fingerprint::of),
         stored: output.text("stored").map(Fingerprint::of),
         stored_later: output.value("stored-later").is_some(),
+        has_encryption_file: output.value("encryption-file").is_some(),
     };
     asked
         .await

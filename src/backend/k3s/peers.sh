@@ -7,6 +7,7 @@ if [ -s "$stored" ]; then
   tell_file stored "$stored"
   if [ -n "$(find "$stored" -newer "$given" 2>/dev/null)" ]; then tell stored-later yes; fi
 fi
+if [ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]; then tell encryption-file yes; fi
 if service_runs k3s.service; then
   known_k3s "$(cat "$etc/binary")"
   tell version "$version"

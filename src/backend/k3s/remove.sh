@@ -93,7 +93,7 @@ remove_k3s() {
     ip link delete "$link" 2>/dev/null || true
   done
   remove_files /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml /etc/rancher/k3s/config.yaml.d/51-etcd-k3s-start.yaml /etc/rancher/k3s/etcd-k3s.token \
-    /etc/rancher/k3s/k3s.yaml /etc/rancher/node/password
+    /etc/rancher/k3s/config.yaml.d/52-etcd-k3s-flannel.yaml /etc/rancher/k3s/etcd-k3s.agent-token.* /etc/rancher/k3s/k3s.yaml /etc/rancher/node/password
   rmdir /etc/rancher/k3s/config.yaml.d /etc/rancher/k3s /etc/rancher/node /etc/rancher 2>/dev/null || true
   if is_installed_k3s "$(readlink /usr/local/bin/k3s)"; then remove_files /usr/local/bin/k3s; fi
   for installed in /usr/local/lib/etcd-k3s/* /opt/terraform-etcd-k3s/*; do

@@ -1,6 +1,6 @@
 //! The files that the translation and k3s need on a server.
 
-use super::{TRUST, directory};
+use super::{INSTALLED, TRUST, directory};
 use crate::core::topology::translation::table_name;
 use crate::core::topology::{ClusterName, ServerName, Translation};
 use crate::etcd::unit::REFUSED_STATUS;
@@ -22,7 +22,7 @@ fn of_cluster(text: &str, cluster: &ClusterName, table: &str) -> String {
 pub fn guard(cluster: &str) -> String {
     let guard = include_str!("guard.sh").replace("@CLUSTER@", cluster);
     format!(
-        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK}{PRIVILEGE}{HAS_LOG}{TRUST}{guard}"
+        "#!/bin/sh\n# Managed by Terraform. Changes made here are overwritten.\nset -eu\n{DISK}{PRIVILEGE}{HAS_LOG}{INSTALLED}{TRUST}{guard}"
     )
 }
 
@@ -83,7 +83,7 @@ pub fn put_away(cluster: &str) -> String {
     let stop = by_hand::disable(&format!("k3s {unit}-check.timer {unit}"));
     format!(
         "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
-         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.token; {}; {} && nft delete table ip {table}",
+         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*; {}; {} && nft delete table ip {table}",
         crate::etcd::put_away::links(&format!("k3s_{cluster}")),
         by_hand::RELOAD
     )

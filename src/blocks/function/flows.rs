@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::{servers_parameter, topology, wrong};
 use crate::config::model::flows::{ACCESS, Flow, LINK, PEER, between, flows_type, is_outbound_only, of_k3s};
+use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::schema::Type;
@@ -67,7 +68,24 @@ impl Function for K3sFlows {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        of_servers(arguments, of_k3s)
+        let (servers, remote_agents) = match arguments {
+            [servers, options] => (std::slice::from_ref(servers), remote_agents(options)?),
+            _ => (arguments, &Value::Null),
+        };
+        if remote_agents.is_unknown() {
+            return Ok(Value::Unknown);
+        }
+        let remote_agents = (!remote_agents.is_null()).then(|| *remote_agents == Value::from(true));
+        of_servers(servers, |nodes| of_k3s(nodes, remote_agents))
+    }
+
+    fn optional_parameter(&self) -> Option<Parameter> {
+        Some(Parameter {
+            name: "options",
+            r#type: Type::Map(Box::new(Type::Bool)),
+            description: "`{ remote_agents = true }` for a cluster that has `remote_agents`.",
+            may_be_unknown: false,
+        })
     }
 }
 
@@ -141,6 +159,15 @@ impl Function for AccessFlows {
     }
 }
 
+/// The one option of `k3s_flows`.
+fn remote_agents(options: &Value) -> Result<&Value, FunctionError> {
+    let known = K3S_CLUSTER.remote_agents().as_str();
+    match options.as_map().into_iter().flatten().find(|(name, _)| *name != known) {
+        Some((name, _)) => Err(wrong(1, format!("{name:?} is not an option: the only one is {known}"))),
+        None => Ok(options.entry(known)),
+    }
+}
+
 /// The servers before all of their addresses are known.
 fn planned_servers() -> Parameter {
     Parameter {
@@ -151,7 +178,7 @@ fn planned_servers() -> Parameter {
 
 fn of_servers(
     arguments: &[Value],
-    flows: fn(&BTreeMap<String, Value>) -> Result<Value, String>,
+    flows: impl Fn(&BTreeMap<String, Value>) -> Result<Value, String>,
 ) -> Result<Value, FunctionError> {
     let [servers] = arguments else {
         return Err(wrong(0, "one argument is needed: servers".into()));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use crate::backend::k3s::server::model::AGENT_TOKEN;
 use crate::backend::k3s::{PROBES, unit};
 use crate::blocks::import::given::Given;
 use crate::blocks::import::{ask_all, hindered, refused, with_keys};
@@ -38,6 +39,8 @@ pub(crate) struct FoundServer {
     address: Option<Ipv4Addr>,
     service: Option<String>,
     token: Option<Secret>,
+    agent_token: Option<Secret>,
+    private_flannel: bool,
     /// Its options, as this provider wrote them.
     pub options: Option<String>,
     /// The program that it starts.
@@ -84,6 +87,8 @@ pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Fou
             address: value("address").and_then(|address| address.parse().ok()),
             service: value("service"),
             token: secret("token"),
+            agent_token: secret("agent-token"),
+            private_flannel: value("private-flannel").is_some(),
             options: output.text("options").map(str::to_owned),
             binary: value("binary"),
             object: output.value("object").and_then(imported),
@@ -144,7 +149,23 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
         }
     }
     let service = servers.values().find_map(|server| server.service.clone());
+    let agent_token = |server: &FoundServer| {
+        let id = server.option("agent-token-file")?.strip_prefix(AGENT_TOKEN)?.to_owned();
+        Some((server.agent_token.as_ref()?.expose().to_owned(), id))
+    };
+    let (agent_token, agent_token_id) = servers.values().find_map(agent_token).unzip();
+    // In one network, these two options are what `remote_agents` leaves.
+    let networks: BTreeSet<Option<&str>> = { servers.keys() }
+        .map(|server| given.entry(server).known(SERVER.network()))
+        .collect();
+    let remote_agents = networks.len() == 1
+        && option("flannel-external-ip").as_str() == Some("true")
+        && option("flannel-backend").as_str() == Some("wireguard-native");
     Ok(object!(K3S_CLUSTER {
+        agent_token,
+        agent_token_id,
+        remote_agents: remote_agents.then_some(true),
+        private_flannel: servers.values().any(|server| server.private_flannel).then_some(true),
         name,
         servers: with_keys(given, servers.iter().map(|(server, found)| (server, &found.keys))),
         datastore,

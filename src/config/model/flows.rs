@@ -164,10 +164,19 @@ pub(crate) fn between(servers: &BTreeMap<String, Value>, services: &[Service]) -
     Ok(Value::Map(flows))
 }
 
-/// The flows between the nodes of a k3s cluster, and those from each node's own pods.
-pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>) -> Result<Value, String> {
-    let networks: Vec<&Value> = nodes.values().map(|node| node.get(SERVER.network())).collect();
-    let is_one_network = networks.windows(2).all(|pair| pair.first() == pair.last());
+/// The flows between the nodes of a k3s cluster, and those from each node's own pods. `remote_agents` is the cluster's, if the caller gave it.
+pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>, remote_agents: Option<bool>) -> Result<Value, String> {
+    let share_network = |with_agents: bool| {
+        let counted = nodes
+            .values()
+            .filter(|node| with_agents || *node.entry(AGENT) != Value::from(true));
+        let networks: Vec<&Value> = counted.map(|node| node.get(SERVER.network())).collect();
+        networks.windows(2).all(|pair| pair.first() == pair.last())
+    };
+    if remote_agents == Some(false) && share_network(false) && !share_network(true) {
+        return Err("an agent is in another network than the servers, and remote_agents is false: set it to true here and in etcd_k3s_cluster".into());
+    }
+    let is_one_network = share_network(true) && remote_agents != Some(true);
     let vxlan = Service {
         purpose: "vxlan",
         protocol: "udp",

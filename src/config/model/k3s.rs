@@ -55,6 +55,12 @@ impl K3sClusterModel {
         self.service.as_deref().unwrap_or("k3s.service")
     }
 
+    /// Whether nodes are in several networks. The options of flannel, the advertised addresses and the rules for pods follow from it.
+    pub fn spans_networks(&self, topology: &Topology) -> bool {
+        let networks: BTreeSet<_> = topology.servers().values().map(|server| &server.network).collect();
+        networks.len() > 1 || self.remote_agents == Some(true)
+    }
+
     /// The name, servers and ID of its etcd, for the code that both kinds of cluster share. A client for it needs `EtcdClient::by_address`.
     pub fn as_etcd(&self) -> ClusterModel {
         ClusterModel {
@@ -103,7 +109,23 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
         diagnostics.push(Diagnostic::error("A name as address in a k3s cluster", detail).at(place));
         return None;
     }
-    Some(topology)
+    let remote_agents = block.get(K3S_CLUSTER.remote_agents());
+    let mut servers = topology.servers().values();
+    if *remote_agents == Value::from(true)
+        && let Some(server) = servers.find(|server| !server.outbound_only && server.public_ip().is_none())
+    {
+        let detail = format!(
+            "With `remote_agents`, agents of other networks connect to every server. Give server {} a public_address.",
+            server.name
+        );
+        let place = at
+            .join(K3S_CLUSTER.servers())
+            .key(server.name.as_str())
+            .join(SERVER.public_address());
+        diagnostics.push(Diagnostic::error("Remote agents can't reach a server", detail).at(place));
+        return None;
+    }
+    (!remote_agents.is_unknown()).then_some(topology)
 }
 
 /// Whether k3s runs etcd itself; `None` while that is not known.
@@ -156,7 +178,7 @@ pub fn translation(
     }
 }
 
-fn join_ports(block: &Value) -> Vec<u16> {
+pub fn join_ports(block: &Value) -> Vec<u16> {
     match block.known(K3S_CLUSTER.join_ports()) {
         Some(ports) => { ports.iter() }
             .filter_map(|port| u16::try_from(port.as_i64()?).ok())

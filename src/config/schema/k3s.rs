@@ -26,7 +26,7 @@ attributes! {
         pub name: String [required, requires_replace],
         /// Its servers by name: a map of `etcd_server` objects. Only IPv4 is translated, and ports are etcd's defaults.
         pub servers: BTreeMap<String, ServerModel> [required],
-        /// An etcd outside of k3s, such as one of `etcd_member`s. Then k3s runs no etcd, no address is translated, and all servers are equal.
+        /// An etcd outside of k3s, such as one of `etcd_member`s. Then k3s runs no etcd, no member's address is translated, and all servers are equal.
         /// Ports, files and members can change later. Another etcd is refused.
         pub datastore: Option<Datastore>,
         /// Addresses for members whose servers' private addresses are not unique. Nothing else in your networks may use them. Default:
@@ -36,6 +36,17 @@ attributes! {
         token: String [or_computed, use_state, sensitive],
         /// The same, never stored; every `etcd_k3s_server` needs it too then (Terraform 1.11 and later).
         token_wo: String [write_only, sensitive],
+        /// A separate secret for agents, of at least 16 letters, digits, `-` and `_`. With it, agents join with `agent_join_token` of a server, and k3s
+        /// no longer admits them with `join_token`. A change restarts the servers one at a time.
+        agent_token: String [sensitive, check(agent_token)],
+        /// A random name of the present `agent_token`, by which plans show a change of that secret. Null without an `agent_token`.
+        pub agent_token_id: Option<String> [computed],
+        /// Set it to `true` if agents are in other networks than the servers, now or later. The servers then advertise their public addresses, and pods
+        /// use WireGuard, as if the servers were in several networks. A change restarts the servers of a cluster in one network.
+        pub remote_agents: Option<bool>,
+        /// Whether the provider sets `flannel-iface` on servers whose default route is not on the private network. Null for a cluster that was created
+        /// by a release without this attribute, since its agents would stay on the other interface.
+        pub private_flannel: Option<bool> [computed],
         /// Ports at which public addresses of the own network are translated to private ones. This is for routers without hairpin. Default:
         /// `[6443]`; RKE2 has 9345 too.
         join_ports: Vec<u16>,
@@ -49,7 +60,8 @@ attributes! {
         /// The address of every server's etcd member, the same on every server. It does not change, since etcd has stored it. None with a
         /// `datastore`.
         addresses: BTreeMap<String, String> [computed],
-        /// A digest of the nftables rules that are active on each server. It changes if the rules do, and is empty if none are active.
+        /// A digest of the nftables rules that are active on each server. It changes if the rules do, and is empty if none are active. With a
+        /// `datastore` it is `unavailable` for a server without nftables.
         rules: BTreeMap<String, String> [computed],
         links: BTreeMap<String, Vec<String>> [like(CLUSTER.links().attribute())],
         /// The URL of each server for agents, `kubectl` and servers of other networks. A server that is `outbound_only` has none.
@@ -105,8 +117,10 @@ attributes! {
         configuration: String [computed, verbatim],
         /// The address of its etcd member. Null with a `datastore`.
         member_address: String [computed, use_state],
-        /// The URL at which agents, `kubectl` and other servers reach it.
+        /// The URL of its API server for `kubectl` and for agents of other networks. It has the public address, if the server has one.
         url: String [computed],
+        /// The URL of its API server for agents of its own network. It has the private address.
+        private_url: String [computed],
         /// The state of its service: `running`, `starting`, `stopped` or `failed`. `restart-pending`: k3s was started with another program, token,
         /// authority or other options. `learner`: its etcd does not vote yet. `removed`: its member was removed from the cluster by other means.
         /// `expired`: certificates of its etcd have ended. `copied`: it has the data of another server. `taken-over`: another Terraform object has
@@ -116,8 +130,11 @@ attributes! {
         running_version: String [computed],
         /// The configuration with which `kubectl` reaches the cluster as its administrator, through this server.
         kubeconfig: String [computed, use_state, sensitive],
-        /// The token for agents, which also tells them the cluster's certificate authority. Null with `token_wo`.
+        /// The server token, with the checksum of the cluster's CA. A machine that has it can join as a server, read the CA keys and all secrets, and
+        /// so control the whole cluster. Give agents `agent_join_token` instead. Null with `token_wo`.
         join_token: String [computed, use_state, sensitive, verbatim],
+        /// The cluster's `agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent only. Null without an `agent_token`.
+        agent_join_token: String [computed, use_state, sensitive, verbatim],
         timeouts: Timeouts [like(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long it may take to start and become a voter. Default: `10m`."),
             (TIMEOUTS.update(), "How long a restart may take, waiting for its turn included. Default: `10m`."),
@@ -149,11 +166,35 @@ fn cluster_inputs() -> Vec<Attribute> {
         K3S_CLUSTER.pool().input("Its pool of addresses."),
         K3S_CLUSTER.id().input("Its ID."),
         K3S_CLUSTER.token().input(token).write_only().sensitive(),
+        K3S_CLUSTER
+            .agent_token()
+            .input("Its agent token. Write-only.")
+            .write_only()
+            .sensitive(),
+        K3S_CLUSTER.agent_token_id().input("The name of its agent token."),
+        K3S_CLUSTER
+            .remote_agents()
+            .input("Whether it has agents in other networks."),
+        K3S_CLUSTER
+            .private_flannel()
+            .input("Whether the provider sets `flannel-iface`."),
         K3S_CLUSTER.addresses().input("The addresses of its members."),
         K3S_CLUSTER
             .service()
             .input("The service that is started after the translation."),
     ]
+}
+
+/// k3s reads a text with colons or a dot as another kind of token, and trims white space.
+fn agent_token(value: &Value) -> Option<Diagnostic> {
+    let token = value.as_str()?;
+    let is_plain = token
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let detail = "An agent token has at least 16 characters, all of them letters, digits, `-` or `_`, and does not begin with `K10`. \
+                  `openssl rand -hex 32` prints such a token. If the token comes from a file, remove the line end with `trimspace`.";
+    (!is_plain || token.len() < 16 || token.starts_with("K10"))
+        .then(|| Diagnostic::error("Invalid agent_token", detail))
 }
 
 fn on_destroy(value: &Value) -> Option<Diagnostic> {

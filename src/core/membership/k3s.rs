@@ -9,6 +9,7 @@ use std::fmt;
 use super::lost::K3S_IS_LOST;
 use super::{quorum, unmounted};
 
+pub mod flannel;
 pub mod needs;
 pub mod own_data;
 pub mod shared;

@@ -229,6 +229,17 @@ impl Translation {
         })
     }
 
+    /// For a k3s with a `datastore`. It has no members, so only the rules for pods and flannel remain.
+    #[must_use]
+    pub fn without_members(topology: &Topology, join_ports: &[u16]) -> Self {
+        Self {
+            cluster: topology.cluster().clone(),
+            servers: topology.servers().clone(),
+            members: BTreeMap::new(),
+            join_ports: join_ports.to_vec(),
+        }
+    }
+
     /// The address of every server's member, the same for everybody.
     #[must_use]
     pub fn members(&self) -> &BTreeMap<ServerName, Ipv4Addr> {

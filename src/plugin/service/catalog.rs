@@ -49,6 +49,7 @@ pub(super) struct Entry<B: ?Sized + 'static> {
 pub(super) struct FunctionEntry {
     position: usize,
     pub(super) parameters: Vec<Type>,
+    pub(super) optional: Option<Type>,
     pub(super) returns: Type,
 }
 
@@ -182,6 +183,7 @@ impl FunctionEntry {
         Self {
             position,
             parameters: function.parameters().into_iter().map(|one| one.r#type).collect(),
+            optional: function.optional_parameter().map(|one| one.r#type),
             returns: function.returns(),
         }
     }

@@ -142,7 +142,13 @@ impl Service {
             ));
         };
         let (wanted, given) = (entry.parameters.len(), request.arguments.len());
-        if wanted != given {
+        let most = wanted + usize::from(entry.optional.is_some());
+        if !(wanted..=most).contains(&given) {
+            let wanted = if most == wanted {
+                wanted.to_string()
+            } else {
+                format!("{wanted} or {most}")
+            };
             return Err(failed(
                 format!("{name} takes {wanted} arguments, but got {given}."),
                 None,
@@ -151,7 +157,7 @@ impl Service {
         let arguments = request
             .arguments
             .iter()
-            .zip(&entry.parameters)
+            .zip(entry.parameters.iter().chain(&entry.optional))
             .zip(0..)
             .map(|((argument, of), at)| decode(argument, of).map_err(|error| failed(format!("{error}."), Some(at))));
         let arguments: Vec<Value> = arguments.collect::<Result<_, _>>()?;

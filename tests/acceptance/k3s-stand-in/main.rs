@@ -6,6 +6,7 @@
 #![allow(clippy::print_stdout)]
 
 mod certificates;
+mod credentials;
 mod etcd;
 mod supervisor;
 
@@ -133,6 +134,7 @@ fn main() -> Result<()> {
         Some("kubectl") => {
             etcd::local(&["del", &format!("/stand-in/{}", arguments.get(2).context("no object")?)]).map(drop)
         }
+        Some("secrets-encrypt") => credentials::secrets_encrypt(arguments.get(1).context("no command")?),
         Some("token") => {
             let new = arguments.last().context("no token")?;
             etcd::local(&["put", ROTATED, new])?;
@@ -172,7 +174,7 @@ fn serve(reset: bool) -> Result<()> {
         }
         _ if has_log => (Authorities::load()?, None),
         Some(url) => {
-            supervisor::compare(url, &token, &critical)?;
+            supervisor::compare(url, &token, &credentials::of_agents(&options)?, &critical)?;
             (supervisor::bootstrap(url, &token)?, Some(url))
         }
         // As older releases do, without a word of it.
@@ -201,15 +203,7 @@ fn serve(reset: bool) -> Result<()> {
     let removed = Arc::new(AtomicBool::new(false));
     let mut child = etcd.start(&initial, &removed)?;
     let etcd = Arc::new(etcd);
-    {
-        let (etcd, password) = (Arc::clone(&etcd), password(&token).to_owned());
-        std::thread::spawn(move || {
-            if let Err(error) = supervisor::listen(&etcd, &password, &critical) {
-                eprintln!("level=fatal {error:#}");
-                std::process::exit(1);
-            }
-        });
-    }
+    supervisor::start(&options, Some(Arc::clone(&etcd)))?;
     fs::write(
         "/etc/rancher/k3s/k3s.yaml",
         "apiVersion: v1\nclusters:\n- cluster:\n    server: https://127.0.0.1:6443\n",
@@ -233,6 +227,7 @@ fn serve(reset: bool) -> Result<()> {
         if !ready && etcd.is_healthy() {
             ready = true;
             check_secrets(&options, &kept)?;
+            credentials::reconcile_passwords(&options)?;
             fs::write(
                 format!("{SERVER}/token"),
                 format!("{}\n", authorities.token(password(&token))),
@@ -243,7 +238,7 @@ fn serve(reset: bool) -> Result<()> {
                 println!("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now.");
                 return Ok(());
             }
-            make_encryption_key(&options)?;
+            credentials::reconcile_encryption(&options)?;
             say_ready()?;
             start_flannel(&options)?;
         }
@@ -254,16 +249,6 @@ fn serve(reset: bool) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(250));
     }
-}
-
-/// A server without the file makes a key, whatever the others have.
-fn make_encryption_key(options: &Options) -> Result<()> {
-    let file = format!("{SERVER}/cred/encryption-config.json");
-    if options.one("secrets-encryption") == Some("true") && !Path::new(&file).exists() {
-        fs::create_dir_all(format!("{SERVER}/cred"))?;
-        fs::write(file, fs::read("/proc/sys/kernel/random/uuid")?)?;
-    }
-    Ok(())
 }
 
 /// The agent starts flannel after k3s has said that it is ready.
@@ -346,6 +331,11 @@ fn with_datastore(options: &Options, endpoint: &str) -> Result<()> {
         "/etc/rancher/k3s/k3s.yaml",
         "apiVersion: v1\nclusters:\n- cluster:\n    server: https://127.0.0.1:6443\n",
     )?;
+    let serving = rcgen::generate_simple_self_signed(options.all("node-name"))?;
+    fs::create_dir_all(format!("{SERVER}/tls"))?;
+    fs::write(format!("{SERVER}/tls/serving.crt"), serving.cert.pem())?;
+    fs::write(format!("{SERVER}/tls/serving.key"), serving.signing_key.serialize_pem())?;
+    supervisor::start(options, None)?;
     say_ready()?;
     loop {
         std::thread::sleep(Duration::from_secs(60));

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, Server
 
 use crate::certificates::{Authorities, sum};
 use crate::etcd::{Etcd, Member};
-use crate::{Critical, SERVER, password};
+use crate::{Critical, Options, SERVER, credentials, critical, password};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -22,8 +22,34 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
+/// What the supervisor answers, and to whom.
+struct Answers {
+    /// `None` with a datastore.
+    etcd: Option<Arc<Etcd>>,
+    password: String,
+    agents_password: String,
+    critical: Critical,
+}
+
+/// Serves in the background, and ends the program if that fails.
+pub(crate) fn start(options: &Options, etcd: Option<Arc<Etcd>>) -> Result<()> {
+    let answers = Arc::new(Answers {
+        etcd,
+        password: password(&options.token()?).to_owned(),
+        agents_password: credentials::of_agents(options)?,
+        critical: critical(options),
+    });
+    std::thread::spawn(move || {
+        if let Err(error) = listen(&answers) {
+            eprintln!("level=fatal {error:#}");
+            std::process::exit(1);
+        }
+    });
+    Ok(())
+}
+
 /// Serves for ever. `/cacerts` has its own port without TLS, since the client has no authority yet. The token verifies the answer.
-pub(crate) fn listen(etcd: &Arc<Etcd>, password: &str, critical: &Critical) -> Result<()> {
+fn listen(answers: &Arc<Answers>) -> Result<()> {
     let read = |name: &str| std::fs::read_to_string(format!("{SERVER}/tls/{name}"));
     let chain: Vec<CertificateDer<'static>> =
         CertificateDer::pem_slice_iter(read("serving.crt")?.as_bytes()).collect::<Result<_, _>>()?;
@@ -35,10 +61,9 @@ pub(crate) fn listen(etcd: &Arc<Etcd>, password: &str, critical: &Critical) -> R
     let configuration = Arc::new(configuration);
     let listener = TcpListener::bind("0.0.0.0:6443").context("port 6443")?;
     for stream in listener.incoming().flatten() {
-        let (configuration, etcd, password) = (Arc::clone(&configuration), Arc::clone(etcd), password.to_owned());
-        let critical = critical.clone();
+        let (configuration, answers) = (Arc::clone(&configuration), Arc::clone(answers));
         std::thread::spawn(move || {
-            if let Err(error) = answer(stream, configuration, &etcd, &password, &critical) {
+            if let Err(error) = answer(stream, configuration, &answers) {
                 eprintln!("level=info at 6443: {error:#}");
             }
         });
@@ -46,13 +71,7 @@ pub(crate) fn listen(etcd: &Arc<Etcd>, password: &str, critical: &Critical) -> R
     Ok(())
 }
 
-fn answer(
-    mut stream: TcpStream,
-    configuration: Arc<ServerConfig>,
-    etcd: &Etcd,
-    password: &str,
-    critical: &Critical,
-) -> Result<()> {
+fn answer(mut stream: TcpStream, configuration: Arc<ServerConfig>, answers: &Answers) -> Result<()> {
     stream.set_read_timeout(Some(PATIENCE))?;
     let mut first = [0u8; 1];
     stream.peek(&mut first)?;
@@ -64,22 +83,25 @@ fn answer(
         return Ok(());
     }
     let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(configuration)?, stream));
-    let (mut request, mut authorized) = (String::new(), false);
+    let (mut request, mut is_server, mut is_agent) = (String::new(), false, false);
     stream.read_line(&mut request)?;
-    let expected = format!("authorization: basic {}", STANDARD.encode(format!("server:{password}")));
+    let header =
+        |user: &str, password: &str| format!("authorization: basic {}", STANDARD.encode(format!("{user}:{password}")));
     loop {
         let mut line = String::new();
         stream.read_line(&mut line)?;
         if line.trim().is_empty() {
             break;
         }
-        authorized |= line.trim().eq_ignore_ascii_case(&expected);
+        is_server |= line.trim().eq_ignore_ascii_case(&header("server", &answers.password));
+        is_agent |= line
+            .trim()
+            .eq_ignore_ascii_case(&header("node", &answers.agents_password));
     }
-    let body = match request.split(' ').nth(1) {
-        _ if !authorized => None,
-        Some("/v1-k3s/server-bootstrap") => Some(serde_json::to_string(&Authorities::load()?)?),
-        Some("/v1-k3s/config") => Some(serde_json::to_string(critical)?),
-        Some("/db/info") => Some(serde_json::to_string(&etcd.members()?)?),
+    let body = match (request.split(' ').nth(1), &answers.etcd) {
+        (Some("/v1-k3s/config"), _) if is_agent => Some(serde_json::to_string(&answers.critical)?),
+        (Some("/v1-k3s/server-bootstrap"), _) if is_server => Some(serde_json::to_string(&Authorities::load()?)?),
+        (Some("/db/info"), Some(etcd)) if is_server => Some(serde_json::to_string(&etcd.members()?)?),
         _ => None,
     };
     let head = if body.is_some() {
@@ -121,6 +143,10 @@ fn authority(url: &str, token: &str) -> Result<String> {
 }
 
 fn get(url: &str, path: &str, token: &str) -> Result<String> {
+    get_as(&format!("server:{}", password(token)), url, path, token)
+}
+
+fn get_as(login: &str, url: &str, path: &str, token: &str) -> Result<String> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority(url, token)?.as_bytes())?)?;
     let configuration = ClientConfig::builder_with_provider(provider())
@@ -130,7 +156,7 @@ fn get(url: &str, path: &str, token: &str) -> Result<String> {
     let (stream, host) = dial(url)?;
     let connection = ClientConnection::new(Arc::new(configuration), ServerName::try_from(host)?)?;
     let mut stream = StreamOwned::new(connection, stream);
-    let basic = STANDARD.encode(format!("server:{}", password(token)));
+    let basic = STANDARD.encode(login);
     stream.write_all(format!("GET {path} HTTP/1.0\r\nAuthorization: Basic {basic}\r\n\r\n").as_bytes())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
@@ -147,8 +173,9 @@ pub(crate) fn bootstrap(url: &str, token: &str) -> Result<Authorities> {
 }
 
 /// k3s refuses a server whose options differ from those of the server that it joins through.
-pub(crate) fn compare(url: &str, token: &str, own: &Critical) -> Result<()> {
-    let other: Critical = serde_json::from_str(&get(url, "/v1-k3s/config", token)?)?;
+pub(crate) fn compare(url: &str, token: &str, agents_password: &str, own: &Critical) -> Result<()> {
+    let login = format!("node:{agents_password}");
+    let other: Critical = serde_json::from_str(&get_as(&login, url, "/v1-k3s/config", token)?)?;
     ensure!(
         *own == other,
         "level=fatal failed to validate server configuration: critical configuration value mismatch between servers: {own:?} and {other:?}"

@@ -70,10 +70,8 @@ fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
     terraform.nothing_to_do()?;
     for host in HOSTS {
         ensure!(lab.exec(host, "systemctl is-active k3s")?.success());
-        ensure!(
-            !lab.exec(host, "nft list table ip etcd_k3s_main")?.success(),
-            "{host} translates"
-        );
+        let rules = lab.exec(host, "nft list table ip etcd_k3s_main")?.ok()?;
+        ensure!(rules.contains("6443") && !rules.contains("2380"), "{host}: {rules}");
         ensure!(
             !lab.exec(host, "test -e /var/lib/rancher/k3s/server/db/etcd")?.success(),
             "{host} has an etcd of k3s' own"
@@ -89,19 +87,13 @@ fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
     let keys = crate::outside::ctl(&lab, "b1", "get --prefix --keys-only --limit 20 /")?;
     ensure!(keys.contains("/bootstrap/") || keys.contains("/registry/"), "{keys}");
     // With another name of the block, and no `moved`, nothing is taken off a server.
-    let processes = || -> Result<Vec<String>> {
-        let each = HOSTS
-            .iter()
-            .map(|host| lab.exec(host, "systemctl show -p MainPID --value k3s")?.ok());
-        each.collect()
-    };
-    let before = processes()?;
+    let before = processes(&lab, &HOSTS)?;
     let named = k3s
         .render()
         .replace("\"etcd_k3s_server\" \"this\"", "\"etcd_k3s_server\" \"other\"");
     terraform.write("main.tf", &named)?;
     terraform.apply()?;
-    ensure!(processes()? == before, "k3s was restarted or removed");
+    ensure!(processes(&lab, &HOSTS)? == before, "k3s was restarted or removed");
     terraform.nothing_to_do()?;
 
     // The members get another port for clients, as the guide says.
@@ -189,4 +181,30 @@ fn k3s_with_all_endpoints_needs_no_member_of_its_own() -> Result<()> {
     crate::outside::one_cluster(&lab, &THREE)?;
     apply(&THREE[1..])?;
     terraform.destroy().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_rules_for_pods_come_and_go_and_a_server_may_lack_nftables() -> Result<()> {
+    let lab = lab("k3s-no-nft", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let near = K3s::new(&lab, &["a1"])?.on_members();
+    let has_rules = || Ok::<_, anyhow::Error>(lab.exec("a1", "nft list table ip etcd_k3s_main")?.success());
+    lab.exec("a1", "mv /usr/sbin/nft /root/nft")?.ok()?;
+    terraform.configure(&near.clone().cluster("remote_agents", "true").render())?;
+    terraform
+        .coded("apply", &[])?
+        .warned("k3s-no-rules-for-pods", &["nftables"])?;
+    terraform.nothing_to_do()?;
+    ensure!(terraform.attributes("etcd_k3s_cluster.main")?["rules"]["a1"] == "unavailable");
+
+    let before = processes(&lab, &["a1"])?;
+    lab.exec("a1", "mv /root/nft /usr/sbin/nft")?.ok()?;
+    terraform.apply()?;
+    terraform.nothing_to_do()?;
+    ensure!(has_rules()? && processes(&lab, &["a1"])? == before);
+
+    terraform.converge(&near.render())?;
+    ensure!(!has_rules()?);
+    lab.exec("a1", "! ls /etc/systemd/system/etcd-k3s*")?.ok().map(drop)
 }

@@ -1,67 +1,7 @@
-//! What pods and flannel need of a server. A network namespace plays a pod, and rules of nftables play kube-proxy.
+//! What pods and flannel need of a server.
 
 use super::*;
-use crate::firewalls::{allow_only, flows};
 use crate::outside::on;
-
-const POD: &str = "set -e; sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=1
-    ip netns add pod; ip link add cni0 type veth peer name eth0 netns pod
-    ip address add 10.42.0.1/24 dev cni0; ip link set cni0 up
-    ip -n pod address add 10.42.0.2/24 dev eth0; ip -n pod link set eth0 up; ip -n pod route add default via 10.42.0.1";
-
-/// The address that k3s puts into the `kubernetes` Service for this server.
-fn advertised(lab: &Lab, host: &str) -> Result<String> {
-    let options = lab.read_file(host, "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml")?;
-    let value = |name: &str| {
-        options
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
-    };
-    let address = ["advertise-address", "node-external-ip", "node-ip"]
-        .into_iter()
-        .find_map(value);
-    Ok(address.context("no address")?.trim_matches('"').to_owned())
-}
-
-fn each_api_server_is_reached_from_a1(test: &str, hosts: &[&str]) -> Result<()> {
-    let lab = lab(test, hosts)?;
-    allow_only(&lab, &flows(&lab, "k3s_flows", hosts)?)?;
-    Terraform::new(&lab, "1.11")?.converge(&K3s::new(&lab, hosts)?.render())?;
-    on(&lab, "a1", POD)?;
-    for host in hosts {
-        let address = advertised(&lab, host)?;
-        let service = format!("ip daddr 10.43.0.1 tcp dport 443 ct mark set 1 dnat to {address}:6443;");
-        let rules = format!(
-            "table ip kube\ndelete table ip kube\ntable ip kube {{\n\
-             chain a {{ type nat hook prerouting priority -100; {service} }}\n\
-             chain b {{ type nat hook output priority -100; {service} }}\n\
-             chain c {{ type nat hook postrouting priority 100; ip saddr 10.42.0.0/16 masquerade fully-random; }}\n}}"
-        );
-        on(&lab, "a1", &format!("nft -f - <<'RULES'\n{rules}\nRULES"))?;
-        let shown = |client: &str, to: &str| {
-            let ask = format!("{client} timeout 10 openssl s_client -connect {to} </dev/null 2>/dev/null");
-            on(&lab, "a1", &format!("{ask} | openssl x509 -noout -ext subjectAltName"))
-        };
-        for client in ["ip netns exec pod", ""] {
-            for to in ["10.43.0.1:443", &format!("{address}:6443")] {
-                let names = shown(client, to).with_context(|| format!("{client:?} to {host} at {to}"))?;
-                ensure!(names.contains(&format!("DNS:{host}")), "{host}: {names}");
-            }
-        }
-    }
-    Ok(())
-}
-
-#[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
-fn a_pod_reaches_every_api_server_of_one_network() -> Result<()> {
-    each_api_server_is_reached_from_a1("k3s-pod-one", &["a1", "a2"])
-}
-
-#[test]
-fn a_pod_reaches_every_api_server_across_networks() -> Result<()> {
-    each_api_server_is_reached_from_a1("k3s-pod-two", &["a1", "a2", "b1"])
-}
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
@@ -91,37 +31,82 @@ fn a_destroy_ends_containers_in_other_control_groups() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn secrets_encryption_is_not_switched_on_without_a_key() -> Result<()> {
-    let lab = lab("k3s-encrypt", &["a1"])?;
+fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()> {
+    const TWO: [&str; 2] = ["a1", "a2"];
+    let lab = lab("k3s-encrypt", &TWO)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let plain = K3s::new(&lab, &["a1"])?;
+    let plain = K3s::new(&lab, &TWO)?;
     terraform.converge(&plain.render())?;
-    let process = || on(&lab, "a1", "systemctl show -p MainPID k3s");
-    let before = process()?;
+    let before = processes(&lab, &TWO)?;
     let encrypted = plain.server(
         "config",
         servers::options(", \"secrets-encryption\" = \"true\"", "", ""),
     );
     terraform.write("main.tf", &encrypted.render())?;
+    let commands = [
+        "k3s secrets-encrypt enable",
+        "k3s secrets-encrypt rotate-keys",
+        "systemctl restart k3s",
+    ];
     terraform
         .coded("apply", &[])?
-        .refused("k3s-no-encryption-key", &["k3s secrets-encrypt"])?;
-    ensure!(process()? == before);
-    on(
+        .refused("k3s-no-encryption-key", &commands)?;
+    ensure!(processes(&lab, &TWO)? == before);
+
+    let [enable, rotate, restart] = commands;
+    on(&lab, "a2", &format!("PATH=/opt/k3s-bin:$PATH {enable}"))?;
+    terraform.apply()?;
+    terraform
+        .coded("plan", &[])?
+        .warned("secrets-not-encrypted", &[rotate])?;
+    on(&lab, "a2", &format!("PATH=/opt/k3s-bin:$PATH {rotate}"))?;
+    let mut files = BTreeSet::new();
+    for host in ["a2", "a1"] {
+        on(&lab, host, restart)?;
+        files.insert(on(
+            &lab,
+            host,
+            "grep secret /var/lib/rancher/k3s/server/cred/encryption-config.json",
+        )?);
+    }
+    ensure!(files.len() == 1, "the servers have different keys");
+    ensure!(!terraform.apply()?.contains("not encrypted"));
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn an_installed_program_gets_the_label_of_k3s_at_each_start() -> Result<()> {
+    let lab = lab("k3s-label", &["a1"])?;
+    lab.write_file(
+        "a1",
+        "/usr/local/bin/chcon",
+        b"#!/bin/sh\necho \"$*\" >>/root/labelled\nexit 1\n",
+    )?;
+    on(&lab, "a1", "chmod 755 /usr/local/bin/chcon")?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let upload = format!("{{ upload = {} }}", quoted(&program()?.display().to_string()));
+    terraform.converge(&K3s::new(&lab, &["a1"])?.server("install", upload).render())?;
+    let labelled = on(
         &lab,
         "a1",
-        "cd /var/lib/rancher/k3s/server; mkdir -p cred; echo key >cred/encryption-config.json",
+        "rm /root/labelled && systemctl restart k3s && cat /root/labelled",
     )?;
-    terraform.apply().map(drop)
+    let binary = lab.read_file("a1", "/etc/etcd-k3s/main/binary")?;
+    ensure!(
+        labelled == format!("-t container_runtime_exec_t {}", binary.trim()),
+        "{labelled}"
+    );
+    Ok(())
 }
 
 /// An `ip` for which WireGuard works, except for the interface with this name.
-fn wireguard_fails_for(lab: &Lab, name: &str) -> Result<()> {
+pub(super) fn wireguard_fails_for(lab: &Lab, host: &str, name: &str) -> Result<()> {
     let ip = format!(
         "#!/bin/sh\ncase $* in *' {name}'*) exit 2 ;; *etcd-k3s-try* | *wireguard) exit 0 ;; esac\nexec /usr/bin/ip \"$@\"\n"
     );
-    lab.write_file("a1", "/usr/local/sbin/ip", ip.as_bytes())?;
-    on(lab, "a1", "chmod 755 /usr/local/sbin/ip").map(drop)
+    lab.write_file(host, "/usr/local/sbin/ip", ip.as_bytes())?;
+    on(lab, host, "chmod 755 /usr/local/sbin/ip").map(drop)
 }
 
 #[test]
@@ -131,14 +116,14 @@ fn wireguard_is_tried_and_an_exit_after_ready_is_a_failure() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.11")?;
     let k3s = K3s::new(&lab, &["a1"])?.server("config", r#"{ "flannel-backend" = "wireguard-native" }"#);
     terraform.configure(&k3s.render())?;
-    wireguard_fails_for(&lab, "etcd-k3s-try")?;
+    wireguard_fails_for(&lab, "a1", "etcd-k3s-try")?;
     terraform
         .coded("apply", &[])?
         .refused("k3s-no-wireguard", &["modprobe wireguard"])?;
     on(&lab, "a1", "test ! -e /etc/systemd/system/k3s.service")?;
-    wireguard_fails_for(&lab, "flannel-wg")?;
+    wireguard_fails_for(&lab, "a1", "flannel-wg")?;
     let said = terraform.apply_fails()?;
     ensure!(said.contains("flannel exited"), "{said}");
-    wireguard_fails_for(&lab, "nothing")?;
+    wireguard_fails_for(&lab, "a1", "nothing")?;
     terraform.apply().map(drop)
 }

@@ -18,6 +18,8 @@ use crate::wan::{CONTROLLER, CONTROLLER_ADDRESS, CONTROLLER_IPV6};
 pub(crate) const TAP: &str = "tap0";
 const INTERNET: &str = "inet";
 const INTERNET_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
+/// The gateway of a public interface. It is in none of the host's ranges.
+const PUBLIC_GATEWAY: Ipv4Addr = Ipv4Addr::new(172, 31, 1, 1);
 
 /// The name of the namespace of `what` (a host, a router, the controller) in the lab `prefix`. The dots separate labs if one prefix begins with the
 /// other.
@@ -203,7 +205,11 @@ impl Builder {
         ip(
             &space,
             &format!("address add {private}/{length} dev eth0\nlink set eth0 up\nroute add default via {gateway}\n"),
-        )
+        )?;
+        match host.public {
+            Public::OnInterface(public) => plug_public_interface(&router, &space, host, public),
+            _ => Ok(()),
+        }
     }
 
     /// Gives the host's interface another address in place of the one that it has.
@@ -263,6 +269,14 @@ impl Builder {
                         "iifname lan oifname lan ct status dnat ip saddr {private} snat to {public};"
                     );
                     let _ = writeln!(dropped, "iifname lan ip daddr {public} drop;");
+                }
+                Public::OnInterface(public) => {
+                    let _ = writeln!(outgoing, "ip saddr {public} return;");
+                    let _ = writeln!(
+                        dropped,
+                        "iifname p-{0} oifname lan drop;\noifname p-{0} accept;",
+                        host.name
+                    );
                 }
                 Public::Forwarded(ports) => {
                     for (from, to) in ports {
@@ -349,12 +363,41 @@ impl Builder {
 
     /// Pulls the host's cable out of the router, or puts it in again.
     pub(crate) fn set_cable(&self, host: &HostSpec, plugged: bool) -> Result<()> {
+        let state = if plugged { "up" } else { "down" };
         let router = namespace(&self.prefix, &router_of(self.site_named(&host.site)?));
-        ip(
-            &router,
-            &format!("link set l-{} {}\n", host.name, if plugged { "up" } else { "down" }),
-        )
+        ip(&router, &format!("link set l-{} {state}\n", host.name))?;
+        match host.public {
+            Public::OnInterface(public) if plugged => ip(
+                &router,
+                &format!("link set p-{0} up\nroute replace {public}/32 dev p-{0}\n", host.name),
+            ),
+            Public::OnInterface(_) => ip(&router, &format!("link set p-{} down\n", host.name)),
+            _ => Ok(()),
+        }
     }
+}
+
+/// Gives the host `eth1` with its public address and the default route. The router drops foreign sources from both of the host's interfaces.
+fn plug_public_interface(router: &str, space: &str, host: &HostSpec, public: Ipv4Addr) -> Result<()> {
+    let (name, private) = (&host.name, host.private);
+    ip(
+        router,
+        &format!(
+            "link add p-{name} type veth peer name eth1 netns {space}\naddress add {PUBLIC_GATEWAY}/32 dev p-{name}\n\
+             link set p-{name} up\nroute add {public}/32 dev p-{name}\n"
+        ),
+    )?;
+    ip(
+        space,
+        &format!(
+            "address add {public}/32 dev eth1\nlink set eth1 up\nroute replace default via {PUBLIC_GATEWAY} dev eth1 onlink\n"
+        ),
+    )?;
+    let rules = format!(
+        "table ip sources {{ chain public {{ type filter hook prerouting priority -400;\niifname p-{name} ip saddr != {public} drop;\n}}\n}}\n\
+         table bridge sources {{ chain private {{ type filter hook prerouting priority -400;\niifname l-{name} ip saddr != {private} drop;\n}}\n}}\n"
+    );
+    must(in_namespace(router, "nft").args(["-f", "-"]), &rules).map(drop)
 }
 
 fn sysctl(namespace: &str, settings: &[&str]) -> Result<()> {

@@ -361,7 +361,7 @@ impl Lab {
                 Some((public, _)) => Ok(*public),
                 None => bail!("no port of {host}'s router leads to its port {port}"),
             },
-            Public::None | Public::OneToOne(_) => Ok(port),
+            Public::None | Public::OneToOne(_) | Public::OnInterface(_) => Ok(port),
         }
     }
 

@@ -38,6 +38,8 @@ pub enum Public {
     None,
     /// By an address of its own that the router translates one to one.
     OneToOne(Ipv4Addr),
+    /// By an address on a second interface, which has the default route. The site drops packets with another source on both interfaces.
+    OnInterface(Ipv4Addr),
     /// By ports of the router's public address: pairs of public and private port.
     Forwarded(Vec<(u16, u16)>),
 }
@@ -233,6 +235,16 @@ impl Builder {
         hosts.iter().fold(self, |lab, host| lab.system(&host.name, system))
     }
 
+    /// Moves the public addresses of these hosts from their routers to an interface `eth1`, as at Hetzner and DigitalOcean.
+    pub fn two_interfaces(mut self, names: &[&str]) -> Self {
+        for host in self.hosts.iter_mut().filter(|host| names.contains(&host.name.as_str())) {
+            if let Public::OneToOne(address) = host.public {
+                host.public = Public::OnInterface(address);
+            }
+        }
+        self
+    }
+
     /// Gives the host a disk of its own. A power cut then loses what was not synced.
     pub fn disk(mut self, name: &str, file_system: FileSystem) -> Self {
         for host in self.hosts.iter_mut().filter(|host| host.name == name) {
@@ -313,7 +325,7 @@ impl Builder {
     pub(crate) fn public_address(&self, host: &HostSpec) -> Option<Ipv4Addr> {
         match host.public {
             Public::None => None,
-            Public::OneToOne(address) => Some(address),
+            Public::OneToOne(address) | Public::OnInterface(address) => Some(address),
             Public::Forwarded(_) => self
                 .sites
                 .iter()
@@ -326,7 +338,7 @@ impl Builder {
     pub(crate) fn ipv4_of_site(&self, site: &Site) -> Vec<Ipv4Addr> {
         let mut all = vec![site.public];
         for host in self.hosts.iter().filter(|host| host.site == site.name) {
-            if let Public::OneToOne(address) = host.public {
+            if let Public::OneToOne(address) | Public::OnInterface(address) = host.public {
                 all.push(address);
             }
             all.extend(host.egress);

@@ -25,7 +25,14 @@ use crate::host::{Fragment, MOUNTS, Script, ServiceState, missing_mount};
 
 const CLEAR: Fragment = Fragment::steps(
     include_str!("clear.sh"),
-    &[missing_mount::SCRIPT, MOUNTS, HAS_LOG, TOKEN, REMOVE],
+    &[
+        missing_mount::SCRIPT,
+        MOUNTS,
+        HAS_LOG,
+        TOKEN,
+        REMOVE,
+        super::UNTRANSLATE,
+    ],
 );
 
 /// A cluster as its state has it.

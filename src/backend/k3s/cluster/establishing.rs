@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::OnceLock;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use async_trait::async_trait;
 
 use super::Decoded;
 use super::answering::answered_by_others;
 use super::clearing::{Before, Clearing, InUse, in_use, places};
-use super::prepare::prepare;
+use super::prepare::{Parts, prepare};
 use crate::backend::k3s::observe::{self, Observation};
 use crate::config::model::k3s::{DATA, K3sClusterModel};
 use crate::core::membership::founding::Holding;
@@ -35,6 +35,8 @@ pub(crate) struct Establishing<'a> {
     /// The servers at a new place. `None` if the cluster is new.
     pub moved: Option<BTreeSet<String>>,
     pub refused: OnceLock<FailedCheck>,
+    /// The last observation of each server that stays and was reached.
+    pub seen: Mutex<BTreeMap<String, Observation>>,
 }
 
 /// The reason why the last checks refuse a change.
@@ -67,6 +69,19 @@ impl Establishing<'_> {
             fresh: BTreeSet::new(),
             moved: BTreeSet::new(),
         }
+    }
+
+    fn seen(&self) -> MutexGuard<'_, BTreeMap<String, Observation>> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The servers that do without the rules for pods, and why.
+    pub(crate) fn without_rules(&self) -> BTreeMap<String, String> {
+        let seen = self.seen();
+        let lacking = seen.iter().filter(|_| self.decoded.for_pods.is_some());
+        lacking
+            .filter_map(|(name, seen)| Some((name.clone(), seen.no_nftables.clone()?)))
+            .collect()
     }
 
     fn connections(&self) -> &Connections {
@@ -157,6 +172,8 @@ impl Backend for Establishing<'_> {
         let leaving = self.leaving();
         let (mut staying, leaving) = tokio::join!(self.observe_all(&self.decoded.cluster), self.observe_all(&leaving));
         self.recognise(&mut staying).await;
+        let reached = { staying.iter() }.filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.clone())));
+        self.seen().extend(reached);
         Look { staying, leaving }
     }
 
@@ -225,19 +242,21 @@ impl Backend for Establishing<'_> {
         _: Option<&Look>,
         permit: Option<Permit<'_, Infallible>>,
     ) -> BTreeMap<String, Result<(), Failure>> {
+        let without_rules = &self.without_rules();
+        let agent_token =
+            self.decoded.cluster.agent_token_id.is_some() || self.seen().values().any(|seen| seen.had_agent_token);
         let written = on_each(
             self.connections(),
             &self.decoded.cluster.servers,
             self.previous.within,
             false,
             |name, host| async move {
-                prepare(
-                    &host,
-                    self.decoded,
-                    name,
-                    permit.is_some_and(|permit| permit.founders.contains(name)),
-                )
-                .await
+                let parts = Parts {
+                    rules: !without_rules.contains_key(name),
+                    permit: permit.is_some_and(|permit| permit.founders.contains(name)),
+                    agent_token,
+                };
+                prepare(&host, self.decoded, name, parts).await
             },
         );
         with_causes(written.await)

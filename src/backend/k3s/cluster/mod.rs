@@ -12,6 +12,9 @@ use std::time::Duration;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::topology::{Topology, Translation};
+use crate::host::Fragment;
+
+const UNTRANSLATE: Fragment = Fragment::functions(include_str!("untranslate.sh"), &[]);
 
 /// How long a server may take to be reached for an observation.
 pub(crate) const READ: Duration = Duration::from_secs(20);
@@ -24,4 +27,13 @@ pub(crate) struct Decoded {
     pub topology: Topology,
     /// None where k3s has no etcd of its own.
     pub translation: Option<Translation>,
+    /// With a `datastore`: the rules that pods need where the servers advertise public addresses.
+    pub for_pods: Option<Translation>,
+}
+
+impl Decoded {
+    /// The source of the servers' nftables rules, if they get any.
+    pub(crate) fn rules(&self) -> Option<&Translation> {
+        self.translation.as_ref().or(self.for_pods.as_ref())
+    }
 }

@@ -1,13 +1,22 @@
 //! Writes a k3s cluster's files on a server, before k3s is installed.
 
-use super::Decoded;
+use super::{Decoded, UNTRANSLATE};
 use crate::backend::k3s::{directory, unit};
+use crate::core::topology::translation::table_name;
 use crate::core::topology::{ClusterName, ServerName};
 use crate::fleet::servers::each::root_file;
 use crate::host::{Host, PRIVILEGE, RunError, Script};
 
+/// The parts that not every server gets.
+pub(super) struct Parts {
+    pub rules: bool,
+    pub permit: bool,
+    /// The mark for the guard that the cluster has an agent token, or had one.
+    pub agent_token: bool,
+}
+
 /// Writes a server's translation and puts it into place; with the permit, where it is to found.
-pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, permit: bool) -> Result<(), RunError> {
+pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, parts: Parts) -> Result<(), RunError> {
     let cluster = &decoded.cluster;
     let etc = directory(&cluster.name);
     let mut script = Script::new("putting addresses into place")
@@ -18,7 +27,7 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, permit
         // Records which of the cluster's servers this machine is.
         .write_file(&root_file(format!("{etc}/server"), server));
     if let (Some(all), Ok(name), Ok(of)) = (
-        &decoded.translation,
+        decoded.rules().filter(|_| parts.rules),
         ServerName::parse(server),
         ClusterName::parse(&cluster.name),
     ) {
@@ -38,8 +47,23 @@ pub(super) async fn prepare(host: &Host, decoded: &Decoded, server: &str, permit
                 "PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; own=$(cat \"$etc/address\")\n\
                  if [ -n \"$former\" ] && [ \"$former\" != \"$own\" ]; then ip address del \"$former/32\" dev lo 2>/dev/null || true; fi",
             );
+    } else if let Ok(of) = ClusterName::parse(&cluster.name) {
+        script = script
+            .set("cluster", &cluster.name)
+            .set("table", table_name(&of))
+            .include(UNTRANSLATE)
+            .line(r#"if [ -f "$etc/rules.nft" ]; then untranslate; remove_files "$etc/address" "$etc/translation" "$etc/rules.nft"; fi"#);
     }
-    if permit {
+    // An import reads the first mark, and the guard the second.
+    for (is_due, mark) in [
+        (cluster.private_flannel == Some(true), "private-flannel"),
+        (parts.agent_token, "had-agent-token"),
+    ] {
+        if is_due {
+            script = script.write_file(&root_file(format!("{etc}/{mark}"), "yes"));
+        }
+    }
+    if parts.permit {
         script = script
             .line("remove_files \"$etc/founded\"")
             .write_file(&root_file(format!("{etc}/founding-permit"), cluster.id()));

@@ -34,6 +34,7 @@ pub(crate) struct BringUp<'a> {
     pub etcd: &'a ClusterModel,
     pub configuration: &'a str,
     pub token: Option<&'a Secret>,
+    pub agent_token: Option<&'a Secret>,
     pub deadline: Instant,
     /// The object that is to have it.
     pub claim: &'a Claim,

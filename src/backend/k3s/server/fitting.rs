@@ -26,6 +26,15 @@ impl BringUp<'_> {
             self.server.has_agent(),
             is_as_wanted,
         ) {
+            // The others take the file from the datastore when they restart.
+            if need == Need::EncryptionKey
+                && peers(self.connections, &self.server.cluster)
+                    .await
+                    .values()
+                    .any(|peer| peer.has_encryption_file)
+            {
+                continue;
+            }
             let trial = match need {
                 Need::EncryptionKey => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
                 Need::WireGuard => "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try",

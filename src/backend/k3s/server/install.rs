@@ -6,11 +6,13 @@ use std::time::Duration;
 use time::OffsetDateTime;
 
 use super::errors::BringUpError;
-use super::model::{CONFIGURATION, Install, K3sServerModel, TOKEN, installed_at};
+use super::flannel;
+use super::model::{AGENT_TOKEN, CONFIGURATION, Install, K3sServerModel, TOKEN, installed_at};
 use crate::ambient::clock;
 use crate::backend::k3s::{INSTALLED, PROBES, PROGRAM, TRUST, directory, unit};
 use crate::config::model::k3s::DATA;
 use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::k3s::flannel::Interfaces;
 use crate::etcd::certificates::ended;
 use crate::etcd::wal;
 use crate::etcd::wal::{HAS_LOG, TELL_HEAD};
@@ -71,6 +73,11 @@ pub(crate) struct Installed {
     pub kubeconfig: Option<Secret>,
     /// The token with the authority's checksum.
     pub join_token: Option<Secret>,
+    /// The agent token that its options name.
+    pub agent_token: Option<Secret>,
+    /// Whether its file for `secrets-encryption` has no key, as `k3s secrets-encrypt enable` leaves it.
+    pub encryption_without_key: bool,
+    pub interfaces: Interfaces,
 }
 
 impl Installed {
@@ -93,6 +100,7 @@ impl Installed {
         self.configuration.as_deref() == Some(configuration)
             && self.binary.as_deref() == Some(binary)
             && self.files.0.as_ref() == Some(&unit)
+            && self.interfaces.written.as_deref() == flannel::wanted(server, configuration, &self.interfaces)
     }
 
     /// Whether it runs, and a restart changes what it runs with.
@@ -121,7 +129,7 @@ pub(crate) async fn look(host: &Host, server: &K3sServerModel, wanted: &str) -> 
         .set("wanted", wanted)
         .set("head", wal::HEAD.to_string())
         .include(LOOK);
-    Ok(installed(&host.run_checked(&script).await?))
+    Ok(installed(&host.run_checked(&flannel::look(script, server)).await?))
 }
 
 fn installed(output: &Output) -> Installed {
@@ -153,6 +161,9 @@ fn installed(output: &Output) -> Installed {
         removed: output.value("removed").is_some(),
         kubeconfig: text("kubeconfig").map(Secret::new),
         join_token: text("join-token").map(|token| Secret::new(token.trim())),
+        agent_token: text("agent-token").map(|token| Secret::new(token.trim())),
+        encryption_without_key: output.value("encryption-without-key").is_some(),
+        interfaces: flannel::interfaces(output),
     }
 }
 
@@ -315,12 +326,21 @@ pub(super) fn guard(cluster: &str) -> Script {
         .write_file(&FileSpec::of_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
 }
 
+/// The tokens that a start writes.
+#[derive(Clone, Copy)]
+pub(super) struct Tokens<'a> {
+    /// `None` leaves the server's token as it is.
+    pub server: Option<&'a Secret>,
+    pub agent: Option<&'a Secret>,
+}
+
 /// Files, permits and start, in one script. A running k3s is restarted.
 pub(super) fn start(
     server: &K3sServerModel,
     configuration: &str,
+    seen: &Installed,
     binary: &str,
-    token: Option<&Secret>,
+    tokens: Tokens<'_>,
     permit: &Permit,
     object: Option<FileSpec>,
 ) -> Script {
@@ -334,7 +354,13 @@ pub(super) fn start(
         .line("umask 022; mkdir -p \"$etc\" /etc/rancher/k3s/config.yaml.d; umask 077")
         .line("only_roots \"$etc\"; only_roots /etc/rancher/k3s/config.yaml.d")
         // Until it runs with these files.
-        .line("write_text \"$etc/restart-pending\" ''; remove_files \"$etc/resting\"")
+        .line("write_text \"$etc/restart-pending\" ''; remove_files \"$etc/resting\"");
+    // Before the options that name it.
+    let agent_file = server.agent_token_file();
+    if let Some((file, token)) = agent_file.as_ref().zip(tokens.agent) {
+        script = script.write_file(&FileSpec::of_root(file, 0o600, format!("{}\n", token.expose())));
+    }
+    script = flannel::write(script, flannel::wanted(server, configuration, &seen.interfaces))
         .write_file(&FileSpec::of_root(CONFIGURATION, 0o600, configuration))
         .write_file(&FileSpec::of_root(
             crate::host::unit::unit_path("k3s.service"),
@@ -343,8 +369,12 @@ pub(super) fn start(
         ))
         .write_file(&FileSpec::of_root(format!("{etc}/guard"), 0o755, unit::guard(cluster)))
         .include(PLACE_OF)
-        .line("binary=$(place_of \"$binary\"); relabel \"$binary\"; write_text \"$etc/binary\" \"$binary\"");
-    if let Some(token) = token {
+        .line("binary=$(place_of \"$binary\"); relabel \"$binary\"; label_k3s \"$binary\"; write_text \"$etc/binary\" \"$binary\"")
+        .set("agent_file", agent_file.unwrap_or_default())
+        .line(format!(
+            "for file in {AGENT_TOKEN}*; do if [ -f \"$file\" ] && [ \"$file\" != \"$agent_file\" ]; then remove_files \"$file\"; fi; done"
+        ));
+    if let Some(token) = tokens.server {
         script = script.write_file(&FileSpec::of_root(TOKEN, 0o600, format!("{}\n", token.expose())));
     } else {
         // If a power cut has emptied the file, k3s' own copy has the token that its data is encrypted with.
@@ -376,11 +406,13 @@ pub(super) fn start(
                 format!("server: {url}\n"),
             )),
     };
-    script
+    script = script
         .line("umask 022; mkdir -p /usr/local/bin 2>/dev/null || true")
         .line("case $binary in /usr/local/lib/etcd-k3s/*) if is_installed_k3s \"$binary\" && { [ ! -e /usr/local/bin/k3s ] || is_installed_k3s \"$(readlink /usr/local/bin/k3s)\"; }; then ln -sfn \"$binary\" /usr/local/bin/k3s; sync_names /usr/local/bin/k3s; fi ;; esac")
         .line("services_reload\nservice_reset k3s.service")
-        .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true\nservice_begin start k3s.service")
+        .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true");
+    flannel::delete_outdated(script, configuration, seen.configuration.as_deref())
+        .line("service_begin start k3s.service")
 }
 
 /// The administrator's kubeconfig. `None` if k3s has not run.

@@ -5,6 +5,9 @@ tell_unit unit k3s.service
 tell_file guard "$etc/guard"
 tell_file kubeconfig /etc/rancher/k3s/k3s.yaml
 tell_join_token
+tell_agent_token
+encryption=/var/lib/rancher/k3s/server/cred/encryption-config.json
+if [ -s "$encryption" ] && ! grep -q '"secret"' "$encryption"; then tell encryption-without-key yes; fi
 if [ -f "$etc/binary" ]; then tell binary "$(as_planned "$etc/binary")"; fi
 tell_first_line object "$etc/object"
 if [ -s /etc/rancher/node/password ]; then tell node-password yes; fi

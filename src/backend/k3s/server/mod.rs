@@ -4,6 +4,7 @@ pub(crate) mod bring_up;
 pub(crate) mod damage;
 pub(crate) mod errors;
 mod fitting;
+pub(crate) mod flannel;
 pub(crate) mod install;
 pub(crate) mod leave;
 pub(crate) mod model;

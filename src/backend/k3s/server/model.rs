@@ -1,6 +1,6 @@
 //! A k3s server's configuration, and the files that are rendered from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
@@ -19,6 +19,13 @@ impl K3sServerModel {
         off.is_none_or(|off| off != "true")
     }
 
+    /// The file with the cluster's agent token. Its name changes with the token, so the options tell which token a server runs with.
+    pub fn agent_token_file(&self) -> Option<String> {
+        let id = self.cluster.agent_token_id.as_ref()?;
+        let id: String = id.chars().filter(char::is_ascii_alphanumeric).collect();
+        Some(format!("{AGENT_TOKEN}{id}"))
+    }
+
     /// The name of its Kubernetes node.
     pub fn node(&self) -> &str {
         let named = self.config.as_ref().and_then(|config| config.get("node-name"));
@@ -35,8 +42,8 @@ pub(super) fn installed_at(sha256: &str) -> String {
 pub(crate) const OWNED: &[(&str, &str)] = &[
     ("token", "it comes from the cluster"),
     ("token-file", "the token comes from the cluster"),
-    ("agent-token", "agents join with the cluster's token"),
-    ("agent-token-file", "agents join with the cluster's token"),
+    ("agent-token", "it is `agent_token` of etcd_k3s_cluster"),
+    ("agent-token-file", "it is `agent_token` of etcd_k3s_cluster"),
     (
         "etcd-s3-secret-key",
         "plans and state show options; k3s takes it from a Secret (etcd-s3-config-secret), or from a file of yours in /etc/rancher/k3s/config.yaml.d",
@@ -104,6 +111,9 @@ pub(crate) fn configuration(
     set("node-name", server.node().to_owned());
     set("node-ip", own);
     set("token-file", TOKEN.to_owned());
+    if let Some(file) = server.agent_token_file() {
+        set("agent-token-file", file);
+    }
     if let Some(public) = place.public_ip() {
         set("node-external-ip", public.to_string());
     }
@@ -114,7 +124,7 @@ pub(crate) fn configuration(
         }
     }
     // The same on all servers, whatever addresses they have: k3s has none join that differs.
-    if topology.servers().values().any(|other| other.network != place.network) {
+    if server.cluster.spans_networks(topology) {
         set("flannel-external-ip", "true".to_owned());
         set("flannel-backend", "wireguard-native".to_owned());
     }
@@ -178,11 +188,21 @@ pub(crate) fn configuration(
 }
 
 pub(super) const TOKEN: &str = "/etc/rancher/k3s/etcd-k3s.token";
+/// The beginning of the path of each agent token.
+pub(crate) const AGENT_TOKEN: &str = "/etc/rancher/k3s/etcd-k3s.agent-token.";
 pub(super) const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml";
 
 /// The shared options in a configuration file.
 pub(crate) fn shared(configuration: &str) -> Shared {
     Shared::of(&read(configuration))
+}
+
+/// The names of the options in which two configuration files differ.
+pub(crate) fn changed_options(before: &str, after: &str) -> Vec<String> {
+    let (before, after) = (read(before), read(after));
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
+    changed.cloned().collect()
 }
 
 fn read(configuration: &str) -> BTreeMap<String, Vec<String>> {

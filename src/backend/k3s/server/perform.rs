@@ -29,7 +29,7 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::leaving::try_to_hand_over;
 use crate::fleet::members::survey::{QUESTION, Survey, survey_as};
 use crate::fleet::members::turn::take_lock;
-use crate::host::{Host, Script};
+use crate::host::{Host, Script, Secret};
 
 /// The pause after a survey in which the server's member did not answer. Each survey connects to all members.
 const AGAIN: Duration = Duration::from_millis(400);
@@ -212,6 +212,8 @@ impl Backend for Reached<'_, '_> {
         let BringUp {
             server, configuration, ..
         } = self.up;
+        let has_another_agent_token =
+            seen.agent_token.as_ref().map(Secret::expose) != self.up.agent_token.map(Secret::expose);
         Observed {
             bare: seen.is_nothing(),
             data: if seen.removed {
@@ -226,10 +228,10 @@ impl Backend for Reached<'_, '_> {
             } else {
                 Service::Stopped
             },
-            restart_needed: self
-                .program
-                .get()
-                .is_some_and(|program| seen.is_to_be_restarted(server, configuration, &program.path)),
+            restart_needed: self.program.get().is_some_and(|program| {
+                seen.is_to_be_restarted(server, configuration, &program.path)
+                    || (seen.runs() && has_another_agent_token)
+            }),
             expired: !seen.ended.is_empty(),
             ..Observed::to_be_restarted(server.cluster.id())
         }
@@ -298,7 +300,9 @@ impl Backend for Reached<'_, '_> {
             (Start::Resume, _) if seen.is_nothing() => (self.up.token.cloned(), Permit::None),
             _ => (None, Permit::None),
         };
-        self.up.begin(self.host, &program.path, token.as_ref(), &permit).await?;
+        self.up
+            .begin(self.host, seen, &program.path, token.as_ref(), &permit)
+            .await?;
         self.observe().await
     }
 

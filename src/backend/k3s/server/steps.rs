@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::bring_up::BringUp;
 use super::errors::BringUpError;
-use super::install::{self, Permit};
+use super::install::{self, Installed, Permit, Tokens};
 use crate::backend::k3s::{directory, etcd_client};
 use crate::config::model::k3s::DATA;
 use crate::etcd::api::{ApiError, Member, TlsMaterial};
@@ -40,12 +40,17 @@ impl<'a> BringUp<'a> {
     pub(super) async fn begin(
         &self,
         host: &Host,
+        seen: &Installed,
         binary: &str,
         token: Option<&Secret>,
         permit: &Permit,
     ) -> Result<(), BringUpError> {
         let object = self.claim.file(&directory(&self.server.cluster.name));
-        let script = install::start(self.server, self.configuration, binary, token, permit, object);
+        let tokens = Tokens {
+            server: token,
+            agent: self.agent_token,
+        };
+        let script = install::start(self.server, self.configuration, seen, binary, tokens, permit, object);
         host.run_checked(&script).await?;
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! `etcd_k3s_cluster`: the shared token and member addresses of a k3s cluster. It installs the address translation on every server. When it is new it
 //! leaves the permit to found it on one server.
 
+mod agent_token;
 mod clearing;
 mod diagnostics;
 mod founded;
@@ -12,7 +13,7 @@ mod schema;
 pub(crate) mod warnings;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -37,7 +38,7 @@ use crate::config::warnings::of_failure_domains;
 use crate::core::membership::k3s::tokens;
 use crate::core::reconcile::clear::{Left, clear_all, remaining};
 use crate::core::reconcile::establish::establish;
-use crate::core::topology::{FailureDomainWarning, ServerName, Translation};
+use crate::core::topology::{FailureDomainWarning, Translation};
 use crate::fleet::links;
 use crate::fleet::servers::blind;
 use crate::fleet::servers::connections::Connections;
@@ -85,6 +86,10 @@ impl K3sClusterResource {
                 }
             }
         }
+        if let Err(diagnostic) = agent_token::name(&mut planned) {
+            return refused(diagnostic.into());
+        }
+        let planned_rules = planned.get(K3S_CLUSTER.rules()).clone();
         let mut diagnostics = Diagnostics::new();
         let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
             return refused(diagnostics);
@@ -103,6 +108,7 @@ impl K3sClusterResource {
             decoded: &decoded,
             moved: fresh(&prior, &planned).filter(|_| !prior.is_null()),
             refused: OnceLock::new(),
+            seen: Mutex::default(),
         };
         let change = backend.change(prior.known(K3S_CLUSTER.founding()) == Some(STRANDED));
         let session = self.connections.session(decoded.cluster.id());
@@ -117,6 +123,14 @@ impl K3sClusterResource {
         backend
             .end_links(&crate::core::reconcile::clear::remaining(&done.left))
             .await;
+        let without_rules = backend.without_rules();
+        planned.set(
+            K3S_CLUSTER.rules(),
+            rules::applied(&planned_rules, &decoded, &without_rules),
+        );
+        for (name, why) in &without_rules {
+            diagnostics.push(Warning::NoRulesForPods { name, why }.into());
+        }
         diagnostics.append(diagnostics::of_servers(&decoded.cluster, &done));
         for name in done.unwritten.keys() {
             session.once.claim_message(&not_written(name));
@@ -172,6 +186,8 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
     match to_model(block) {
         Ok(cluster) => Some(Decoded {
             etcd: cluster.as_etcd(),
+            for_pods: (translation.is_none() && cluster.spans_networks(&topology))
+                .then(|| Translation::without_members(&topology, &k3s::join_ports(block))),
             cluster,
             topology,
             translation,
@@ -185,18 +201,10 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
 
 /// Sets the attributes that are computed from the servers.
 fn fill(block: &mut Value, decoded: &Decoded) {
-    let map = |of: &dyn Fn(&Translation, &ServerName) -> String| {
-        let all = decoded.translation.iter().flat_map(|all| {
-            let names = decoded.topology.servers().keys();
-            names.map(move |name| (name.to_string(), Value::from(of(all, name))))
-        });
-        Value::Map(all.collect())
-    };
-    block.set(
-        K3S_CLUSTER.addresses(),
-        map(&|all, name| all.members().get(name).map_or_else(String::new, ToString::to_string)),
-    );
-    block.set(K3S_CLUSTER.rules(), map(&|all, name| rules::digest(&all.nft(name))));
+    let members = decoded.translation.iter().flat_map(Translation::members);
+    let addresses = members.map(|(name, address)| (name.to_string(), Value::from(address.to_string())));
+    block.set(K3S_CLUSTER.addresses(), Value::Map(addresses.collect()));
+    block.set(K3S_CLUSTER.rules(), rules::wanted(decoded));
     block.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
     let urls = { decoded.topology.servers().iter() }
         .filter(|(_, server)| !server.outbound_only)
@@ -247,6 +255,7 @@ impl Resource for K3sClusterResource {
             let detail = "Only one of token and token_wo can be given.";
             diagnostics.push(Diagnostic::error("Two tokens", detail).at(K3S_CLUSTER.token_wo()));
         }
+        diagnostics.append(agent_token::validate(config).into_iter().collect());
         diagnostics
     }
 
@@ -269,9 +278,18 @@ impl Resource for K3sClusterResource {
         ] {
             planned.set(name, Value::Unknown);
         }
+        diagnostics.append(agent_token::plan(&prior, &mut planned).into_iter().collect());
+        match prior.is_null() {
+            true => planned.set(K3S_CLUSTER.private_flannel(), true),
+            false => planned.set(
+                K3S_CLUSTER.private_flannel(),
+                prior.get(K3S_CLUSTER.private_flannel()).clone(),
+            ),
+        }
         diagnostics.append(crate::fleet::links::check_plan(&self.connections, &prior, &planned));
         if let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
             fill(&mut planned, &decoded);
+            planned.set(K3S_CLUSTER.rules(), rules::planned(&prior, &decoded));
             for warning in decoded.topology.failure_domains().warnings {
                 if let FailureDomainWarning::FewRelays { .. } = warning {
                     diagnostics.push(of_failure_domains(&warning).at(K3S_CLUSTER.servers()));

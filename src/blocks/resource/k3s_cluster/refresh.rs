@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::warnings::Warning;
 use super::{K3sClusterResource, READ, decoded, rules};
 use crate::backend::k3s::observe;
 use crate::blocks::ownership::founded::note_refresh;
@@ -43,7 +44,19 @@ impl K3sClusterResource {
                     diagnostics.append(drift.into_iter().collect());
                     rules.insert(name.clone(), rules::digest(active).into());
                 }
-                Ok(_) => {}
+                Ok(seen) => match (&decoded.for_pods, &seen.no_nftables, &seen.rules) {
+                    (Some(_), Some(why), _) => {
+                        diagnostics.push(Warning::NoRulesForPods { name, why }.into());
+                        rules.insert(name.clone(), rules::UNAVAILABLE.into());
+                    }
+                    (None, _, None) => {}
+                    (_, _, active) => {
+                        rules.insert(
+                            name.clone(),
+                            rules::digest(active.as_deref().unwrap_or_default()).into(),
+                        );
+                    }
+                },
                 Err(error) => {
                     if unwritten.contains(name) {
                         rules.insert(name.clone(), "".into());

@@ -1,9 +1,17 @@
 //! The attribute `rules`: a short digest of each server's nftables rules. The rules themselves grow with the square of the number of servers.
 
+use std::collections::BTreeMap;
+
 use data_encoding::HEXLOWER;
 use serde_json::Value as Json;
 use sha2::{Digest, Sha256};
 
+use crate::backend::k3s::cluster::Decoded;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::plugin::value::Value;
+
+/// The value for a server that has a `datastore` and no nftables.
+pub(super) const UNAVAILABLE: &str = "unavailable";
 /// How much of the digest a plan shows.
 const CHARACTERS: usize = 16;
 
@@ -12,6 +20,47 @@ pub(super) fn digest(rules: &str) -> String {
     let mut digest = HEXLOWER.encode(&Sha256::digest(rules));
     digest.truncate(if rules.is_empty() { 0 } else { CHARACTERS });
     digest
+}
+
+/// The digest of the rules that each server is to have.
+pub(super) fn wanted(decoded: &Decoded) -> BTreeMap<String, Value> {
+    let all = decoded.rules().into_iter().flat_map(|all| {
+        let names = decoded.topology.servers().keys();
+        names.map(move |name| (name.to_string(), digest(&all.nft(name)).into()))
+    });
+    all.collect()
+}
+
+/// The same for a plan. With a `datastore`, only the server tells whether it takes new rules.
+pub(super) fn planned(prior: &Value, decoded: &Decoded) -> BTreeMap<String, Value> {
+    let mut all = wanted(decoded);
+    for (name, wanted) in all.iter_mut().filter(|_| decoded.for_pods.is_some()) {
+        let before = prior.get(K3S_CLUSTER.rules()).entry(name);
+        if before != wanted {
+            *wanted = before
+                .as_str()
+                .filter(|text| *text == UNAVAILABLE)
+                .map_or(Value::Unknown, Value::from);
+        }
+    }
+    all
+}
+
+/// The same after an apply. The values that the plan knew stay.
+pub(super) fn applied(
+    planned: &Value,
+    decoded: &Decoded,
+    without: &BTreeMap<String, String>,
+) -> BTreeMap<String, Value> {
+    let mut all = wanted(decoded);
+    for (name, value) in &mut all {
+        match planned.entry(name).as_str() {
+            Some(known) => *value = known.into(),
+            None if without.contains_key(name) => *value = UNAVAILABLE.into(),
+            None => {}
+        }
+    }
+    all
 }
 
 /// State of schema version 0 has the rules themselves.

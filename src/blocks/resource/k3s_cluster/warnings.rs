@@ -9,6 +9,17 @@ pub(crate) enum Warning<'a> {
     EvenServers {
         voters: usize,
     },
+    #[strum(serialize = "k3s-no-rules-for-pods")]
+    NoRulesForPods {
+        name: &'a str,
+        why: &'a str,
+    },
+    #[strum(serialize = "k3s-agent-token-set")]
+    AgentTokenSet {
+        is_new: bool,
+    },
+    #[strum(serialize = "k3s-agent-token-removed")]
+    AgentTokenRemoved,
     ServerNotWritten {
         name: &'a str,
         why: &'a str,
@@ -39,6 +50,36 @@ impl From<Warning<'_>> for Diagnostic {
                     voters - 1
                 );
                 Diagnostic::warning(code, "An even number of servers", detail).at(K3S_CLUSTER.servers())
+            }
+            Warning::NoRulesForPods { name, why } => {
+                let detail = format!(
+                    "Server {name} {why}, and apply again. k3s runs without these rules. But pods on this server then reach the API servers and \
+                     the nodes of their own network by public address, which fails behind a router without hairpin and behind a firewall made of \
+                     `k3s_flows`."
+                );
+                let summary = format!("Server {name} has no nftables rules for pods");
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))
+            }
+            // Terraform would print the line of an attribute that a warning points at, and that line may have the token.
+            Warning::AgentTokenSet { is_new } => {
+                let change = match is_new {
+                    true => "",
+                    false => {
+                        " The servers restart one at a time. After the apply, write the new token into the configuration of every existing \
+                              agent, and restart the agent."
+                    }
+                };
+                let detail = format!(
+                    "With this `agent_token`, k3s no longer admits agents with `join_token`, or with another agent token. Give them \
+                     `agent_join_token` of an etcd_k3s_server.{change}"
+                );
+                Diagnostic::warning(code, "Agents need the agent token", detail)
+            }
+            Warning::AgentTokenRemoved => {
+                let detail = "Without `agent_token`, k3s admits agents only with `join_token`, which gives them control of the whole cluster. The \
+                              servers restart one at a time. After the apply, write `join_token` into the configuration of every agent, and restart \
+                              the agent.";
+                Diagnostic::warning(code, "Agents need the server token", detail)
             }
             Warning::ServerNotWritten { name, why } => {
                 let summary = format!("Server {name} was not reached");

@@ -4,8 +4,9 @@ use super::warnings::Warning;
 use super::{ANSWER, Decoded, K3sServerResource};
 use crate::backend::k3s::etcd_client::certificate;
 use crate::backend::k3s::server::damage::of_cluster;
+use crate::backend::k3s::server::flannel;
 use crate::backend::k3s::server::install::Installed;
-use crate::backend::k3s::server::model::K3sServerModel;
+use crate::backend::k3s::server::model::{K3sServerModel, shared};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::damage::{Damage, copied};
@@ -26,6 +27,16 @@ impl K3sServerResource {
         seen: &Installed,
     ) -> Diagnostics {
         let mut diagnostics: Diagnostics = of_program(decoded, seen).into_iter().collect();
+        let encrypts = seen.configuration.as_deref().map(shared);
+        if seen.encryption_without_key && encrypts.is_some_and(|options| options.is("secrets-encryption", "true")) && {
+            self.connections.session(decoded.server.cluster.id())
+        }
+        .once
+        .claim_message("no encryption key")
+        {
+            let server = &decoded.server.server;
+            diagnostics.push(Warning::SecretsNotEncrypted { server }.into());
+        }
         let Some(all) = &decoded.translation else {
             return diagnostics;
         };
@@ -87,6 +98,22 @@ impl K3sServerResource {
         }
         diagnostics
     }
+}
+
+/// Whether k3s has to restart for `flannel-iface`, and the warning about that option.
+pub(super) fn of_flannel(decoded: &Decoded, seen: &Installed) -> (bool, Option<Diagnostic>) {
+    let (server, interfaces) = (&decoded.server.server, &seen.interfaces);
+    let configuration = seen.configuration.as_deref().unwrap_or(&decoded.configuration);
+    let wanted = flannel::wanted(&decoded.server, configuration, interfaces);
+    if seen.runs() && wanted != interfaces.written.as_deref() {
+        let options = vec!["flannel-iface".to_owned()];
+        return (true, Some(Warning::Restarts { server, options }.into()));
+    }
+    let unset = flannel::needed(&decoded.server, configuration, interfaces).filter(|_| wanted.is_none());
+    (
+        false,
+        unset.map(|interface| Warning::FlannelOnPublicInterface { server, interface }.into()),
+    )
 }
 
 /// A warning if another user can have root run something else than k3s.

@@ -31,6 +31,7 @@ impl K3sServerResource {
         };
         let mut cluster = found.cluster;
         cluster.set(K3S_CLUSTER.token(), Value::Null);
+        cluster.set(K3S_CLUSTER.agent_token(), Value::Null);
         let mut state = object!(K3S_SERVER {
             cluster,
             server: given.server.as_str(),

@@ -1,5 +1,6 @@
 //! `etcd_k3s_server`: k3s on one server, with the etcd in it or with one outside of it.
 
+mod agents;
 mod complaints;
 mod diagnostics;
 mod import;
@@ -74,6 +75,7 @@ struct Decoded {
     etcd: ClusterModel,
     configuration: String,
     url: String,
+    private_url: String,
 }
 
 impl K3sServerResource {
@@ -112,6 +114,7 @@ impl K3sServerResource {
             let detail = "The cluster keeps no token, so this server needs it: give it in token_wo.";
             return keep(Diagnostic::error("No token", detail).at(K3S_SERVER.token_wo()).into());
         }
+        let agent_token = config.known(K3S_SERVER.cluster().agent_token()).map(Secret::from);
         let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.known(K3S_SERVER.binary_sha256()));
         let bring_up = BringUp {
             connections: &self.connections,
@@ -121,6 +124,7 @@ impl K3sServerResource {
             etcd: &decoded.etcd,
             configuration: &decoded.configuration,
             token: token.as_ref(),
+            agent_token: agent_token.as_ref(),
             deadline: Instant::now() + within,
             claim: &claim,
             previous: prior.known(K3S_SERVER.running_version()),
@@ -152,6 +156,7 @@ impl K3sServerResource {
         let Some(decoded) = decoded(&state, &mut diagnostics) else {
             return (state, diagnostics);
         };
+        state.set(K3S_SERVER.private_url(), decoded.private_url.as_str());
         let name = &decoded.server.server;
         let unknown = |error: &dyn std::fmt::Display| {
             let error = error.to_string();
@@ -211,7 +216,9 @@ impl K3sServerResource {
         {
             diagnostics.push(Warning::TokenRotated.into());
         }
-        if seen.pending || rotated {
+        let (flannel_differs, of_flannel) = complaints::of_flannel(&decoded, &seen);
+        diagnostics.append(of_flannel.into_iter().collect());
+        if seen.pending || rotated || flannel_differs {
             ServiceState::RestartPending.set(&mut state);
         }
         if seen.removed {
@@ -248,13 +255,17 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
         }
         false => None,
     };
-    let server: K3sServerModel = match from_value(&block.unknown_as_null()) {
+    let mut server: K3sServerModel = match from_value(&block.unknown_as_null()) {
         Ok(server) => server,
         Err(error) => {
             diagnostics.push(Diagnostic::error("The server can't be read", error.to_string()));
             return None;
         }
     };
+    // The plan's checks need only know that the token is a new one. `refine` leaves the options unknown.
+    if cluster.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
+        server.cluster.agent_token_id = Some("new".to_owned());
+    }
     let (_, place) = match topology.find(&server.server) {
         Ok(found) => found,
         Err(error) => {
@@ -262,8 +273,11 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
             return None;
         }
     };
-    let address = place.public_ip().unwrap_or(place.private_address);
-    let url = format!("https://{}", std::net::SocketAddr::new(address, API_PORT));
+    let [url, private_url] = [
+        place.public_ip().unwrap_or(place.private_address),
+        place.private_address,
+    ]
+    .map(|address| format!("https://{}", std::net::SocketAddr::new(address, API_PORT)));
     let configuration = model::configuration(&server, &topology, translation.as_ref())?;
     Some(Decoded {
         etcd: server.cluster.as_etcd(),
@@ -272,6 +286,7 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
         translation,
         configuration,
         url,
+        private_url,
     })
 }
 
@@ -316,6 +331,7 @@ impl Resource for K3sServerResource {
         {
             planned.set(K3S_SERVER.join_token(), Value::Unknown);
         }
+        diagnostics.append(agents::plan(&request.prior, &mut planned, config).into_iter().collect());
         let known = |block: &Value| {
             let needed = [
                 K3S_SERVER.server().any(),
@@ -345,12 +361,8 @@ impl Resource for K3sServerResource {
         if let Some(now) = known(&planned) {
             let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
             diagnostics.append(shared_options::check(&self.connections, before.as_ref(), &now));
-            let advertises = |text: &str| text.lines().any(|line| line.starts_with("advertise-address:"));
-            let stored = request.prior.known(K3S_SERVER.configuration());
-            if stored.is_some_and(|stored| advertises(stored) != advertises(&now.configuration)) {
-                let server = &now.server.server;
-                diagnostics.push(Warning::Restarts { server }.into());
-            }
+            let new_token = agents::token_differs(&request.prior, config);
+            diagnostics.append(plan::of_restart(&request.prior, &now, new_token).into_iter().collect());
         }
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);

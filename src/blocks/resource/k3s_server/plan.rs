@@ -1,10 +1,11 @@
 //! The plan of a k3s server.
 
-use super::decoded;
-use crate::backend::k3s::server::install;
+use super::warnings::Warning;
+use super::{Decoded, decoded};
+use crate::backend::k3s::server::{install, model};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
@@ -59,7 +60,11 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
                 .find(|(name, _)| name.as_str() == server)
                 .map(|(_, address)| address.to_string());
             planned.set(K3S_SERVER.member_address(), address);
-            planned.set(K3S_SERVER.configuration(), decoded.configuration);
+            match planned.get(K3S_SERVER.cluster().agent_token_id()).is_unknown() {
+                true => planned.set(K3S_SERVER.configuration(), Value::Unknown),
+                false => planned.set(K3S_SERVER.configuration(), decoded.configuration),
+            }
+            planned.set(K3S_SERVER.private_url(), decoded.private_url.as_str());
             planned.set(K3S_SERVER.url(), decoded.url.as_str());
             // The address in it.
             if prior.known(K3S_SERVER.url()) != Some(&decoded.url) {
@@ -67,7 +72,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             }
         }
         None => {
-            for name in [K3S_SERVER.configuration(), K3S_SERVER.url()] {
+            for name in [K3S_SERVER.configuration(), K3S_SERVER.url(), K3S_SERVER.private_url()] {
                 planned.set(name, Value::Unknown);
             }
         }
@@ -81,4 +86,25 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
         planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
     }
     (planned, diagnostics)
+}
+
+/// Warns of a restart for options that the user has not written into `config`: they follow from the cluster.
+pub(super) fn of_restart(prior: &Value, now: &Decoded, has_new_agent_token: bool) -> Option<Diagnostic> {
+    let mut options = model::changed_options(prior.known(K3S_SERVER.configuration())?, &now.configuration);
+    let is_users = |option: &String| {
+        let was = prior.get(K3S_SERVER.config()).entry(option).as_str();
+        was != now
+            .server
+            .config
+            .as_ref()
+            .and_then(|config| config.get(option))
+            .map(String::as_str)
+    };
+    options.retain(|option| !is_users(option));
+    let agent_token = "agent-token-file".to_owned();
+    if has_new_agent_token && !options.contains(&agent_token) {
+        options.push(agent_token);
+    }
+    let server = &now.server.server;
+    (!options.is_empty()).then(|| Warning::Restarts { server, options }.into())
 }

@@ -1,6 +1,6 @@
 //! Builds the state of a k3s server.
 
-use super::Decoded;
+use super::{Decoded, agents};
 use crate::backend::k3s::server::bring_up::Up;
 use crate::backend::k3s::server::install::Installed;
 use crate::config::model::k3s::API_PORT;
@@ -26,6 +26,7 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
             kubeconfig.expose().replace(&here, &decoded.url),
         );
     }
+    state.set(K3S_SERVER.agent_join_token(), agents::join_token(seen));
     // Where the token is never stored this, which has it, isn't either.
     if let Some(token) = &seen.join_token
         && !state.get(K3S_SERVER.join_token()).is_null()
@@ -39,6 +40,7 @@ pub(super) fn observed(state: &mut Value, decoded: &Decoded, seen: &Installed) {
 pub(super) fn state_of(planned: Value, decoded: &Decoded, up: &Up) -> Value {
     let mut state = planned;
     let token = state.get(K3S_SERVER.join_token()).clone();
+    let agent_token = state.get(K3S_SERVER.agent_join_token()).clone();
     let kubeconfig = state.get(K3S_SERVER.kubeconfig()).clone();
     let sum = state.get(K3S_SERVER.binary_sha256()).clone();
     state.set(K3S_SERVER.binary_sha256(), up.program.sum.clone());
@@ -46,6 +48,7 @@ pub(super) fn state_of(planned: Value, decoded: &Decoded, up: &Up) -> Value {
     // Values that the plan left unchanged must stay unchanged.
     for (name, before) in [
         (K3S_SERVER.join_token(), token),
+        (K3S_SERVER.agent_join_token(), agent_token),
         (K3S_SERVER.kubeconfig(), kubeconfig),
         (K3S_SERVER.binary_sha256(), sum),
     ] {
@@ -69,6 +72,7 @@ pub(super) fn unreached(prior: &Value, planned: &Value) -> Option<Value> {
     let may_differ = [
         K3S_SERVER.cluster().as_str(),
         K3S_SERVER.configuration().as_str(),
+        K3S_SERVER.agent_join_token().as_str(),
         K3S_SERVER.timeouts().as_str(),
     ];
     let unchanged = |attribute: &str, value: &Value| {

@@ -3,6 +3,7 @@
 use crate::config::model::k3s::DATA;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::shared::Difference;
+use crate::host::by_hand;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -35,6 +36,14 @@ pub(crate) enum Warning<'a> {
     TokenRotated,
     #[strum(serialize = "k3s-restarts")]
     Restarts {
+        server: &'a str,
+        options: Vec<String>,
+    },
+    FlannelOnPublicInterface {
+        server: &'a str,
+        interface: &'a str,
+    },
+    SecretsNotEncrypted {
         server: &'a str,
     },
     ProgramWritable {
@@ -69,15 +78,39 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("Cluster {cluster}: there is no way back from k3s {after} to {before}");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.version())
             }
-            Warning::Restarts { server } => {
-                let detail = "Its `advertise-address` changes, which is the address at which pods and agents reach its API server. The servers \
-                     restart one at a time, and their pods keep running.";
+            Warning::Restarts { server, options } => {
+                let detail = format!(
+                    "These options of k3s follow from the cluster and the server, and change: {}. The servers restart one at a time, and their pods \
+                     keep running.",
+                    options.join(", ")
+                );
                 Diagnostic::warning(code, format!("k3s on server {server} restarts"), detail).at(K3S_SERVER.server())
             }
+            Warning::FlannelOnPublicInterface { server, interface } => {
+                let detail = format!(
+                    "flannel takes the interface of the default route, and the private address of server {server} is on {interface}. So traffic \
+                     between pods leaves the private network: a firewall made of `k3s_flows` blocks it, and VXLAN does not encrypt it. The provider \
+                     does not change this in an existing cluster, because all nodes have to change together.\n\nAdd this line to `config` of the \
+                     server, and apply:\n\n  \"flannel-iface\" = \"{interface}\"\n\nAdd this line to /etc/rancher/k3s/config.yaml of each \
+                     agent, with the name of its own private interface, and restart the agent:\n\n  flannel-iface: {interface}"
+                );
+                let summary = format!("Pods on server {server} do not use the private network");
+                Diagnostic::warning(code, summary, detail).at(K3S_SERVER.config())
+            }
+            Warning::SecretsNotEncrypted { server } => {
+                let detail = format!(
+                    "`secrets-encryption` is on, but server {server} has no encryption key, so k3s stores secrets in clear text. Run \
+                     `k3s secrets-encrypt rotate-keys` on one server, unless you have done that, and wait until `k3s secrets-encrypt status` shows \
+                     reencrypt_finished. Then run `{}` on that server, and then on the others, one at a time.",
+                    by_hand::restart("k3s")
+                );
+                Diagnostic::warning(code, "The secrets of k3s are not encrypted yet", detail).at(K3S_SERVER.config())
+            }
             Warning::FlannelBackendChanged { server, one } => {
-                let advice = "The servers' k3s is restarted, one at a time. Meanwhile pods on servers with different backends \
-                     don't reach each other. Restart the agents too. A reboot removes the interfaces of the previous \
-                     backend.";
+                let advice = "The servers restart one at a time, and the provider deletes the interface of the previous backend on each. Meanwhile \
+                     pods on nodes with different backends don't reach each other. Agents need the same: after the apply, stop k3s on each agent, \
+                     run `ip link delete flannel.1` after VXLAN or `ip link delete flannel-wg` after WireGuard, and start k3s again. With WireGuard \
+                     across networks, each agent also needs its public address as `node-external-ip`.";
                 of_option(code, server, one, advice)
             }
             Warning::SecretsEncryptionEnded { server, one } => {

@@ -6,9 +6,11 @@ use super::shared::Shared;
 #[strum(prefix = "k3s-")]
 pub enum Need {
     #[error(
-        "has data, and no key for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). Each server would make a key of \
-         its own, and could not read the secrets of the others. k3s was not restarted. Switch the encryption on by hand, with `k3s secrets-encrypt \
-         enable` as https://docs.k3s.io/cli/secrets-encrypt describes it. Then apply again"
+        "has data, and no server of its cluster has the file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). Each \
+         server would make a key of its own, and could not read the secrets of the others. k3s was not restarted. Turn the encryption on in four \
+         steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  \
+         3. Run `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  \
+         4. Run `systemctl restart k3s` on that server, and then on the others, one at a time.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
     )]
     #[strum(serialize = "no-encryption-key")]
     EncryptionKey,

@@ -21,7 +21,9 @@ const SWITCHES: [&str; 8] = [
     "supervisor-metrics",
 ];
 /// The others, and what they are where nothing is said.
-const TEXTS: [(&str, &str); 6] = [
+const TEXTS: [(&str, &str); 7] = [
+    // k3s compares no paths. But a joining server logs in with its agent token, and the provider gives each token a file of another name.
+    ("agent-token-file", ""),
     ("cluster-cidr", "10.42.0.0/16"),
     ("service-cidr", "10.43.0.0/16"),
     ("cluster-domain", "cluster.local"),

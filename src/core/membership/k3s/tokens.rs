@@ -33,6 +33,8 @@ pub struct Peer {
     pub stored: Option<Fingerprint>,
     /// Whether k3s stored its token after the provider gave one.
     pub stored_later: bool,
+    /// Whether it has the file for `secrets-encryption`, which k3s also keeps in its datastore.
+    pub has_encryption_file: bool,
 }
 
 /// Why the configuration's token is not the cluster's.
@@ -109,6 +111,7 @@ mod tests {
             given: Some(Fingerprint::of(given)),
             stored: Some(Fingerprint::of(&format!("K10abc::server:{stored}\n"))),
             stored_later,
+            has_encryption_file: false,
         };
         ["a1", "b1"].map(String::from).into_iter().zip(all.map(peer)).collect()
     }

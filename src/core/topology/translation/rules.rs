@@ -41,7 +41,12 @@ impl Translation {
             (
                 "postrouting",
                 "nat hook postrouting priority 90",
-                [self.sources(viewer), hairpin.sources].concat(),
+                [
+                    self.sources(viewer),
+                    hairpin.sources,
+                    self.sources_of_interfaces(viewer),
+                ]
+                .concat(),
             ),
             ("own_source", "nat hook input priority 90", hairpin.own_source),
             ("pods", "filter hook prerouting priority -90", hairpin.requests.clone()),
@@ -122,14 +127,52 @@ impl Translation {
 
     /// The rules that send the server's incoming connections to its member's address.
     fn incoming(&self, viewer: &ServerName) -> Vec<String> {
-        let Some((own, place)) = self.own_address(viewer).zip(self.servers.get(viewer).and_then(place)) else {
+        let (Some(member), Some(server)) = (self.members.get(viewer), self.servers.get(viewer)) else {
             return Vec::new();
         };
-        vec![format!(
-            "ip daddr {} tcp dport {} dnat to {own}",
-            place.private,
-            ports(&ETCD_PORTS)
-        )]
+        let Some(place) = place(server) else {
+            return Vec::new();
+        };
+        // Without NAT, other networks' packets arrive with the public address, at which k3s' etcd does not listen.
+        let is_dialled = !server.outbound_only && self.servers.values().any(|other| other.network != server.network);
+        let public = place.public.filter(|public| is_dialled && *public != place.private);
+        let others = [Some(place.private), public].into_iter().flatten();
+        others
+            .filter(|address| address != member)
+            .map(|address| format!("ip daddr {address} tcp dport {} dnat to {member}", ports(&ETCD_PORTS)))
+            .collect()
+    }
+
+    /// The kernel chooses a source before the destination is translated. On a server with a public and a private interface the connection then leaves
+    /// by the other interface, and clouds drop packets with a source that is not the interface's.
+    fn sources_of_interfaces(&self, viewer: &ServerName) -> Vec<String> {
+        let Some((own, server)) = self
+            .servers
+            .get(viewer)
+            .and_then(|one| Some((place(one)?.private, one)))
+        else {
+            return Vec::new();
+        };
+        let near = self
+            .neighbours(viewer)
+            .into_iter()
+            .filter(|(private, _)| *private != own);
+        let mut rules: Vec<String> = near
+            .map(|(private, public)| format!("ip daddr {private} ct original ip daddr {public} snat to {own}"))
+            .collect();
+        let is_far = |name: &ServerName| {
+            { self.servers.get(name) }
+                .is_some_and(|peer| peer.network != server.network && !self.traffic().is_linked(server, peer))
+        };
+        for (name, target) in self.targets(viewer) {
+            if is_far(&name) && self.members.get(&name).is_some_and(|member| *member != target) {
+                rules.push(format!(
+                    "ip daddr {target} ct status dnat tcp dport {} fib saddr . oif type != local masquerade",
+                    ports(&ETCD_PORTS)
+                ));
+            }
+        }
+        rules
     }
 
     /// A connection that was on its way somewhere else may have got the address of another interface: within the network it comes from the

@@ -1,0 +1,64 @@
+//! Observes and sets the interfaces of flannel on a server. [`crate::core::membership::k3s::flannel`] decides.
+
+use super::model::{K3sServerModel, shared};
+use crate::core::membership::k3s::flannel::{Interfaces, outdated_interfaces, private_interface};
+use crate::host::{FileSpec, Fragment, Output, Script};
+
+/// The interface is known only on the server, so it is not among the options that a plan renders.
+const FILE: &str = "/etc/rancher/k3s/config.yaml.d/52-etcd-k3s-flannel.yaml";
+const LOOK: Fragment = Fragment::steps(include_str!("flannel.sh"), &[]);
+
+pub(super) fn look(script: Script, server: &K3sServerModel) -> Script {
+    let place = server.cluster.servers.get(&server.server);
+    script
+        .set("private", place.map_or("", |place| place.private_address.as_str()))
+        .set("flannel_file", FILE)
+        .include(LOOK)
+}
+
+pub(super) fn interfaces(output: &Output) -> Interfaces {
+    let is_name = |name: &&str| {
+        (1..16).contains(&name.len())
+            && name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    };
+    let name = |key| output.value(key).filter(is_name).map(str::to_owned);
+    Interfaces {
+        private: name("flannel.private"),
+        default: name("flannel.default"),
+        written: name("flannel.written"),
+        is_chosen: output.value("flannel.chosen").is_some(),
+    }
+}
+
+/// The value of `flannel-iface` that keeps this server's pods on the private network, if they need one.
+pub(crate) fn needed<'a>(server: &K3sServerModel, configuration: &str, seen: &'a Interfaces) -> Option<&'a str> {
+    let is_chosen = { server.config.iter() }.any(|config| config.contains_key("flannel-iface"));
+    private_interface(&shared(configuration), is_chosen, seen).filter(|_| server.has_agent())
+}
+
+/// The value that the provider writes.
+pub(crate) fn wanted<'a>(server: &K3sServerModel, configuration: &str, seen: &'a Interfaces) -> Option<&'a str> {
+    needed(server, configuration, seen).filter(|_| server.cluster.private_flannel == Some(true))
+}
+
+pub(super) fn write(script: Script, interface: Option<&str>) -> Script {
+    match interface {
+        Some(name) => {
+            let text = format!("# Managed by Terraform.\nflannel-iface: \"{name}\"\n");
+            script.write_file(&FileSpec::of_root(FILE, 0o600, text))
+        }
+        None => script.line(format!("remove_files {FILE}")),
+    }
+}
+
+/// Deletes the interfaces of the backend that k3s ran with before, if it gets another one. k3s has to be stopped.
+pub(super) fn delete_outdated(script: Script, configuration: &str, before: Option<&str>) -> Script {
+    let outdated = outdated_interfaces(&shared(configuration), before.map(shared).as_ref());
+    outdated.into_iter().fold(script, |script, name| {
+        script.line(format!(
+            "PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin ip link delete {name} 2>/dev/null || true"
+        ))
+    })
+}

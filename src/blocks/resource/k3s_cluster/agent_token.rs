@@ -1,0 +1,49 @@
+//! The attributes `agent_token` and `agent_token_id`.
+
+use super::warnings::Warning;
+use crate::config::model::random::random_text;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+/// The length of `agent_token_id`.
+const CHARACTERS: usize = 8;
+
+pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
+    let token = config.known(K3S_CLUSTER.agent_token())?;
+    let detail =
+        "An agent token that equals the server token gives every agent control of the cluster. Choose another one.";
+    ([K3S_CLUSTER.token(), K3S_CLUSTER.token_wo()].into_iter())
+        .any(|other| config.known(other) == Some(token))
+        .then(|| Diagnostic::error("Invalid agent_token", detail).at(K3S_CLUSTER.agent_token()))
+}
+
+/// Plans a new `agent_token_id` for a new token, and says what a change means for agents.
+pub(super) fn plan(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
+    let (before, after) = (
+        prior.get(K3S_CLUSTER.agent_token()),
+        planned.get(K3S_CLUSTER.agent_token()),
+    );
+    let (id, warning) = match (before == after, after.is_null()) {
+        (true, _) => (prior.get(K3S_CLUSTER.agent_token_id()).clone(), None),
+        (false, true) => (Value::Null, Some(Warning::AgentTokenRemoved)),
+        (false, false) => (
+            Value::Unknown,
+            Some(Warning::AgentTokenSet {
+                is_new: prior.is_null(),
+            }),
+        ),
+    };
+    planned.set(K3S_CLUSTER.agent_token_id(), id);
+    warning.map(Diagnostic::from)
+}
+
+/// Gives a new token its name. The name is random, since a digest would let a reader of a plan test guesses.
+pub(super) fn name(planned: &mut Value) -> Result<(), Diagnostic> {
+    if planned.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
+        let id: String = random_text()?.chars().take(CHARACTERS).collect();
+        let has_token = !planned.get(K3S_CLUSTER.agent_token()).is_null();
+        planned.set(K3S_CLUSTER.agent_token_id(), has_token.then_some(id));
+    }
+    Ok(())
+}

@@ -1,0 +1,51 @@
+//! The attributes of a k3s server that agents join with.
+
+use crate::backend::k3s::server::install::Installed;
+use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
+use crate::core::membership::k3s::tokens::Fingerprint;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+use crate::plugin::verbatim::as_text;
+
+/// The agent token in k3s' long form, which lets an agent verify the servers' CA. The server token has the checksum of that CA.
+pub(super) fn join_token(seen: &Installed) -> Option<String> {
+    let secret = seen.agent_token.as_ref()?.expose();
+    let token = match seen
+        .join_token
+        .as_ref()
+        .and_then(|token| token.expose().split_once("::"))
+    {
+        Some((checksum, _)) if checksum.starts_with("K10") => format!("{checksum}::node:{secret}"),
+        _ => secret.to_owned(),
+    };
+    as_text(token.as_bytes()).is_ok().then_some(token)
+}
+
+/// Whether the server has another agent token than the configuration, or none.
+pub(super) fn token_differs(prior: &Value, config: &Value) -> bool {
+    let wanted = config.get(K3S_SERVER.cluster().agent_token());
+    wanted.is_unknown()
+        || wanted.as_str().map(Fingerprint::of) != prior.known(K3S_SERVER.agent_join_token()).map(Fingerprint::of)
+}
+
+/// Plans `agent_join_token`. Refuses a `cluster` that has lost one of the two attributes of its agent token, as in a module's variable with a type.
+pub(super) fn plan(prior: &Value, planned: &mut Value, config: &Value) -> Option<Diagnostic> {
+    let cluster = config.get(K3S_SERVER.cluster());
+    let (token, id) = (
+        cluster.get(K3S_CLUSTER.agent_token()),
+        cluster.get(K3S_CLUSTER.agent_token_id()),
+    );
+    let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
+    let value = if token.is_null() {
+        Value::Null
+    } else if token_differs(prior, config) || !same_cluster {
+        Value::Unknown
+    } else {
+        prior.get(K3S_SERVER.agent_join_token()).clone()
+    };
+    planned.set(K3S_SERVER.agent_join_token(), value);
+    let detail =
+        "`cluster` has only one of `agent_token` and `agent_token_id`. Pass the whole object of the etcd_k3s_cluster.";
+    (!token.is_unknown() && !id.is_unknown() && token.is_null() != id.is_null())
+        .then(|| Diagnostic::error("Incomplete cluster", detail).at(K3S_SERVER.cluster()))
+}

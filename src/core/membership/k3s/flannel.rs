@@ -1,0 +1,105 @@
+//! The interfaces that carry the traffic of pods.
+
+use super::shared::Shared;
+
+/// The interfaces of each backend. flannel never deletes those of another backend, and their routes win over the new ones.
+const OF_BACKENDS: [(&str, [&str; 2]); 2] = [
+    ("vxlan", ["flannel.1", "flannel-v6.1"]),
+    ("wireguard-native", ["flannel-wg", "flannel-wg-v6"]),
+];
+
+/// A server's interfaces, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Interfaces {
+    /// The interface with the private address.
+    pub private: Option<String>,
+    /// The interface of the default route, which flannel takes unless `flannel-iface` names another one.
+    pub default: Option<String>,
+    /// The value of `flannel-iface` that the provider has written.
+    pub written: Option<String>,
+    /// Whether one of the user's own files of options has `flannel-iface`.
+    pub is_chosen: bool,
+}
+
+/// The value of `flannel-iface` that keeps pods on the private network. `None` if they need none. `is_chosen` says that `config` has the option.
+#[must_use]
+pub fn private_interface<'a>(options: &Shared, is_chosen: bool, seen: &'a Interfaces) -> Option<&'a str> {
+    let is_off = options.is("flannel-external-ip", "true") || options.is("flannel-backend", "none");
+    if is_off || is_chosen || seen.is_chosen {
+        return None;
+    }
+    match (&seen.private, &seen.default) {
+        // An interface that is down for a moment is no reason for a restart.
+        (None, _) => seen.written.as_deref(),
+        (private, default) if private == default => seen.written.as_deref().and(private.as_deref()),
+        (Some(private), _) => Some(private.as_str()).filter(|name| *name != "lo"),
+    }
+}
+
+/// The interfaces to delete while k3s is stopped. Those of a backend that the provider has never configured may be another program's.
+#[must_use]
+pub fn outdated_interfaces(wanted: &Shared, before: Option<&Shared>) -> Vec<&'static str> {
+    let uses = |options: &Shared, backend: &str| options.is("flannel-backend", backend);
+    // An earlier release may have changed to WireGuard, and left the interfaces of VXLAN.
+    let is_left = |backend| before.is_some_and(|before| uses(before, backend) || uses(before, "wireguard-native"));
+    { OF_BACKENDS.into_iter() }
+        .filter(|(backend, _)| !uses(wanted, backend) && is_left(backend))
+        .flat_map(|(_, interfaces)| interfaces)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(name: &str, value: &str) -> Shared {
+        Shared::of(&[(name.to_owned(), vec![value.to_owned()])].into())
+    }
+
+    #[test]
+    fn the_private_interface_is_named_only_where_flannel_would_take_another_one() {
+        let seen = |private: &str, default: &str, written: &str| {
+            let name = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
+            Interfaces {
+                private: name(private),
+                default: name(default),
+                written: name(written),
+                is_chosen: false,
+            }
+        };
+        let (plain, two) = (options("debug", "true"), seen("eth0", "eth1", ""));
+        for (seen, wanted) in [
+            (two.clone(), Some("eth0")),
+            (seen("eth0", "", ""), Some("eth0")),
+            (seen("eth0", "eth0", ""), None),
+            (seen("eth0", "eth0", "eth0"), Some("eth0")),
+            (seen("enp7s0", "eth1", "eth0"), Some("enp7s0")),
+            (seen("", "eth1", "eth0"), Some("eth0")),
+            (seen("lo", "eth1", ""), None),
+        ] {
+            assert_eq!(private_interface(&plain, false, &seen), wanted, "{seen:?}");
+        }
+        assert_eq!(private_interface(&plain, true, &two), None);
+        for off in [
+            options("flannel-external-ip", "true"),
+            options("flannel-backend", "none"),
+        ] {
+            assert_eq!(private_interface(&off, false, &two), None);
+        }
+        let chosen = Interfaces { is_chosen: true, ..two };
+        assert_eq!(private_interface(&plain, false, &chosen), None);
+    }
+
+    #[test]
+    fn only_interfaces_of_a_backend_that_has_ended_are_deleted() {
+        let outdated = |before: &str, wanted: &str| {
+            let [before, wanted] = [before, wanted].map(|backend| options("flannel-backend", backend));
+            outdated_interfaces(&wanted, Some(&before)).first().copied()
+        };
+        assert_eq!(outdated("vxlan", "wireguard-native"), Some("flannel.1"));
+        assert_eq!(outdated("wireguard-native", "wireguard-native"), Some("flannel.1"));
+        assert_eq!(outdated("wireguard-native", "vxlan"), Some("flannel-wg"));
+        assert_eq!(outdated("vxlan", "vxlan"), None);
+        assert_eq!(outdated("none", "none"), None);
+    }
+}

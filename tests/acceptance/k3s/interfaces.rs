@@ -1,0 +1,55 @@
+//! Servers with a public and a private interface.
+
+use super::*;
+use crate::outside::on;
+
+#[test]
+fn k3s_forms_on_two_interfaces_grows_loses_a_server_and_is_destroyed() -> Result<()> {
+    const FOUR: [&str; 4] = ["a1", "b1", "c1", "b2"];
+    let lab = lab_with("k3s-rented", &FOUR, &["a1", "b1", "b2"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    // The address of b2's member is in the range of a1's private interface.
+    for hosts in [&FOUR[..3], &FOUR] {
+        terraform.converge(&K3s::new(&lab, hosts)?.render())?;
+        one_cluster(&lab, hosts)?;
+    }
+    lab.power_off("b1")?;
+    let left = ["a1", "c1", "b2"];
+    terraform.converge(&K3s::new(&lab, &left)?.render())?;
+    one_cluster(&lab, &left)?;
+    terraform.destroy()?;
+    for host in left {
+        let left = leftovers(&lab, host)?;
+        ensure!(left.is_empty(), "{host} has {left}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> {
+    let lab = lab_with("k3s-iface", &["a1"], &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let k3s = K3s::new(&lab, &["a1"])?.with_pods();
+    let named = || {
+        on(
+            &lab,
+            "a1",
+            "cat /etc/rancher/k3s/config.yaml.d/* | grep flannel-iface || true",
+        )
+    };
+    terraform.converge(&k3s.render())?;
+    ensure!(named()? == "flannel-iface: \"eth0\"");
+
+    lab.write_file("a1", "/etc/rancher/k3s/config.yaml", b"flannel-iface: eth1\r\n")?;
+    terraform
+        .coded("apply", &[])?
+        .warned("k3s-restarts", &["flannel-iface"])?;
+    terraform.nothing_to_do()?;
+    ensure!(named()?.is_empty());
+
+    on(&lab, "a1", "rm /etc/rancher/k3s/config.yaml")?;
+    terraform.converge(&k3s.server("config", r#"{ "flannel-iface" = "eth1" }"#).render())?;
+    ensure!(named()? == "flannel-iface: \"eth1\"");
+    Ok(())
+}

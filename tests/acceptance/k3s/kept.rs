@@ -1,0 +1,88 @@
+//! A k3s cluster that an earlier release has made. `tests/acceptance/k3s/kept` has its state and the files of its servers.
+
+use std::fs;
+use std::path::Path;
+
+use super::*;
+use crate::outside::on;
+use crate::upgrades::{keep_files, put_back};
+
+const HOSTS: [&str; 2] = ["a1", "a2"];
+
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/acceptance/k3s/kept")
+}
+
+#[test]
+#[ignore = "needs an older provider in OLD_PROVIDER, and writes the kept cluster again"]
+fn an_older_provider_makes_the_kept_cluster() -> Result<()> {
+    let lab = lab_with("k3s-keep", &HOSTS, &HOSTS)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.use_provider(&std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?)?;
+    terraform.converge(&K3s::new(&lab, &HOSTS)?.with_pods().render())?;
+    one_cluster(&lab, &HOSTS)?;
+    keep_files(&lab, &folder())?;
+    fs::copy(
+        terraform.work().join("terraform.tfstate"),
+        folder().join("terraform.tfstate"),
+    )?;
+    Ok(())
+}
+
+/// The kept files have no data, so k3s founds and joins once more, with the release's guard and options.
+fn start_kept(lab: &Lab) -> Result<()> {
+    for host in HOSTS {
+        put_back(lab, host, &folder().join("servers").join(host), Path::new("/"))?;
+        let prepare = "chmod 600 /etc/ssh/ssh_host_ed25519_key && systemctl restart ssh && systemctl daemon-reload &&
+            systemctl enable k3s && systemctl enable --now etcd-k3s-main etcd-k3s-main-check.timer";
+        on(lab, host, prepare)?;
+        lab.trust(host)?;
+    }
+    on(
+        lab,
+        "a1",
+        "touch /etc/etcd-k3s/main/founding-permit && systemctl start k3s",
+    )?;
+    let token = lab.read_file("a1", "/var/lib/rancher/k3s/server/token")?;
+    lab.write_file("a2", "/etc/rancher/k3s/etcd-k3s.token", token.as_bytes())?;
+    let join = "cd /etc/etcd-k3s/main && echo 'server: https://10.0.0.11:6443' >joining-permit && systemctl start k3s && rm joining-permit";
+    on(lab, "a2", join)?;
+    becomes_one_cluster(lab, &HOSTS)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_k3s_cluster_is_taken_over_without_a_restart() -> Result<()> {
+    let lab = lab_with("k3s-kept", &HOSTS, &HOSTS)?;
+    start_kept(&lab)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    fs::copy(
+        folder().join("terraform.tfstate"),
+        terraform.work().join("terraform.tfstate"),
+    )?;
+    let k3s = K3s::new(&lab, &HOSTS)?.with_pods();
+    terraform.configure(&k3s.render())?;
+    let before = processes(&lab, &HOSTS)?;
+    let line = r#""flannel-iface" = "eth0""#;
+    terraform
+        .coded("apply", &[])?
+        .warned("flannel-on-public-interface", &[line, "flannel-iface: eth0"])?;
+    terraform.nothing_to_do()?;
+    ensure!(processes(&lab, &HOSTS)? == before, "k3s was restarted");
+    on(&lab, "a1", "! grep -r flannel-iface /etc/rancher/k3s")?;
+    on(
+        &lab,
+        "a1",
+        "nft list table ip etcd_k3s_main | grep 'ct original ip daddr 203.0.113.12 snat'",
+    )?;
+
+    terraform.converge(&k3s.server("config", format!("{{ {line} }}")).render())?;
+    ensure!(!terraform.apply()?.contains("private network"));
+    one_cluster(&lab, &HOSTS)?;
+    terraform.destroy()?;
+    HOSTS.iter().try_for_each(|host| {
+        let left = leftovers(&lab, host)?;
+        ensure!(left.is_empty(), "{host} has {left}");
+        Ok(())
+    })
+}

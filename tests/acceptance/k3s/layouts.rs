@@ -1,0 +1,175 @@
+//! Pods in each layout of a cluster, behind firewalls that are made of `k3s_flows` alone.
+
+use super::flannel::{self, Node};
+use super::*;
+use crate::firewalls::{allow_only, flows_with_agents};
+use crate::kubernetes::{self, CURL, FLAGS};
+use crate::outside::on;
+
+const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
+
+struct Layout {
+    name: &'static str,
+    servers: &'static [&'static str],
+    agents: &'static [&'static str],
+}
+
+/// One cluster goes through them in this order, so its old servers change from VXLAN to WireGuard.
+const LAYOUTS: [Layout; 3] = [
+    Layout {
+        name: "one network",
+        servers: &["a1", "a2"],
+        agents: &[],
+    },
+    Layout {
+        name: "several networks",
+        servers: &HOSTS,
+        agents: &[],
+    },
+    Layout {
+        name: "one network with a remote agent",
+        servers: &["a1", "a2"],
+        agents: &["b1"],
+    },
+];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Store {
+    Embedded,
+    Datastore,
+}
+
+impl Layout {
+    /// Sets the firewalls, applies, and starts flannel.
+    fn apply(&self, lab: &Lab, terraform: &Terraform<'_>, store: Store) -> Result<Vec<Node<'static>>> {
+        let remote_agents = !self.agents.is_empty();
+        let options = format!(", {{ remote_agents = {remote_agents} }}");
+        let flows = flows_with_agents(lab, "k3s_flows", self.servers, self.agents, &options)?;
+        let mut k3s = K3s::new(lab, self.servers)?
+            .with_pods()
+            .cluster("remote_agents", remote_agents.to_string());
+        if store == Store::Datastore {
+            k3s = k3s.on_members();
+        }
+        // A server that leaves needs its flows until it has left.
+        if !remote_agents {
+            allow_only(lab, &flows)?;
+        }
+        terraform.converge(&k3s.render())?;
+        allow_only(lab, &flows)?;
+        let mut nodes = self
+            .servers
+            .iter()
+            .map(|host| Node::server(lab, host))
+            .collect::<Result<Vec<_>>>()?;
+        for agent in self.agents {
+            nodes.push(Node::agent(lab, agent, &nodes[0])?);
+        }
+        flannel::start(lab, &nodes)?;
+        Ok(nodes)
+    }
+}
+
+fn pods_work_in_each_layout(test: &str, two_interfaces: &[&str], store: Store) -> Result<()> {
+    let lab = lab_with(test, &HOSTS, two_interfaces)?;
+    flannel::prepare(&lab)?;
+    // Private networks of clouds carry smaller packets than their public ones.
+    for host in two_interfaces {
+        on(&lab, host, "ip link set eth0 mtu 1400")?;
+    }
+    let terraform = Terraform::new(&lab, "1.11")?;
+    for layout in &LAYOUTS {
+        let check = || {
+            let nodes = layout.apply(&lab, &terraform, store)?;
+            flannel::pods_reach_api_servers(&lab, &nodes, layout.servers)?;
+            flannel::pods_reach_each_other(&lab, &nodes)
+        };
+        check().context(layout.name)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn pods_work_on_two_interfaces_with_embedded_etcd() -> Result<()> {
+    pods_work_in_each_layout("k3s-two-own", &HOSTS, Store::Embedded)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn pods_work_on_two_interfaces_with_a_datastore() -> Result<()> {
+    pods_work_in_each_layout("k3s-two-store", &HOSTS, Store::Datastore)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn pods_work_behind_nat_with_embedded_etcd() -> Result<()> {
+    pods_work_in_each_layout("k3s-nat-own", &[], Store::Embedded)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn pods_work_behind_nat_with_a_datastore() -> Result<()> {
+    pods_work_in_each_layout("k3s-nat-store", &[], Store::Datastore)
+}
+
+const KUBECONFIG: &str = "{apiVersion: v1, kind: Config, current-context: it, contexts: [{name: it, context: {cluster: it, user: it}}],
+    clusters: [{name: it, cluster: {server: 'https://127.0.0.1:6443', insecure-skip-tls-verify: true}}], users: [{name: it, user: {token: secret}}]}";
+
+/// Puts a real API server and kube-proxy in the place of the stand-in, with the address that the provider has given it.
+fn start_kubernetes(lab: &Lab, node: &Node<'_>) -> Result<()> {
+    let (host, address, pki) = (node.host, node.advertised()?, "/etc/etcd/main/pki");
+    let flags = FLAGS
+        .replace("10.96.0.0", "10.43.0.0")
+        .replace("type=none", "type=lease");
+    let script = format!(
+        "systemctl stop k3s && systemd-run --unit api /root/kube-apiserver {flags} --advertise-address={address} \
+         --etcd-servers=https://127.0.0.1:2379 --etcd-cafile={pki}/client-ca.crt --etcd-certfile={pki}/server.crt --etcd-keyfile={pki}/server.key"
+    );
+    on(lab, host, &script)?;
+    eventually("the API server is ready", || {
+        on(lab, host, &format!("{CURL}/readyz -f")).map(|_| true)
+    })?;
+    let object = serde_json::json!({
+        "metadata": { "name": host },
+        "status": { "addresses": [{ "type": "InternalIP", "address": lab.private_address(host)? }] },
+    });
+    lab.write_file(host, "/root/kubeconfig", KUBECONFIG.as_bytes())?;
+    let script = format!(
+        "{CURL}/api/v1/nodes -f --json '{object}' && systemd-run --unit proxy /root/kube-proxy --kubeconfig=/root/kubeconfig --proxy-mode=nftables \
+         --cluster-cidr=10.42.0.0/16 --conntrack-max-per-core=0 --conntrack-tcp-timeout-established=0s --conntrack-tcp-timeout-close-wait=0s \
+         --oom-score-adj=0 --hostname-override={host}"
+    );
+    on(lab, host, &script).map(drop)
+}
+
+#[test]
+#[ignore = "needs Kubernetes: tests/slow kube-proxy"]
+fn real_kube_proxy_leads_pods_to_all_api_servers() -> Result<()> {
+    let lab = lab_with("k3s-proxy", &HOSTS, &HOSTS)?;
+    flannel::prepare(&lab)?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let nodes = LAYOUTS[1].apply(&lab, &terraform, Store::Datastore)?;
+    let programs = etcd_lab::cache_folder().join("kubernetes/bin");
+    kubernetes::install_on(&lab, &HOSTS, &programs, &["kube-apiserver", "kube-proxy"])?;
+    nodes.iter().try_for_each(|node| start_kubernetes(&lab, node))?;
+    let addresses = nodes.iter().map(Node::advertised).collect::<Result<Vec<_>>>()?;
+    for node in &nodes {
+        eventually("kube-proxy knows all API servers", || {
+            let rules = on(&lab, node.host, "nft list table ip kube-proxy")?;
+            Ok(addresses
+                .iter()
+                .all(|address| rules.contains(&format!("{address}:6443"))))
+        })?;
+        // kube-proxy chooses at random. No connection may fail until it has chosen each server.
+        let mut missing = addresses.clone();
+        for _ in 0..200 {
+            let names = flannel::names_at(&lab, node.host, "ip netns exec pod", "10.43.0.1:443").context(node.host)?;
+            missing.retain(|address| !names.contains(address));
+            if missing.is_empty() {
+                break;
+            }
+        }
+        ensure!(missing.is_empty(), "{} never reached {missing:?}", node.host);
+    }
+    flannel::pods_reach_each_other(&lab, &nodes)
+}
