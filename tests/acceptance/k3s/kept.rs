@@ -56,10 +56,16 @@ fn a_kept_k3s_cluster_is_taken_over_without_a_restart() -> Result<()> {
     let lab = lab_with("k3s-kept", &HOSTS, &HOSTS)?;
     start_kept(&lab)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    fs::copy(
-        folder().join("terraform.tfstate"),
-        terraform.work().join("terraform.tfstate"),
-    )?;
+    // The stand-in is built again and again, and another program is a reason for a restart.
+    let mut state: Value = serde_json::from_str(&fs::read_to_string(folder().join("terraform.tfstate"))?)?;
+    let sum = on(&lab, "a1", &format!("sha256sum {PROGRAM} | cut -d' ' -f1"))?;
+    let resources = state["resources"].as_array_mut().into_iter().flatten();
+    for servers in resources.filter(|resource| resource["type"] == "etcd_k3s_server") {
+        for server in servers["instances"].as_array_mut().into_iter().flatten() {
+            server["attributes"]["binary_sha256"] = sum.as_str().into();
+        }
+    }
+    terraform.write("terraform.tfstate", &state.to_string())?;
     let k3s = K3s::new(&lab, &HOSTS)?.with_pods();
     terraform.configure(&k3s.render())?;
     let before = processes(&lab, &HOSTS)?;

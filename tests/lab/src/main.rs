@@ -33,6 +33,9 @@ enum Action {
         /// Give everything IPv6 addresses too.
         #[arg(long)]
         dual_stack: bool,
+        /// Put the public addresses of these hosts on an interface, separated by commas.
+        #[arg(long, value_delimiter = ',')]
+        two_interfaces: Vec<String>,
         /// The system of all hosts.
         #[arg(long, value_enum, default_value_t)]
         system: System,
@@ -115,8 +118,13 @@ fn main() -> Result<()> {
             hosts,
             rtt,
             dual_stack,
+            two_interfaces,
             system,
-        } => up(&prefix, &hosts, rtt, dual_stack, system),
+        } => {
+            let rented: Vec<&str> = two_interfaces.iter().map(String::as_str).collect();
+            let lab = Builder::standard(&prefix).all_with(system).two_interfaces(&rented);
+            up(lab, &hosts, rtt, dual_stack)
+        }
         Action::Down => Lab::down(&prefix),
         Action::Status => {
             print!("{}", attach()?.status()?);
@@ -175,8 +183,7 @@ fn main() -> Result<()> {
     }
 }
 
-fn up(prefix: &str, hosts: &[String], rtt: f64, dual_stack: bool, system: System) -> Result<()> {
-    let mut lab = Builder::standard(prefix).all_with(system);
+fn up(mut lab: Builder, hosts: &[String], rtt: f64, dual_stack: bool) -> Result<()> {
     if dual_stack {
         lab = lab.dual_stack();
     }

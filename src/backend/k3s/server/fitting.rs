@@ -19,12 +19,14 @@ impl BringUp<'_> {
         let has_data = seen.has_data || (!self.server.has_etcd() && seen.join_token.is_some());
         let is_as_wanted = seen.service().is_active() && before == Some(self.configuration);
         let (wanted, before) = (shared(self.configuration), before.map(shared));
+        let interface = { self.server.config.iter() }.find_map(|config| config.get("flannel-iface"));
         for need in needs(
             &wanted,
             before.as_ref(),
             has_data,
             self.server.has_agent(),
             is_as_wanted,
+            interface.is_some(),
         ) {
             // The others take the file from the datastore when they restart.
             if need == Need::EncryptionKey
@@ -37,9 +39,11 @@ impl BringUp<'_> {
             }
             let trial = match need {
                 Need::EncryptionKey => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
+                Need::Interface => "ip link show dev \"$interface\" >/dev/null 2>&1",
                 Need::WireGuard => "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try",
             };
             let script = Script::new("trying what k3s needs")
+                .set("interface", interface.map_or("", String::as_str))
                 .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin")
                 .line(format!("if {trial}; then tell has yes; fi"));
             if host.run_checked(&script).await?.value("has").is_none() {

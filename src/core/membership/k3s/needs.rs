@@ -20,6 +20,12 @@ pub enum Need {
     )]
     #[strum(serialize = "no-wireguard")]
     WireGuard,
+    #[error(
+        "has no interface with the name that `flannel-iface` gives, so k3s and its etcd would not start. k3s was not started or restarted. Run \
+         `ip -brief address` there, and write one of its names into `config`. Then apply again"
+    )]
+    #[strum(serialize = "no-flannel-interface")]
+    Interface,
 }
 
 /// The needs to look for on a server. `before` are the options that it has, and `is_as_wanted` says that it already runs with the wanted ones.
@@ -30,6 +36,7 @@ pub fn needs(
     has_data: bool,
     has_agent: bool,
     is_as_wanted: bool,
+    names_interface: bool,
 ) -> Vec<Need> {
     let encrypts = |options: &Shared| options.is("secrets-encryption", "true");
     let all = [
@@ -40,6 +47,10 @@ pub fn needs(
         (
             has_agent && !is_as_wanted && wanted.is("flannel-backend", "wireguard-native"),
             Need::WireGuard,
+        ),
+        (
+            has_agent && !is_as_wanted && names_interface && !wanted.is("flannel-backend", "none"),
+            Need::Interface,
         ),
     ];
     all.into_iter()
