@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use strum::VariantNames as _;
 
-use crate::{blocks, config, core, etcd, fleet, plugin};
+use crate::{backend, blocks, config, core, etcd, fleet, plugin};
 
 const CODES: &[&[&str]] = &[
     core::access::AccessRefusal::VARIANTS,
@@ -46,8 +46,12 @@ const CODES: &[&[&str]] = &[
     blocks::resource::server::warnings::Warning::VARIANTS,
     blocks::resource::snapshot::warnings::Warning::VARIANTS,
     blocks::ownership::replacing::warnings::Finding::VARIANTS,
+    blocks::ownership::ordering::OrderRefusal::VARIANTS,
+    blocks::ownership::older_state::OlderState::VARIANTS,
     config::refusals::Code::VARIANTS,
     config::refusals::SharedRefusal::VARIANTS,
+    fleet::members::findings::Finding::VARIANTS,
+    backend::etcd::member::errors::JoinCode::VARIANTS,
     fleet::servers::clock::Code::VARIANTS,
     config::warnings::Warning::VARIANTS,
     core::topology::FailureDomainWarning::VARIANTS,

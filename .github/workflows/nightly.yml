@@ -25,6 +25,7 @@ jobs:
           - vms
           - ten-clusters
           - many-keys
+          - comparison
           - kube-proxy
           - survivors-log
           - rare-cases

@@ -66,6 +66,8 @@ pub struct Status {
     pub raft_term: u64,
     pub raft_index: u64,
     pub raft_applied_index: u64,
+    /// The revision of its keys.
+    pub revision: i64,
     pub version: String,
     /// The minor version whose format its data has. etcd tells it from 3.6 on.
     pub storage_minor: Option<u64>,
@@ -225,6 +227,7 @@ impl Api {
             raft_term: answer.raft_term(),
             raft_index: answer.raft_index(),
             raft_applied_index: answer.raft_applied_index(),
+            revision: header.map_or(0, etcd_client::ResponseHeader::revision),
             version: said::name(answer.version()),
             storage_minor: versions::minor_of(answer.storage_version()),
             downgrade_minor: { answer.downgrade_info().filter(|info| info.enabled()) }

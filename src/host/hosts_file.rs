@@ -113,9 +113,9 @@ fn view(topology: &Topology, server: &str) -> Option<View> {
     topology.view(topology.find(server).ok()?.0).ok()
 }
 
-fn block(topology: &Topology, server: &str) -> String {
+fn block(topology: &Topology, server: &str, kept: &[String]) -> String {
     let lines = view(topology, server).map(|view| view.hosts_lines);
-    render(topology.cluster(), &lines.unwrap_or_default())
+    render(topology.cluster(), &[&lines.unwrap_or_default(), kept].concat())
 }
 
 /// The copy of the cluster's block, for the [`watcher`].
@@ -124,8 +124,15 @@ fn copy(cluster: &ClusterName) -> String {
 }
 
 /// Writes a server's view, and checks that the names resolve. `make_folder` creates the cluster's folder, which gets the copy.
-pub fn write(script: Script, topology: &Topology, server: &str, make_folder: impl FnOnce(Script) -> Script) -> Script {
-    let (cluster, block) = (topology.cluster(), block(topology, server));
+/// `kept` are further lines of the block.
+pub fn write(
+    script: Script,
+    topology: &Topology,
+    server: &str,
+    kept: &[String],
+    make_folder: impl FnOnce(Script) -> Script,
+) -> Script {
+    let (cluster, block) = (topology.cluster(), block(topology, server, kept));
     let looks_up = look_up::is_needed_on(topology, server);
     let script = make_folder(with_marks(with_editor(script), cluster).set("block", &block));
     // The copy comes first, so that the watcher never puts an earlier block back.

@@ -25,6 +25,15 @@ use wanted::{HOSTS, Wanted};
 /// How long a cluster may take to serve again by itself.
 const RETURN: Duration = Duration::from_secs(180);
 const CUT_OFF: &str = "member-cut-off";
+/// The refusals of changes that need two applies.
+const ORDER: [&str; 3] = [
+    "changes-need-two-applies",
+    "member-restart-before-join",
+    "member-join-version-mismatch",
+];
+/// No step damages data or goes back to an older state, so these findings are false. The disturbed apply has no log with codes.
+const ALARMS: [&str; 4] = ["data-differs", "members-differ", "older-state-", "unknown-voters"];
+const ALARM_TEXTS: [&str; 2] = ["hold different data", "may be older than the cluster"];
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
@@ -42,7 +51,7 @@ fn a_random_life() -> Result<()> {
 /// All that chance decides for one step. It is drawn beforehand, so that a seed gives the same steps on a machine of any speed.
 #[derive(Debug)]
 struct Step {
-    change: Change,
+    changes: Vec<Change>,
     fault: Option<Fault>,
     /// From the start of the apply to the fault. If the apply ends sooner, the fault comes then.
     after: Duration,
@@ -108,27 +117,53 @@ impl<'a> Life<'a> {
     }
 
     fn draw(&self, chance: &mut Chance) -> Step {
-        let change = Change::draw(chance, &self.wanted, self.snapshot.is_some());
+        let changes = Change::draw_some(chance, &self.wanted, self.snapshot.is_some());
+        let takes: Duration = changes.iter().map(|change| change.takes_about()).sum();
         Step {
-            fault: Fault::draw(chance, &self.wanted.hosts, change),
-            after: change.takes_about().mul_f64(chance.fraction()),
+            fault: Fault::draw(chance, &self.wanted.hosts, &changes),
+            after: takes.mul_f64(chance.fraction()),
             lasts: Duration::from_secs_f64(1.0 + 9.0 * chance.fraction()),
-            change,
+            changes,
         }
     }
 
     /// Returns the codes with which applies were refused after the fault had healed.
     fn take(&mut self, step: &Step) -> Result<Vec<String>> {
-        self.begin_change(step.change)?;
+        let version = (self.wanted.version, self.wanted.allow_downgrade);
+        step.changes.iter().try_for_each(|change| self.begin_change(*change))?;
         self.history.through(&self.wanted.hosts);
         self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
+        let mut refusals = Vec::new();
+        if Change::needs_order(&step.changes) {
+            refusals = self.put_in_order(version)?;
+        }
         let mut disturbed = String::new();
         if let Some(fault) = step.fault {
             disturbed = self.disturb(step, fault)?;
         }
-        let refusals = self.converge(step.fault.is_some()).context(disturbed)?;
-        self.end_change(step.change)?;
+        refusals.extend(self.converge(step.fault.is_some()).context(disturbed)?);
+        step.changes.iter().try_for_each(|change| self.end_change(*change))?;
         Ok(refusals)
+    }
+
+    /// Applies a new version beside a change of the members. If that is refused, follows the advice: the members first, with the previous `version`.
+    fn put_in_order(&mut self, version: (usize, bool)) -> Result<Vec<String>> {
+        let together = self.apply()?;
+        if together.output.success() {
+            return Ok(Vec::new());
+        }
+        ensure!(ORDER.iter().any(|code| together.errors.contains(*code)), "{together}");
+        let wanted = (self.wanted.version, self.wanted.allow_downgrade);
+        (self.wanted.version, self.wanted.allow_downgrade) = version;
+        self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
+        self.converge(false).context(together.to_string())?;
+        (self.wanted.version, self.wanted.allow_downgrade) = wanted;
+        self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
+        Ok(together.errors.into_iter().collect())
+    }
+
+    fn apply(&self) -> Result<Coded> {
+        without_false_alarm(self.terraform.coded("apply", &[])?)
     }
 
     /// Returns what the disturbed apply said.
@@ -151,8 +186,12 @@ impl<'a> Life<'a> {
         fault.heal(self.lab)?;
         let output = running.wait()?;
         let said = format!("the disturbed apply exited {}:\n{}", output.code, output.stderr);
+        ensure!(
+            !ALARM_TEXTS.iter().any(|text| said.contains(text)),
+            "a false alarm: {said}"
+        );
         // A cluster that is being founded needs the rest of its apply.
-        if step.change != Change::Restore {
+        if step.changes != [Change::Restore] {
             let before = self.history.writes();
             let writes = || Ok(self.history.writes() > before);
             within("the cluster takes writes without an apply", RETURN, writes).context(said.clone())?;
@@ -162,13 +201,13 @@ impl<'a> Life<'a> {
 
     /// Only a fault may lead to a refusal. The life has to go on after it, so the next apply has to succeed.
     fn converge(&self, may_refuse: bool) -> Result<Vec<String>> {
-        let mut applied = self.terraform.coded("apply", &[])?;
+        let mut applied = self.apply()?;
         let mut refusals = Vec::new();
         if may_refuse && !applied.output.success() {
             ensure!(has_codes(&applied), "an error without a code: {applied}");
             eprintln!("{:?}: {}", applied.errors, applied.output.stderr);
             refusals.extend(applied.errors);
-            applied = self.terraform.coded("apply", &[])?;
+            applied = self.apply()?;
         }
         // A NAT's loss has not healed until Linux gives the old connections up. The judge did not look then.
         if applied.ok()?.warnings.contains(CUT_OFF) {
@@ -176,10 +215,10 @@ impl<'a> Life<'a> {
             within("the member comes back", RETURN, || {
                 one_cluster(self.lab, &hosts).map(|_| true)
             })?;
-            let again = self.terraform.coded("apply", &[])?.ok()?;
+            let again = self.apply()?.ok()?;
             ensure!(!again.warnings.contains(CUT_OFF), "{again}");
         }
-        let plan = self.terraform.coded("plan", &["-detailed-exitcode"])?;
+        let plan = without_false_alarm(self.terraform.coded("plan", &["-detailed-exitcode"])?)?;
         match plan.output.code {
             0 => Ok(refusals),
             // A rotation takes three applies, and the next steps of the life make the others.
@@ -196,4 +235,13 @@ impl<'a> Life<'a> {
 
 fn has_codes(failed: &Coded) -> bool {
     !failed.errors.is_empty() && !failed.errors.contains("none")
+}
+
+fn without_false_alarm(said: Coded) -> Result<Coded> {
+    let is_alarm = |code: &String| ALARMS.iter().any(|alarm| code.contains(alarm));
+    ensure!(
+        !said.errors.iter().chain(&said.warnings).any(is_alarm),
+        "a false alarm: {said}"
+    );
+    Ok(said)
 }

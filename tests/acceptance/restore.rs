@@ -251,3 +251,45 @@ fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<(
     );
     before.unchanged(&lab)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_plan_of_a_restore_names_the_lines_for_compaction() -> Result<()> {
+    let lab = Builder::standard(&prefix("restore-compaction")).only(&["a1"]).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let (path, plain) = (
+        terraform.work().join("main.db"),
+        Configuration::new(&lab, &["a1"], "3.6.16")?,
+    );
+    terraform.configure(&(plain.render() + &resource(&format!("path = {}", quoted(&path.display().to_string())))))?;
+    let bootstrapped = terraform.coded("apply", &[])?.ok()?;
+    ensure!(
+        !bootstrapped.warnings.contains("restored-without-compaction"),
+        "{bootstrapped}"
+    );
+    terraform.destroy()?;
+
+    let restored = plain.cluster("restore", restore(&path, ""));
+    terraform.write("main.tf", &restored.render())?;
+    let said = terraform
+        .coded("plan", &[])?
+        .warned("restored-without-compaction", &[])?;
+    let lines: Vec<&str> = said
+        .output
+        .stdout
+        .lines()
+        .filter(|line| line.starts_with("  \"auto-compaction"))
+        .collect();
+    terraform.write(
+        "main.tf",
+        &restored
+            .member("config", format!("{{\n{}\n}}", lines.join("\n")))
+            .render(),
+    )?;
+    let applied = terraform.coded("apply", &[])?.ok()?;
+    ensure!(
+        lines.len() == 2 && !applied.warnings.contains("restored-without-compaction"),
+        "{applied}"
+    );
+    Ok(())
+}

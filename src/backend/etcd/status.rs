@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use self::snapshots::ScheduledLook;
 use crate::ambient::clock;
+use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::damage::copied;
 use crate::core::membership::health::Fsyncs;
@@ -22,6 +23,7 @@ use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled;
 use crate::fleet::members::agreement::{Answer, agreed, has_voice};
 use crate::fleet::members::certificates;
+use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError, Lent, names_of};
 use crate::fleet::scripts::LEND;
 use crate::fleet::servers::connections::Connections;
@@ -57,6 +59,10 @@ pub(crate) struct Look {
     pub no_quorum: Option<String>,
     /// Whether a quorum confirmed a read.
     pub confirmed: bool,
+    /// Its API, if it answered.
+    pub api: Option<Answering>,
+    /// The finding that the members hold different data. One look has it for all.
+    pub differs: Option<String>,
     /// The member list as it has it.
     pub members: Option<Vec<Member>>,
     pub metrics: Option<Metrics>,
@@ -64,6 +70,27 @@ pub(crate) struct Look {
     pub fsyncs: Option<Fsyncs>,
     /// The results of connecting from the server to each peer just now.
     pub dialled: BTreeMap<String, Dialled>,
+}
+
+/// The API of a member that has answered.
+pub(crate) struct Answering(crate::etcd::api::Api);
+
+impl std::fmt::Debug for Answering {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Answering")
+    }
+}
+
+/// Notes whether the members hold different data. That costs a round trip only if their statuses suggest it.
+pub(crate) async fn compare(cluster: &str, looks: &mut BTreeMap<ServerName, Look>) {
+    let asked = |(name, look): (&ServerName, &Look)| {
+        Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
+    };
+    let answers: Vec<comparison::Asked> = looks.iter().filter_map(asked).collect();
+    let found = comparison::of_statuses(&answers, cluster, Kind::Etcd, looks.len()).await;
+    if let Some(look) = looks.values_mut().next() {
+        look.differs = found.map(|found| found.finding());
+    }
 }
 
 impl Look {
@@ -220,12 +247,13 @@ async fn ask(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: 
         // Without a quorum the last two are never answered.
         let within = left().min(QUESTION);
         let asked = tokio::join!(api.members(within), api.alarms(within), api.confirm_quorum(within));
-        Ok::<_, EtcdClientError>((status, asked))
+        Ok::<_, EtcdClientError>((api, status, asked))
     };
     let (answered, metrics) = tokio::join!(api, etcd_client.metrics(name, left()));
     look.metrics = metrics.ok();
     match answered {
-        Ok((status, (members, alarms, confirmed))) => {
+        Ok((api, status, (members, alarms, confirmed))) => {
+            look.api = Some(Answering(api));
             look.members = members.ok();
             look.alarms = alarms.unwrap_or_default();
             look.confirmed = confirmed.is_ok();

@@ -9,6 +9,7 @@ use super::invocation::{self, COMMON, Invocation, Members, members, name_of, siz
 use crate::core::membership::upkeep::Member;
 use crate::core::reconcile::upkeep::defragment::{Backend, defragment};
 use crate::etcd::api::Status;
+use crate::fleet::members::room;
 use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
@@ -48,6 +49,13 @@ impl Backend for Members<'_> {
             Ok(()) => self.progress.say(format!("{} leads now", name_of(survey, id))),
             Err(error) => tracing::debug!(error = error.detail, "the leader could not be moved"),
         }
+    }
+
+    async fn space(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
+        let name = name_of(survey, id);
+        let host = self.etcd_client.host(&name, QUESTION).await.ok()?;
+        let free = room::free(&host, &survey.servers.cluster).await?;
+        Some((name, survey.healthy.get(&id)?.db_size_in_use?, free))
     }
 
     async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {

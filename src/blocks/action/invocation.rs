@@ -122,6 +122,16 @@ impl<'a> Invocation<'a> {
                 self.trouble("was not restarted completely", detail)
             }
             Obstacle::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
+            Obstacle::NoRoom { server, free, needed } => {
+                let detail = format!(
+                    "The member on {server} was not defragmented: its disk has {} free, and the new copy of the database needs {}. A full disk \
+                     would end etcd. Free space on that disk or enlarge it, and run this action again. To defragment only the other members, name \
+                     them in `servers`.",
+                    size(free),
+                    size(needed)
+                );
+                self.trouble("was not defragmented completely", detail)
+            }
             Obstacle::Step(error) => error,
         };
         error.coded(Some(code))

@@ -11,6 +11,8 @@ use async_trait::async_trait;
 use self::reboot::Reboots;
 use super::invocation::{self, COMMON, Invocation, Members};
 use crate::backend::etcd::member::restart;
+use crate::config::kind::Kind;
+use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::pairs;
 use crate::core::reconcile::limits::Limits;
@@ -18,6 +20,7 @@ use crate::core::reconcile::ports::{Admin, Fleet};
 use crate::core::reconcile::upkeep::restart::{Backend, restart};
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
+use crate::fleet::members::comparison;
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::servers::connections::Connections;
@@ -101,6 +104,10 @@ impl Admin for Restarting<'_> {
         self.members.lock(survey, limits).await
     }
 
+    async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+        comparison::of_survey(survey, Kind::Etcd).await
+    }
+
     async fn move_leader(&self, survey: &Survey) {
         self.members.move_leader(survey).await;
     }
@@ -123,6 +130,10 @@ impl Fleet for Restarting<'_> {
 #[async_trait]
 impl Backend for Restarting<'_> {
     type Missing = String;
+
+    fn servers(&self) -> usize {
+        self.members.invocation.topology.servers().len()
+    }
 
     async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Diagnostic> {
         let invocation = self.members.invocation;

@@ -3,6 +3,8 @@
 pub mod cluster_fate;
 pub mod founded;
 pub mod objects;
+pub(crate) mod older_state;
+pub(crate) mod ordering;
 pub mod previous;
 pub mod refounding;
 pub mod replacing;

@@ -10,12 +10,19 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::replacing::{Absent, Machine, risk};
 use crate::core::reconcile::session::Session;
+use crate::fleet::members::down::{Down, Why};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use warnings::Finding;
 
-/// Warns of a plan that may replace too many machines of a founded cluster, or refuses it.
-pub fn judge_plan(session: &Session, prior: &Value, planned: &Value) -> Diagnostics {
+/// Warns of a plan that may replace too many machines of a founded cluster, or refuses it. `down` asks the members, and is awaited only if
+/// a machine may be replaced: Terraform plans a cluster before it refreshes the members.
+pub async fn judge_plan(
+    session: &Session,
+    prior: &Value,
+    planned: &Value,
+    down: impl Future<Output = Vec<Down>>,
+) -> Diagnostics {
     let after = planned.get(CLUSTER.servers());
     let machines: BTreeMap<String, Machine> = { prior.known(CLUSTER.servers()).into_iter().flatten() }
         .map(|(name, before)| match after.is_unknown() {
@@ -25,7 +32,22 @@ pub fn judge_plan(session: &Session, prior: &Value, planned: &Value) -> Diagnost
         .collect();
     let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
     let protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
-    let finding = risk(&machines, &session.seen.absent()).map(|risk| match risk.evident && protected {
+    let mut absent = session.seen.absent();
+    let replaces = machines
+        .values()
+        .any(|one| matches!(one, Machine::Replaced | Machine::MayBeReplaced));
+    // The plan within an apply has no refresh, and comes after the machines were replaced.
+    if let Some(absent) = absent.as_mut().filter(|_| replaces) {
+        let reached = down
+            .await
+            .into_iter()
+            .filter(|one| !matches!(one.why, Why::Unreached(_)));
+        absent.down = reached
+            .map(|one| one.server)
+            .filter(|name| !absent.without_data.contains(name))
+            .collect();
+    }
+    let finding = risk(&machines, &absent.unwrap_or_default()).map(|risk| match risk.evident && protected {
         true => Finding::Protected { cluster, risk },
         false => Finding::MayBeReplaced { cluster, risk },
     });
@@ -46,7 +68,11 @@ fn machine(before: &Value, after: &Value) -> Machine {
     let is_written = |place| after.get(place).is_wholly_known() && after.get(place) != before.get(place);
     let addresses = [SERVER.private_address(), SERVER.public_address(), SERVER.ssh().host()];
     let unknown = addresses.iter().any(|address| after.get(address).is_unknown());
-    let unexplained = after.get(SERVER.machine_revision()).is_unknown() && !places().into_iter().any(is_written);
+    // So does a first `instance_id`. After an import, the state has no revision to compare with.
+    let is_first_id = before.get(SERVER.instance_id()).is_null() && after.known(SERVER.instance_id()).is_some();
+    let is_explained =
+        is_first_id || before.get(SERVER.machine_revision()).is_null() || places().into_iter().any(is_written);
+    let unexplained = after.get(SERVER.machine_revision()).is_unknown() && !is_explained;
     match unknown || unexplained {
         true => Machine::MayBeReplaced,
         false => Machine::Stays,

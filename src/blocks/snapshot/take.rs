@@ -7,6 +7,7 @@ use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio_util::sync::CancellationToken;
 
 use crate::ambient::clock;
+use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::snapshot::{Candidate, SnapshotRefusal, choose};
@@ -16,6 +17,7 @@ use crate::etcd::snapshot::encryption::encrypt;
 use crate::etcd::snapshot::name::Name;
 use crate::etcd::snapshot::{self, Checking, Facts, SnapshotError};
 use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::comparison;
 use crate::fleet::servers::connections::Connections;
 use crate::host::platform::free_space;
 use crate::store::file::Draft;
@@ -126,9 +128,18 @@ impl Taking<'_> {
         let etcd_client = etcd_client.map_err(TakeError::Unreached)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let answers = etcd_client.ask_all(&servers, QUESTION).await;
+        let found = comparison::of_statuses(&answers, &self.cluster.name, Kind::Etcd, servers.len()).await;
+        // An earlier step of this apply may have compared the hashes. A member that was replaced since has another ID.
+        let earlier = self.connections.session(self.cluster.token()).seen.disagreement();
+        let is_suspect = |status: &Status| {
+            [&found, &earlier]
+                .into_iter()
+                .flatten()
+                .any(|one| one.is_suspect(status.member_id))
+        };
         let candidates: Vec<Candidate> = answers
             .iter()
-            .map(|(name, _, status)| candidate(name, status))
+            .map(|(name, _, status)| candidate(name, status, is_suspect(status)))
             .collect();
         let chosen = choose(&candidates, self.member).map_err(TakeError::Refused)?;
         let found = answers.iter().find(|(name, _, _)| *name == chosen.name);
@@ -260,13 +271,13 @@ fn fits(written: u64, announced: u64, free: u64) -> Fits {
     }
 }
 
-fn candidate(name: &str, status: &Status) -> Candidate {
+fn candidate(name: &str, status: &Status, is_suspect: bool) -> Candidate {
     Candidate {
         name: name.to_owned(),
         has_leader: status.has_leader(),
         leads: status.is_leader(),
         votes: !status.is_learner,
-        corrupt: status.is_corrupt(),
+        corrupt: status.is_corrupt() || is_suspect,
         applied: status.raft_applied_index,
     }
 }

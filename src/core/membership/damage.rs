@@ -13,6 +13,8 @@ pub enum Damage {
     /// It has told the cluster more than its data holds, as after a machine was set back to an older image
     /// (raft, `log.go`: `tocommit … is out of range`).
     SetBack,
+    /// etcd's check at its start found other data on a peer. Either side may be the damaged one.
+    Inconsistent,
     /// It is the data of another server's member. etcd takes its ID from its data, so two processes have one ID.
     Copied {
         /// The other server.
@@ -61,6 +63,7 @@ impl Damage {
         match self {
             Self::Files => "files",
             Self::SetBack => "set-back",
+            Self::Inconsistent => "inconsistent",
             Self::Copied { .. } => "copied",
             Self::Doubled { .. } => "doubled",
         }
@@ -68,7 +71,9 @@ impl Damage {
 
     /// The damage that this code from the member's log means.
     pub fn of_log(code: &str) -> Option<Self> {
-        [Self::Files, Self::SetBack].into_iter().find(|one| one.code() == code)
+        [Self::Files, Self::SetBack, Self::Inconsistent]
+            .into_iter()
+            .find(|one| one.code() == code)
     }
 
     /// How to repair it, and whether that is safe now: `healthy` of the `others` take part in the cluster.
@@ -79,6 +84,13 @@ impl Damage {
                 "{self} Do not replace it. Stop the service on {at}. Move the folder `member` out of the data directory here. Move the folder \
                  `member` of {at} into its place, with the same owner. Start the service here. Then apply: the member of {at} joins again. \
                  A copy from before an upgrade to 3.7 may not start here. Only in that case, replace this member after the move."
+            );
+        }
+        if *self == Self::Inconsistent {
+            return format!(
+                "{self} Take a snapshot of each member that runs, and keep `on_destroy` at `keep_data`. Then: {remedy} Before the join, the apply \
+                 compares the members that run. If they differ, it refuses, and says how to go on. See \"Members that hold different data\" in the \
+                 guide on disaster recovery."
             );
         }
         if others == 0 {
@@ -100,6 +112,10 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Files => f.write_str("etcd can't read its own files: the member's data is damaged."),
+            Self::Inconsistent => f.write_str(
+                "etcd \"found data inconsistency with peers\": at its start it compares its data with the running members', and ends if one of them \
+                 differs. So the member that ended may be the good one, and a running member the damaged one.",
+            ),
             Self::SetBack => f.write_str(
                 "The member's data is older than what it has told the cluster. That happens if its machine was set back to an older image.",
             ),

@@ -209,6 +209,8 @@ pub enum Problem {
     AlarmElsewhere(String, String),
     /// A backend is nearly full: percent.
     NearlyFull(String, u64),
+    /// The members hold different data. The text names the sides.
+    DataDiffers(String),
     /// A certificate ends soon, or has: kind and days.
     #[strum(serialize = "certificate-expiry")]
     Certificate(String, String, i64),

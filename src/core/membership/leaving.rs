@@ -93,6 +93,9 @@ pub enum LeavingRefusal {
         /// Their names.
         coming: Vec<String>,
     },
+    /// The voters hold different data, and this member's may be right.
+    #[strum(serialize = "data-differs")]
+    Disagree(Box<super::consistency::Disagreement>),
 }
 
 impl LeavingRefusal {
@@ -100,7 +103,7 @@ impl LeavingRefusal {
     pub fn may_pass(&self) -> bool {
         matches!(
             self,
-            Self::Quorum { .. } | Self::NoQuorum | Self::LastServer | Self::Awaited { .. }
+            Self::Quorum { .. } | Self::NoQuorum | Self::LastServer | Self::Awaited { .. } | Self::Disagree(_)
         )
     }
 }
@@ -115,6 +118,7 @@ impl LeavingRefusal {
 impl fmt::Display for LeavingRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            LeavingRefusal::Disagree(disagreement) => disagreement.fmt(f),
             LeavingRefusal::Quorum { voters, healthy } => write!(
                 f,
                 "without it, {healthy} of {voters} voting members would be healthy, and {} are needed. Bring the others back. If their servers are \

@@ -19,6 +19,7 @@ pub use refusal::MemberRefusal;
 pub use step::{Operation, Start, Step};
 pub use versions::{Says, Versions, WayBack};
 
+use super::ordering::Size;
 use super::{may_pause, quorum};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,6 +184,7 @@ pub struct Desired {
     pub peer_url_differs: bool,
     /// The IDs that the state has of it, or else those that it has as a founder.
     pub ids: Option<Ids>,
+    pub size: Size,
 }
 
 pub fn next_step(observed: &Observed, memory: &Memory, desired: &Desired) -> Step {
@@ -376,6 +378,16 @@ pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<St
     let voters = others + 1;
     if !may_pause(voters, healthy) {
         return Some(Step::Refuse(MemberRefusal::Restart { voters, healthy }));
+    }
+    // A member joins only with a minor version that another one runs.
+    let brings_version = memory.changes_from.is_some()
+        && minors.is_none_or(|(oldest, newest)| !(oldest..=newest).contains(&desired.minor));
+    if desired
+        .size
+        .join_comes_first(voters, brings_version || memory.precedes_joins)
+    {
+        let servers = desired.size.planned;
+        return Some(Step::Refuse(MemberRefusal::JoinFirst { voters, servers }));
     }
     if leads && memory.others_wait {
         return Some(Step::LetOthersFirst);

@@ -1,6 +1,9 @@
 //! PURE. Decides the next step from the observed and the desired state. No I/O and no clock: a property test can drive every decision through
 //! thousands of clusters.
 //!
+//! * [`consistency`]: whether the members hold the same data.
+//! * [`older_state`]: whether a state is older than its cluster.
+//! * [`ordering`]: the order of joins and restarts in one apply.
 //! * [`damage`]: damage to one member's data, and its repair.
 //! * [`founding`]: whether a cluster may be founded, decided once for all its servers.
 //! * [`member`]: the next step of one member.
@@ -19,6 +22,7 @@
 //! * [`whereabouts`]: which machine answers for which server.
 //! * [`vacating`]: whether a server may leave the map of servers.
 
+pub mod consistency;
 pub mod damage;
 pub mod founding;
 pub mod health;
@@ -29,6 +33,8 @@ pub mod leaving;
 pub mod lost;
 pub mod member;
 pub mod member_list;
+pub mod older_state;
+pub mod ordering;
 pub mod pairs;
 pub mod phase;
 pub mod preflight;

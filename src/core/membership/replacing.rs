@@ -21,6 +21,8 @@ pub enum Machine {
 pub struct Absent {
     pub without_data: BTreeSet<String>,
     pub unreached: BTreeSet<String>,
+    /// Servers that were reached, and whose members are stopped, can't start, or do not answer.
+    pub down: BTreeSet<String>,
 }
 
 /// A plan after which too few members may be left.
@@ -30,8 +32,10 @@ pub struct Risk {
     pub replaced: Vec<String>,
     /// The other servers that can't be counted on.
     pub absent: Vec<String>,
+    /// Those of them whose members are down.
+    pub down: Vec<String>,
     pub servers: usize,
-    /// Whether changed instance IDs and missing data alone leave no quorum.
+    /// Whether changed instance IDs, missing data and members that are down alone leave no quorum.
     pub evident: bool,
 }
 
@@ -40,19 +44,28 @@ pub fn risk(machines: &BTreeMap<String, Machine>, absent: &Absent) -> Option<Ris
     let (mut replaced, mut others, mut certain) = (Vec::new(), Vec::new(), 0);
     for (name, machine) in machines {
         let empty = absent.without_data.contains(name);
-        certain += usize::from(empty || *machine == Machine::Replaced);
+        let down = absent.down.contains(name);
+        certain += usize::from(empty || down || *machine == Machine::Replaced);
         match machine {
             // A machine without data takes no vote with it.
             Machine::Replaced | Machine::MayBeReplaced if !empty => replaced.push(name.clone()),
-            Machine::Stays if !empty && !absent.unreached.contains(name) => {}
+            Machine::Stays if !empty && !down && !absent.unreached.contains(name) => {}
             _ => others.push(name.clone()),
         }
     }
     let spare = machines.len().saturating_sub(quorum(machines.len()));
-    let named = replaced.iter().any(|name| machines[name] == Machine::Replaced);
+    // To replace the machine of a broken member is the repair.
+    let is_repair = replaced.len() <= spare.max(1) && replaced.iter().all(|name| absent.down.contains(name));
+    let named = !is_repair && replaced.iter().any(|name| machines[name] == Machine::Replaced);
+    let down = others
+        .iter()
+        .filter(|name| absent.down.contains(*name))
+        .cloned()
+        .collect();
     (!replaced.is_empty() && replaced.len() + others.len() > spare).then_some(Risk {
         replaced,
         absent: others,
+        down,
         servers: machines.len(),
         evident: named && certain > spare,
     })
@@ -68,6 +81,7 @@ mod tests {
         let absent = Absent {
             without_data: names(without_data),
             unreached: names(unreached),
+            ..Absent::default()
         };
         let machines = ["a", "b", "c"].map(str::to_owned).into_iter().zip(machines).collect();
         risk(&machines, &absent).map(|risk| risk.evident)
@@ -81,6 +95,22 @@ mod tests {
         assert_eq!(evident([Replaced, Stays, Stays], &["b"], &[]), Some(true));
         assert_eq!(evident([Replaced, Stays, Stays], &[], &["b"]), Some(false));
         assert_eq!(evident([Replaced, Leaves, Stays], &[], &[]), Some(false));
+    }
+
+    #[test]
+    fn a_member_that_is_down_is_repaired_first() {
+        let with = |machines: [Machine; 3], down: &[&str]| {
+            let absent = Absent {
+                down: down.iter().map(|name| (*name).to_owned()).collect(),
+                ..Absent::default()
+            };
+            let machines = ["a", "b", "c"].map(str::to_owned).into_iter().zip(machines).collect();
+            risk(&machines, &absent).map(|risk| risk.evident)
+        };
+        assert_eq!(with([Stays, Replaced, Stays], &["c"]), Some(true));
+        assert_eq!(with([Stays, Stays, Replaced], &["c"]), None);
+        assert_eq!(with([Stays, Stays, Replaced], &["b", "c"]), Some(false));
+        assert_eq!(with([Stays, Replaced, Replaced], &["b", "c"]), Some(true));
     }
 
     #[test]

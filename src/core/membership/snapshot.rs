@@ -12,7 +12,7 @@ pub struct Candidate {
     pub has_leader: bool,
     pub leads: bool,
     pub votes: bool,
-    /// Whether an alarm says that its data is corrupt.
+    /// Whether an alarm, or a comparison with the others, says that its data is corrupt.
     pub corrupt: bool,
     /// The newest entry that it has applied.
     pub applied: u64,

@@ -216,6 +216,11 @@ pub fn differing(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> 
     corrupt.iter().copied().filter(|id| listed.contains(id)).collect()
 }
 
+/// The free bytes that a defragmentation needs. etcd writes a copy of all that is in use, and may need a new file of 64 MB for its log meanwhile.
+pub fn room_to_defragment(in_use: u64) -> u64 {
+    in_use.saturating_add(in_use / 10).saturating_add(64_000_000)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -4,6 +4,7 @@
 mod backend;
 pub mod etcd;
 pub mod k3s;
+mod order;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -18,10 +19,10 @@ pub use backend::{Backend, Pairs};
 
 use super::limits::{Limits, PATIENCE, Waited};
 use super::ports::survey_under_lock;
-use super::session::{Restarting, Session};
+use super::session::{Joining, Restarting, Session};
 use super::turn::{Late, Turn};
 use crate::core::membership::damage::Damage;
-use crate::core::membership::member::{Cluster, Desired, MemberRefusal, Memory, Service, Start, Step};
+use crate::core::membership::member::{Cluster, Data, Desired, MemberRefusal, Memory, Service, Start, Step};
 
 /// Replaces [`PATIENCE`] if the members that are not healthy do not run, or their servers are unreachable.
 const SHORT_PATIENCE: Duration = Duration::from_secs(10);
@@ -88,6 +89,13 @@ impl<E> From<E> for Obstacle<E> {
     }
 }
 
+/// The ways in which a step can spread the damage of one member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Restart,
+    Join,
+}
+
 /// The decisions and operations in which etcd and k3s differ.
 #[async_trait]
 trait Kind<B: Backend>: Send {
@@ -98,6 +106,9 @@ trait Kind<B: Backend>: Send {
     const HAS_STATE_IF_STOPPED: bool;
     /// Whether a sound member may exit during its start, and be started again.
     const MAY_END_WHILE_STARTING: bool;
+
+    /// The effect of an operation on the other members, if it has one.
+    fn effect(operation: &Self::Operation) -> Option<Effect>;
 
     /// Completes the observed state, and asks [`crate::core::membership`] for the next step.
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step<Self::Operation>, Obstacle<B::Error>>;
@@ -136,6 +147,8 @@ async fn bring_up<B: Backend, K: Kind<B>>(
         scope: None,
         turn: None,
         restarting: None,
+        joining: (there.data != Data::Member).then(|| session.joins.begin(&desired.server)),
+        last_hope: None,
         restarted: false,
         began_empty: false,
         installs: 0,
@@ -183,6 +196,10 @@ struct Run<'a, B: Backend> {
     turn: Option<Turn<B::Lock>>,
     /// Says to the others of this process that the member waits to be restarted.
     restarting: Option<Restarting>,
+    /// Says to them that it is to join.
+    joining: Option<Joining>,
+    /// When the run last saw another call at work that it waits for.
+    last_hope: Option<Instant>,
     restarted: bool,
     /// The run started it without data, so it has no other member's.
     began_empty: bool,
@@ -205,9 +222,14 @@ impl<B: Backend> Run<'_, B> {
             }
             let step = kind.decide(self).await?;
             tracing::debug!(server = self.desired.server, ?step, "next step");
+            let Some(step) = self.unless_data_differs::<K>(step).await else {
+                continue;
+            };
             match step {
                 Step::Verify => return self.verify(K::RESTARTS_RECONNECT).await.map(Some),
                 Step::Leave | Step::Done => return Ok(None),
+                Step::Refuse(refusal @ MemberRefusal::JoinFirst { .. }) => self.let_joins_first(refusal).await?,
+                Step::Refuse(refusal @ MemberRefusal::JoinsApart { .. }) => self.let_restarts_first(refusal).await?,
                 Step::Refuse(refusal) => self.wait_or_refuse(refusal).await?,
                 Step::LookAtCluster => self.look().await?,
                 Step::LetOthersFirst => self.let_others_first().await?,

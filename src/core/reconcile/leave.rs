@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::limits::{Limits, Stopped};
-use super::ports::{Fleet, RemoveMember, UnusedServers, survey_under_lock};
+use super::ports::{Compared, Fleet, RemoveMember, UnusedServers, compare_once, survey_under_lock};
 use super::session::{Removing, Session};
 use super::turn::{Late, Turn};
 use crate::core::membership::leaving::{ClusterPlan, Fate, InThisRun, Leaving, LeavingRefusal, decide};
@@ -332,6 +332,17 @@ impl<B: Backend> Departure<'_, B> {
                 }
             }
             Leaving::Remove => {
+                // A destroy needs no data, and a member that is down outvotes no damage.
+                let running = list.own().filter(|own| own.voter && own.healthy);
+                if let Some(own) = running.filter(|_| self.desired.cluster != ClusterPlan::Goes) {
+                    match compare_once(self.backend, self.session, survey).await {
+                        Compared::Different(found) if !found.allows_removal(own.id) => {
+                            return Ok(Some(Leaving::Refuse(LeavingRefusal::Disagree(found))));
+                        }
+                        Compared::LookAgain => return Ok(None),
+                        Compared::Same | Compared::Different(_) => {}
+                    }
+                }
                 self.backend.check_removable().await.map_err(Obstacle::Step)?;
                 self.backend.move_leader(survey).await;
                 // The others were seen to reach this leader. They may not reach each other.

@@ -2,6 +2,7 @@
 //! and at the same time.
 
 mod departures;
+mod joins;
 mod measurements;
 mod once;
 mod plans;
@@ -13,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::OwnedMutexGuard;
 
 pub use departures::{Departures, Removing};
+pub use joins::{Joining, Joins};
 pub use measurements::Measurements;
 pub use once::Once;
 pub use plans::{Plans, Restore};
@@ -25,6 +27,7 @@ pub struct Session {
     pub departures: Departures,
     pub plans: Plans,
     pub restarts: Arc<Restarts>,
+    pub joins: Arc<Joins>,
     pub seen: Sightings,
     pub measured: Measurements,
     pub once: Once,

@@ -35,6 +35,9 @@ pub enum Obstacle<E> {
     /// A rule forbids the next defragmentation.
     #[strum(serialize = "defragment-unsafe")]
     Unsafe(Unsafe),
+    /// The disk of this server has fewer bytes free than a defragmentation needs.
+    #[strum(serialize = "defragment-no-room")]
+    NoRoom { server: String, free: u64, needed: u64 },
     #[strum(serialize = "step-failed")]
     Step(E),
 }

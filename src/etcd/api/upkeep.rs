@@ -23,6 +23,16 @@ impl Api {
         Ok(answer.header().map_or(0, etcd_client::ResponseHeader::revision))
     }
 
+    /// The hash of this member's keys up to a revision, and the revision of its last compaction.
+    ///
+    /// # Errors
+    /// [`ApiError`].
+    pub async fn hash(&self, revision: i64, timeout: Duration) -> Result<(u32, i64), ApiError> {
+        let mut client = self.client();
+        let answer = self.call("endpoint hashkv", timeout, client.hash_kv(revision)).await?;
+        Ok((answer.hash(), answer.compact_version()))
+    }
+
     /// Drops the history before a revision. With `physical`, etcd answers after it has removed the entries from the database.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ restore_data() {
   work=$data/restoring
   as_user "$user" 300 rm -rf "$work"
   if [ -n "$bump" ]; then
-    if ! as_user "$user" 20 "$tool" snapshot restore --help 2>&1 | grep -q -e --bump-revision; then
+    if ! as_user "$user" 20 env ETCDCTL_API=3 "$tool" snapshot restore --help 2>&1 | grep -q -e --bump-revision; then
       echo "$tool can't raise revisions: take bump_revision away, or use etcd 3.6 or later, or the latest 3.5" >&2
       exit 4
     fi

@@ -7,13 +7,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use time::OffsetDateTime;
 
+use super::comparison;
 use super::down::{Standing, lines, who_is_down};
 use super::etcd_client::EtcdClient;
+use super::findings::Finding;
 use super::log;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DATA;
 use crate::config::warnings::Warning;
+use crate::core::membership::consistency::suggest_difference;
 use crate::core::membership::damage::{Damage, Remedy};
 use crate::etcd::api::{Api, Member, Status};
 use crate::fleet::servers::connections::Connections;
@@ -74,10 +77,57 @@ impl ClusterComplaints<'_> {
             }
             return self.lack(&standing).into_iter().collect();
         }
-        if status.errors.is_empty() {
-            return Diagnostics::new();
+        let mut found: Diagnostics = self.of_position(server, status).await.into_iter().collect();
+        if !status.errors.is_empty() {
+            found.append(self.alarms(api).await.into_iter().collect());
         }
-        self.alarms(api).await.into_iter().collect()
+        found
+    }
+
+    /// A warning if this member and one that was refreshed before have different revisions for the same log. Once for a cluster and run.
+    async fn of_position(&self, server: &str, status: &Status) -> Option<Diagnostic> {
+        let session = self.connections.session(self.cluster.token());
+        let positions = session.seen.note_position(server, comparison::position(status));
+        if !suggest_difference(&positions) {
+            return None;
+        }
+        let servers: Vec<String> = self.cluster.servers.keys().cloned().collect();
+        let found = comparison::confirm(self.etcd_client, &servers, self.name, self.kind).await?;
+        let (name, found) = (self.name, found.to_string());
+        self.claim_message("different data")
+            .then(|| Finding::MembersDiffer { name, found }.into())
+    }
+
+    /// A warning if started voters are in no `servers`. Once for a cluster and run.
+    pub fn of_strangers(&self, members: &[Member]) -> Option<Diagnostic> {
+        let servers = self.connections.session(self.cluster.token()).seen.servers()?;
+        let known = self.etcd_client.names_of(members);
+        let is_stranger = |one: &&Member| {
+            // k3s appends characters of its own to the name of a member.
+            let names = [
+                Some(one.name.as_str()),
+                one.name
+                    .rsplit_once('-')
+                    .map(|(name, _)| name)
+                    .filter(|_| matches!(self.kind, Kind::K3s)),
+            ];
+            !one.is_learner
+                && one.has_started()
+                && !known.contains_key(&one.id)
+                && !names.into_iter().flatten().any(|name| servers.contains(name))
+        };
+        let voters: Vec<&str> = members
+            .iter()
+            .filter(is_stranger)
+            .map(|one| one.name.as_str())
+            .collect();
+        (!voters.is_empty() && self.claim_message("unknown voters")).then(|| {
+            Finding::UnknownVoters {
+                name: self.name,
+                voters,
+            }
+            .into()
+        })
     }
 
     /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Once for a cluster and run.

@@ -16,6 +16,7 @@ use super::survey::{QUESTION, Survey, survey_as};
 use super::turn::take_lock;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::{ClusterPlan, Fate, Leaving, LeavingRefusal};
 use crate::core::membership::member_list::MemberList;
@@ -26,6 +27,7 @@ use crate::core::topology::Topology;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::members::claim::InCluster;
+use crate::fleet::members::comparison;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -159,6 +161,10 @@ impl Admin for Performer<'_> {
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, StepError> {
         take_lock(survey, limits.deadline).await.map_err(StepError::Turn)
+    }
+
+    async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+        comparison::of_survey(survey, self.leaver.kind).await
     }
 
     async fn move_leader(&self, survey: &Survey) {

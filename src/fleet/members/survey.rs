@@ -35,6 +35,8 @@ pub struct Survey {
     pub leading: Option<Api>,
     /// The members that answer and follow the leader, by their IDs.
     pub healthy: BTreeMap<u64, Status>,
+    /// The same with their servers and APIs.
+    pub answers: Vec<(String, Api, Status)>,
     /// The voters among them, this member's own as the last.
     pub voters: Vec<Api>,
     /// Whether this member's own is among them.
@@ -146,8 +148,12 @@ pub async fn survey_as(
     let own_votes = voters.clone().any(|(name, ..)| *name == server);
     let voters = voters.map(|(_, api, _)| api.clone()).collect();
     // Those that name another leader don't reach this one, or have not heard of it yet.
-    let healthy = { own_answers.into_iter() }.filter(|(_, _, status)| status.leader == leader);
-    let healthy = healthy.map(|(_, _, status)| (status.member_id, status));
+    let following: Vec<_> = { own_answers.into_iter() }
+        .filter(|(_, _, status)| status.leader == leader)
+        .collect();
+    let healthy = following
+        .iter()
+        .map(|(_, _, status)| (status.member_id, status.clone()));
     let healthy: BTreeMap<u64, Status> = healthy.collect();
     let connected = connected(etcd_client, &members, &names, &healthy).await;
     let own = names
@@ -183,6 +189,7 @@ pub async fn survey_as(
         leader,
         leading,
         healthy,
+        answers: following,
         voters,
         own_votes,
         copies,

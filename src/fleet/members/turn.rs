@@ -23,7 +23,8 @@ pub enum TurnError {
     Lock(#[from] LockError),
     /// The data of members differ, and one of them would be disturbed that may have the right ones.
     #[error(
-        "the alarm CORRUPT is raised: the data of the members on {0} differ from the others'. Replace those first (terraform apply -replace). Then \
+        "the alarm CORRUPT is raised: the data of the members on {0} differ from the others'. The majority is probably right, not \
+         certainly, so first save a copy of their database, member/snap/db. Replace those members (terraform apply -replace). Then \
          disarm the alarm (the action etcd_disarm_alarms). Until then the provider changes no other member"
     )]
     Corrupt(String),

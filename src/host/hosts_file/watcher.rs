@@ -14,7 +14,7 @@ pub fn start(script: Script, topology: &Topology, server: &str) -> Script {
     script
         .set("names", path_name(topology.cluster()))
         .set("copy", copy(topology.cluster()))
-        .set("block", block(topology, server))
+        .set("block", block(topology, server, &[]))
         .line(include_str!("watcher.sh"))
 }
 

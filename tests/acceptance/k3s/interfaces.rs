@@ -51,7 +51,9 @@ fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> 
     on(&lab, "a1", "rm /etc/rancher/k3s/config.yaml")?;
     let misspelt = k3s.clone().server("config", r#"{ "flannel-iface" = "ens10" }"#);
     terraform.write("main.tf", &misspelt.render())?;
-    terraform.coded("apply", &[])?.refused("k3s-no-flannel-interface", &["ip -brief address"])?;
+    terraform
+        .coded("apply", &[])?
+        .refused("k3s-no-flannel-interface", &["ip -brief address"])?;
     terraform.converge(&k3s.server("config", r#"{ "flannel-iface" = "eth1" }"#).render())?;
     ensure!(named()? == "flannel-iface: \"eth1\"");
     Ok(())

@@ -279,3 +279,17 @@ fn destroys(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> 
     }
     Ok(())
 }
+
+/// A second network changes flannel's backend, which all servers have to share.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn two_servers_restart_for_the_options_that_a_third_one_needs() -> Result<()> {
+    let all = ["a1", "a2", "b1"];
+    let lab = lab("k3s-two-three", &all)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    for hosts in [&all[..2], &all] {
+        terraform.converge(&K3s::new(&lab, hosts)?.with_pods().render())?;
+        one_cluster(&lab, hosts)?;
+    }
+    Ok(())
+}

@@ -40,7 +40,52 @@ pub(super) struct Snapshot {
 }
 
 impl Change {
-    pub(super) fn draw(chance: &mut Chance, wanted: &Wanted, has_snapshot: bool) -> Self {
+    /// One to three changes for one apply.
+    pub(super) fn draw_some(chance: &mut Chance, wanted: &Wanted, has_snapshot: bool) -> Vec<Self> {
+        let mut changes: Vec<Self> = Vec::new();
+        for _ in 0..chance.one_of(&[1, 2, 3]).unwrap_or(1) {
+            let next = Self::draw(chance, wanted, has_snapshot);
+            if changes
+                .iter()
+                .all(|other| other.goes_with(next) && next.goes_with(*other))
+            {
+                changes.push(next);
+            }
+        }
+        changes
+    }
+
+    fn host(self) -> Option<&'static str> {
+        match self {
+            Self::Grow(host) | Self::Shrink(host) | Self::Move(host) | Self::Replace(host, _) => Some(host),
+            Self::Link(home) => home,
+            _ => None,
+        }
+    }
+
+    fn goes_with(self, other: Self) -> bool {
+        let excluded = matches!(
+            (self, other),
+            (Self::Restore, _) | (Self::Upgrade, Self::GoBack)
+                // Each cuts a member off before the apply, and two of them would end the quorum.
+                | (Self::Move(_), Self::Replace(..) | Self::Shrink(_))
+                | (Self::Replace(..), Self::Shrink(_))
+                // The life has to know the version and the access control of a snapshot.
+                | (Self::Snapshot, Self::Upgrade | Self::GoBack | Self::Access(_))
+        );
+        let is_same_host = self.host().is_some() && self.host() == other.host();
+        !excluded && !is_same_host && std::mem::discriminant(&self) != std::mem::discriminant(&other)
+    }
+
+    /// Whether the provider may ask for two applies.
+    pub(super) fn needs_order(changes: &[Self]) -> bool {
+        changes.iter().any(|one| matches!(one, Self::Upgrade | Self::GoBack))
+            && changes
+                .iter()
+                .any(|one| matches!(one, Self::Shrink(_) | Self::Replace(..)))
+    }
+
+    fn draw(chance: &mut Chance, wanted: &Wanted, has_snapshot: bool) -> Self {
         let mut one_of = |fits: &dyn Fn(&str) -> bool| {
             let hosts: Vec<&'static str> = HOSTS.into_iter().filter(|host| fits(host)).collect();
             chance.one_of(&hosts)

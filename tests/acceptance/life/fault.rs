@@ -44,10 +44,12 @@ pub(super) fn give_volume(lab: &Lab, host: &str) -> Result<()> {
 
 impl Fault {
     /// One step in nine has none.
-    pub(super) fn draw(chance: &mut Chance, members: &Hosts, change: Change) -> Option<Self> {
+    pub(super) fn draw(chance: &mut Chance, members: &Hosts, changes: &[Change]) -> Option<Self> {
         let mut hosts: Vec<&'static str> = members.iter().copied().collect();
-        if let Change::Grow(host) = change {
-            hosts.push(host);
+        for change in changes {
+            if let Change::Grow(host) = change {
+                hosts.push(host);
+            }
         }
         let (host, site) = (chance.one_of(&hosts)?, chance.one_of(&SITES)?);
         chance.one_of(&[

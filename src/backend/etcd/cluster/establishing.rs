@@ -325,12 +325,23 @@ impl Backend for Establishing<'_> {
             snapshot: order.as_ref(),
         });
         let down = self.link().await;
+        // A new bootstrap and a recovery make a new member list.
+        let kept = &match self
+            .before()
+            .filter(|before| permit.is_none() && before.cluster.token() == cluster.token())
+        {
+            Some(before) => super::strangers::lines(self.connections, (cluster, topology), before, self.within).await,
+            None => BTreeMap::new(),
+        };
         let written = on_each(
             self.connections,
             &cluster.servers,
             self.within,
             false,
-            |name, host| async move { prepare(&host, topology, name, cluster.token(), permit, preflight).await },
+            |name, host| async move {
+                let kept = kept.get(name).map_or(&[][..], Vec::as_slice);
+                prepare(&host, topology, name, cluster.token(), permit, preflight, kept).await
+            },
         );
         let mut written = with_causes(written.await);
         for link in down {

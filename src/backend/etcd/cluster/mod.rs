@@ -9,6 +9,7 @@ mod recovering;
 pub(crate) mod refreshing;
 pub(crate) mod restoring;
 pub(crate) mod servers;
+pub(crate) mod strangers;
 pub(crate) mod survivor;
 
 /// How long a server may take to be reached for an observation.

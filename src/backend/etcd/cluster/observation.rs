@@ -1,8 +1,11 @@
 //! The observed state of one server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use sha2::{Digest as _, Sha256};
 
 use crate::core::membership::founding::Holding;
+use crate::core::membership::older_state::Shown;
 use crate::core::membership::preflight::Server;
 use crate::core::membership::whereabouts::Machine;
 use crate::core::reconcile::establish::Observed;
@@ -33,9 +36,26 @@ pub(crate) struct Observation {
     pub stopped: Vec<String>,
     /// Whether its keys for links are to be replaced.
     pub keys_due: bool,
+    /// The CAs that its member trusts for peers and for clients.
+    pub authorities: [BTreeSet<String>; 2],
+}
+
+/// The certificates in a bundle of PEM, each as its digest.
+pub(crate) fn authorities_in(bundle: &str) -> BTreeSet<String> {
+    let all = pem::parse_many(bundle).unwrap_or_default();
+    all.iter()
+        .map(|one| format!("{:x}", Sha256::digest(one.contents())))
+        .collect()
 }
 
 impl Observation {
+    pub(crate) fn shown(&self) -> Shown {
+        Shown {
+            token: self.holding.token.clone(),
+            authorities: self.authorities.clone(),
+        }
+    }
+
     /// The facts that decisions need.
     pub(crate) fn observed(&self) -> Observed {
         Observed {

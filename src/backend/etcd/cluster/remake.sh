@@ -4,6 +4,10 @@
 binary=$(unit_program "$unit")
 tool=${binary%/*}/etcdutl
 if [ ! -x "$tool" ]; then case $(version_of "$binary") in 3.4.*) tool=${binary%/*}/etcdctl ;; esac; fi
+if ! as_user "$user" 20 env ETCDCTL_API=3 "$tool" snapshot restore --help 2>&1 | grep -q -e --bump-revision; then
+  bump=
+  tell not-bumped yes
+fi
 alone_on "restoring-$cluster" 600
 if [ "$(made_for "$data/member")" != "$token" ]; then
   if to_make; then

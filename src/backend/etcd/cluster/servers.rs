@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use super::observation::Observation;
+use super::observation::{Observation, authorities_in};
 use super::preflight::Preflight;
 use crate::ambient::clock;
 use crate::core::membership::founding::{Holding, Seen};
@@ -111,6 +111,8 @@ async fn observe_with(
     }
     if borrow {
         script = script.include(LEND).line("lend \"$etc/pki\"");
+        script =
+            script.line("tell_file peer-ca \"$etc/pki/peer-ca.crt\"; tell_file client-ca \"$etc/pki/client-ca.crt\"");
     }
     if let Some(preflight) = preflight {
         script = preflight.begin(script, server);
@@ -167,6 +169,7 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         machine,
         lent: Lent::of(output),
         addresses,
+        authorities: ["peer-ca", "client-ca"].map(|name| authorities_in(output.text(name).unwrap_or_default())),
         keys_due: output.value("link-keys-due").is_some(),
         stopped: output.values("stopped").map(said::name).collect(),
     }
@@ -202,6 +205,7 @@ pub(super) async fn prepare(
     token: &str,
     permit: Option<Permit<'_, Order>>,
     preflight: Option<&Preflight<'_>>,
+    kept: &[String],
 ) -> Result<(), RunError> {
     let cluster = topology.cluster();
     let directory = format!("/etc/etcd/{cluster}");
@@ -210,7 +214,7 @@ pub(super) async fn prepare(
         // Before anything that may fail.
         script = preflight.ending(script);
     }
-    script = hosts_file::write(script, topology, server, |script| {
+    script = hosts_file::write(script, topology, server, kept, |script| {
         script
             .set("directory", &directory)
             .set("data", format!("/var/lib/etcd/{cluster}"))

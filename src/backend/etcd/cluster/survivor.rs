@@ -24,6 +24,9 @@ use crate::host::{Fragment, Host, Output, PRIVILEGE, Script};
 const REMAKE: Duration = Duration::from_secs(1800);
 /// How long it may take until it leads itself.
 const LEADS: Duration = Duration::from_secs(60);
+/// The survivor may be behind the lost members. Its revision is raised far past theirs and marked as compacted, so that watches fail and clients
+/// list again, instead of missing writes.
+const BUMP: u64 = 1_000_000_000;
 /// From one look to the next.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -43,6 +46,8 @@ pub(crate) struct Recovering<'a> {
     pub topology: &'a Topology,
     /// How long a server may take to be reached.
     pub within: Duration,
+    /// Set if the survivor's etcd can't raise the revision.
+    pub not_bumped: std::sync::OnceLock<()>,
 }
 
 /// The survivor's process that has read its log.
@@ -88,11 +93,14 @@ pub(super) async fn remake(
     .set("name", name)
     .set("initial_cluster", format!("{name}={url}"))
     .set("peer_url", url)
-    .set("bump", "")
+    .set("bump", BUMP.to_string())
     .include(REMAKE_SCRIPT)
     .write_file(&token)
     .line(include_str!("go_on.sh"));
-    host.run_checked(&script).await.map_err(|error| error.to_string())?;
+    let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
+    if output.value("not-bumped").is_some() {
+        recovering.not_bumped.get_or_init(|| ());
+    }
     Ok(())
 }
 

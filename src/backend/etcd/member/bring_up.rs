@@ -51,6 +51,7 @@ pub(crate) struct BringUp<'a> {
     pub program: Known,
     /// The addresses that have changed.
     pub moved: Moved,
+    pub size: crate::core::membership::ordering::Size,
     /// All of it must be done by then.
     pub deadline: Instant,
     /// The object that is to have it.

@@ -96,6 +96,19 @@ pub(crate) enum BringUpError {
         /// From the journal.
         log: String,
     },
+    /// The leader's database has not arrived in time.
+    #[error(
+        "the member on server {server} is still receiving the leader's database: {} MB have arrived in {}. The transfer goes on without Terraform, \
+         and the quorum is not affected. Apply again to wait for the rest, and to give the member its vote. To wait longer in one apply, raise \
+         `timeouts.create` and `timeouts.update` of the etcd_member",
+        .arrived / 1_000_000,
+        humantime::format_duration(Duration::from_secs(.waited.as_secs()))
+    )]
+    StillJoining {
+        server: String,
+        waited: Duration,
+        arrived: u64,
+    },
     /// The member list can't be changed.
     #[error("{what} did not succeed for the member of server {server}: {last}")]
     Membership {
@@ -178,6 +191,12 @@ pub(crate) enum BringUpError {
     Stopped { runs: bool },
 }
 
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "member-")]
+pub(crate) enum JoinCode {
+    TransferUnfinished,
+}
+
 impl BringUpError {
     /// The code of the refusal or obstacle behind this error.
     pub(crate) fn code(&self) -> &'static str {
@@ -185,6 +204,7 @@ impl BringUpError {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::AsAnother { code, .. } | Self::Adoption { code: Some(code), .. } => return code,
             Self::Version { refusal, .. } => return refusal.as_ref().into(),
+            Self::StillJoining { .. } => return JoinCode::TransferUnfinished.into(),
             Self::Quota { .. } => return "quota-below-size",
             Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
             Self::Clock(_) => return Code::ServerClockFarOff.into(),

@@ -16,10 +16,12 @@ use super::outcome::Up;
 use super::own_data::Accepted;
 use super::verify::{Lacks, Missing, Verified};
 use super::{binary, copied};
+use crate::config::kind::Kind;
+use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::identity::{ClusterId, MemberId};
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::membership::member::{Answer, Desired, Inquiry, MemberRefusal, Observed, PeerUrl, Start, Versions};
+use crate::core::membership::member::{Answer, Inquiry, MemberRefusal, Observed, PeerUrl, Start, Versions};
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::bring_up::{self, Backend, DesiredState, Obstacle, Pairs};
 use crate::core::reconcile::limits::Limits;
@@ -27,6 +29,7 @@ use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
 use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
 use crate::etcd::release::Arch;
+use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::leaving::try_to_hand_over;
 use crate::fleet::members::log;
@@ -86,20 +89,6 @@ impl BringUp<'_> {
                 Ok(self.up(up, left, accepted))
             }
             Err(obstacle) => Err(self.explain(obstacle).await),
-        }
-    }
-
-    fn desired(&self) -> Desired {
-        Desired {
-            token: self.member.cluster.token().to_owned(),
-            founders: self.member.remaining_founders().len(),
-            founder: self.member.is_founder(),
-            verify: self.verify,
-            minor: self.version.number().1,
-            may_downgrade: self.member.allow_downgrade == Some(true),
-            peers_moved: !self.moved.is_nothing(),
-            peer_url_differs: self.moved.peer_url,
-            ids: self.expected_ids(),
         }
     }
 
@@ -197,6 +186,10 @@ impl Admin for Reached<'_, '_> {
             source,
         };
         take_lock(survey, limits.deadline).await.map_err(refused)
+    }
+
+    async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+        comparison::of_survey(survey, Kind::Etcd).await
     }
 
     async fn move_leader(&self, survey: &Survey) {

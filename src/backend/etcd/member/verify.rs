@@ -122,6 +122,14 @@ impl BringUp<'_> {
     }
 
     pub(super) async fn no_health(&self, host: &Host, waited: Duration, last: EtcdClientError) -> BringUpError {
+        if let Some(arrived) = self.arrived(host).await {
+            let server = self.member.server.clone();
+            return BringUpError::StillJoining {
+                server,
+                waited,
+                arrived,
+            };
+        }
         let log = self.log(host).await;
         BringUpError::NoHealth {
             server: self.member.server.clone(),

@@ -13,6 +13,7 @@ use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
 use crate::core::membership::k3s::{K3sRefusal, NotNow};
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::ordering::Size;
 use crate::core::membership::quorum;
 use crate::core::reconcile::bring_up::Obstacle;
 use crate::core::reconcile::session::Session;
@@ -35,6 +36,7 @@ pub(crate) struct BringUp<'a> {
     pub configuration: &'a str,
     pub token: Option<&'a Secret>,
     pub agent_token: Option<&'a Secret>,
+    pub size: Size,
     pub deadline: Instant,
     /// The object that is to have it.
     pub claim: &'a Claim,

@@ -13,6 +13,8 @@ use super::bring_up::{BringUp, Up};
 use super::errors::BringUpError;
 use super::install::{self, Installed, Permit, Program};
 use crate::backend::k3s::{directory, etcd_client};
+use crate::config::kind::Kind;
+use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::{Answer, Data, Desired, MemberRefusal, Observed, PeerUrl, Service, Start};
@@ -25,6 +27,7 @@ use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
 use crate::fleet::members::claim::InCluster;
+use crate::fleet::members::comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::leaving::try_to_hand_over;
 use crate::fleet::members::survey::{QUESTION, Survey, survey_as};
@@ -72,6 +75,7 @@ impl BringUp<'_> {
             server: self.server.server.clone(),
             member: Desired {
                 token: self.server.cluster.id().to_owned(),
+                size: self.size,
                 ..Desired::default()
             },
         };
@@ -157,6 +161,10 @@ impl Admin for Reached<'_, '_> {
         take_lock(survey, limits.deadline)
             .await
             .map_err(|source| BringUpError::Turn { server, source })
+    }
+
+    async fn compare(&self, survey: &Survey) -> Option<Disagreement> {
+        comparison::of_survey(survey, Kind::K3s).await
     }
 
     async fn move_leader(&self, survey: &Survey) {

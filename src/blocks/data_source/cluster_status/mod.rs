@@ -84,7 +84,8 @@ impl DataSource for ClusterStatus {
                 )
             }
         });
-        let looks = join_all(looked).await.into_iter().collect();
+        let mut looks = join_all(looked).await.into_iter().collect();
+        look::compare(&cluster.name, &mut looks).await;
         let measured = self.connections.session(cluster.token()).measured.pairs();
         let servers = config.known(STATUS.cluster().servers());
         let flows = servers.and_then(|servers| between(servers, &[PEER, LINK]).ok());

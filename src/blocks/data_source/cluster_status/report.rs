@@ -65,7 +65,9 @@ pub(super) fn report(
         .iter()
         .map(|(name, look)| (name.to_string(), seen.judged(name, look)))
         .collect();
-    let health = judge(&judged, &pairs, &seen.elsewhere());
+    let mut health = judge(&judged, &pairs, &seen.elsewhere());
+    let differs = looks.values().find_map(|look| look.differs.clone());
+    health.problems.extend(differs.map(health::Problem::DataDiffers));
     let followed = looks.values().filter_map(|look| Some(look.status.as_ref()?.leader));
     let leader = seen
         .agreed

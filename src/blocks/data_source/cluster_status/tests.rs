@@ -145,6 +145,7 @@ fn of_three(answers: [(u64, usize); 3]) -> Value {
             raft_term: 2,
             raft_index: 9,
             raft_applied_index: 9,
+            revision: 1,
             storage_minor: None,
             downgrade_minor: None,
             version: "3.6.0".to_owned(),

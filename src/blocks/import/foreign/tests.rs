@@ -8,6 +8,7 @@ fn status(member_id: u64) -> Status {
         raft_term: 2,
         raft_index: 9,
         raft_applied_index: 9,
+        revision: 1,
         storage_minor: None,
         downgrade_minor: None,
         version: "3.6.16".into(),

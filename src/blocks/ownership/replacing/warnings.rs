@@ -56,12 +56,19 @@ fn count(risk: &Risk, what: &str) -> String {
     let absent = match risk.absent.is_empty() {
         true => String::new(),
         false => format!(
-            " These have no data, are not reached, or leave: {}.",
+            " These have no data, are down, are not reached, or leave: {}.",
             risk.absent.join(", ")
         ),
     };
+    let repair = match risk.down.is_empty() {
+        true => String::new(),
+        false => format!(
+            " Repair {} first, in an apply that replaces no other machine.",
+            risk.down.join(", ")
+        ),
+    };
     format!(
-        "These servers {what}: {}.{absent} That leaves {} of {} members, and a quorum is {}.",
+        "These servers {what}: {}.{absent} That leaves {} of {} members, and a quorum is {}.{repair}",
         risk.replaced.join(", "),
         risk.servers - risk.replaced.len() - risk.absent.len(),
         risk.servers,

@@ -8,6 +8,7 @@ mod failure_domains;
 mod founded;
 mod import;
 mod measured;
+mod older;
 pub mod plan;
 mod preflight;
 mod recovering;
@@ -87,6 +88,7 @@ impl ClusterResource {
                     before: &before,
                     topology: &topology,
                     within,
+                    not_bumped: std::sync::OnceLock::new(),
                 };
                 recovering::run(&recovering, recovery).await
             }
@@ -298,7 +300,8 @@ impl Resource for ClusterResource {
             let session = self
                 .connections
                 .session(request.prior.known(CLUSTER.token()).unwrap_or_default());
-            diagnostics.append(replacing::judge_plan(&session, &request.prior, &planned));
+            let down = Box::pin(self.members_down(&request.prior));
+            diagnostics.append(replacing::judge_plan(&session, &request.prior, &planned, down).await);
         }
         diagnostics.append(self.refuse_token_of_lost(&request.prior, &planned));
         let starts_over = restoring::refine(&self.connections, &known, &mut planned, &mut diagnostics).await;
@@ -320,6 +323,13 @@ impl Resource for ClusterResource {
         diagnostics.append(links::check_plan(&self.connections, &request.prior, &planned));
         let (recovery, refused) = recovering::refine(&request.prior, &mut planned, &request.config);
         diagnostics.append(refused);
+        if founded != Some(false) && recovery.is_none() {
+            diagnostics.append(
+                older::check_plan(&self.connections, &request.prior, &planned)
+                    .into_iter()
+                    .collect(),
+            );
+        }
         if let Some(recovery) = &recovery {
             self.connections.session(recovery.before()).plans.keep_cluster();
             self.connections

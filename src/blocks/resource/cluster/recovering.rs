@@ -165,7 +165,11 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
 /// Looks at all servers, decides, stops what is left of the old cluster, and has the survivor go on. Safe to repeat.
 pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned) -> Diagnostics {
     let Err(obstacle) = recover(recovering, &planned.wanted).await else {
-        return Diagnostics::new();
+        let warning = recovering
+            .not_bumped
+            .get()
+            .map(|()| super::warnings::Warning::RevisionNotBumped.into());
+        return warning.into_iter().collect();
     };
     let errors: Diagnostics = match &obstacle {
         Obstacle::Refused(reasons) => refusals(&recovering.before.name, reasons),

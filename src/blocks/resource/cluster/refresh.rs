@@ -1,8 +1,25 @@
 //! Reads a cluster back from its servers.
 
 use super::*;
+use crate::backend::etcd::cluster::strangers;
+use crate::etcd::layout::unit_name;
+use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::down::{Down, who_is_down};
 
 impl ClusterResource {
+    /// The members of a state that take no part in their cluster.
+    pub(super) async fn members_down(&self, state: &Value) -> Vec<Down> {
+        let topology = model::topology(state, &Path::root(), &mut Diagnostics::new());
+        let (Ok(cluster), Some(topology)) = (from_value::<ClusterModel>(&state.unknown_as_null()), topology) else {
+            return Vec::new();
+        };
+        let etcd_client = borrow(&self.connections, &cluster, &topology, READ).await.ok();
+        let unit = unit_name(topology.cluster());
+        who_is_down(etcd_client.as_ref(), &self.connections, &cluster, &unit)
+            .await
+            .down
+    }
+
     /// The view that every server really has, and the state of the founding.
     pub(super) async fn refresh(
         &self,
@@ -13,7 +30,16 @@ impl ClusterResource {
     ) -> (Value, Diagnostics) {
         let with_authorities: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
         let asked = with_authorities.as_ref().unwrap_or(cluster);
-        let observed = observed(&self.connections, asked, topology, phase(&state)).await;
+        let mut observed = observed(&self.connections, asked, topology, phase(&state)).await;
+        let names = observed
+            .values()
+            .flatten()
+            .flat_map(|seen| seen.addresses.keys().cloned())
+            .collect();
+        let kept = strangers::kept(&self.connections, asked, topology, names).await;
+        for seen in observed.values_mut().flatten() {
+            seen.addresses.retain(|name, _| !kept.contains(name));
+        }
         let mut diagnostics = Diagnostics::new();
         let mut unreached = BTreeMap::new();
         let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();
@@ -64,6 +90,8 @@ impl ClusterResource {
         let refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
         let session = self.connections.session(cluster.token());
         diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));
+        let shown = { observed.iter() }.filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.shown())));
+        session.seen.note_shown(shown.collect());
         session.seen.note_no_data(
             observed
                 .values()

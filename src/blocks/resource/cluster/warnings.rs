@@ -9,6 +9,7 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    RevisionNotBumped,
     WithoutTls,
     #[strum(serialize = "all-members-restart")]
     AllRestarted,
@@ -78,6 +79,12 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            Warning::RevisionNotBumped => {
+                let detail = "The survivor's etcd has no `--bump-revision`. If the survivor was behind the lost members, the cluster now uses \
+                              revisions a second time, and a watch misses those writes without an error. Restart every client that watches, such as \
+                              Kubernetes' API servers and controllers.";
+                Diagnostic::warning(code, "The revision may have gone back in the recovery", detail)
+            }
             Warning::WithoutTls => {
                 let detail = "Everyone who reaches the members' ports can read and change everything in it. Use this only if \
                      a network of your own protects every connection.";

@@ -6,6 +6,7 @@ mod clearing;
 mod diagnostics;
 mod founded;
 mod import;
+mod members;
 mod refresh;
 pub(crate) mod refusals;
 mod rules;
@@ -23,7 +24,7 @@ use crate::backend::k3s::cluster::establishing::Establishing;
 use crate::backend::k3s::cluster::{Decoded, READ};
 use crate::backend::k3s::peers::peers;
 use crate::blocks::ownership::founded::{as_known, by_state};
-use crate::blocks::ownership::{refounding, replacing};
+use crate::blocks::ownership::{older_state, refounding, replacing};
 use crate::config::model::cluster::not_written;
 use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::config::model::k3s::{self, API_PORT, K3sClusterModel};
@@ -96,6 +97,13 @@ impl K3sClusterResource {
         };
         fill(&mut planned, &decoded);
         let before = clearing::before(&prior);
+        if let Some(before) = before
+            .as_ref()
+            .filter(|_| prior.get(K3S_CLUSTER.rules()) != planned.get(K3S_CLUSTER.rules()))
+            && let Some(refusal) = members::refuse_unknown(&self.connections, before, &decoded).await
+        {
+            return refused(refusal.into());
+        }
         let previous = before.as_ref().map(|before| &before.decoded);
         let backend = Establishing {
             previous: Clearing {
@@ -351,7 +359,9 @@ impl Resource for K3sClusterResource {
             let session = self.connections.session(id);
             session.plans.keep_cluster();
             if founded && k3s::has_etcd(&prior) == Some(true) {
-                diagnostics.append(replacing::judge_plan(&session, &prior, &planned));
+                older_state::note_servers(&session, &prior, &planned);
+                let down = Box::pin(members::down(&self.connections, &prior));
+                diagnostics.append(replacing::judge_plan(&session, &prior, &planned, down).await);
             }
         }
         // Terraform plans again at apply, in a process that has not refreshed. So values that it may not see stay unknown.

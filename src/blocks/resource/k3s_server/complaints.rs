@@ -79,6 +79,7 @@ impl K3sServerResource {
                     ServiceState::Learner.set(state);
                 }
                 diagnostics.append(of_cluster.of_status(server, &api, &status).await);
+                diagnostics.append(of_cluster.of_strangers(&members).into_iter().collect());
                 diagnostics.append(of_cluster.of_split(&api, &members).await.into_iter().collect());
             }
             None => {

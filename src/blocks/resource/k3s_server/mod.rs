@@ -25,6 +25,7 @@ use crate::backend::k3s::server::model::K3sServerModel;
 use crate::backend::k3s::server::{install, model, thing};
 use crate::blocks::import::given;
 use crate::blocks::ownership::objects::Creating;
+use crate::blocks::ownership::ordering;
 use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
@@ -125,6 +126,7 @@ impl K3sServerResource {
             configuration: &decoded.configuration,
             token: token.as_ref(),
             agent_token: agent_token.as_ref(),
+            size: ordering::size(&prior, &planned),
             deadline: Instant::now() + within,
             claim: &claim,
             previous: prior.known(K3S_SERVER.running_version()),
@@ -361,6 +363,19 @@ impl Resource for K3sServerResource {
         if let Some(now) = known(&planned) {
             let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
             diagnostics.append(shared_options::check(&self.connections, before.as_ref(), &now));
+            let changes_shared =
+                |before: &Decoded| model::shared(&before.configuration) != model::shared(&now.configuration);
+            if now.server.has_etcd() && before.as_ref().is_some_and(changes_shared) {
+                let (session, change) = (
+                    self.connections.session(now.server.cluster.id()),
+                    "the options that all servers share",
+                );
+                diagnostics.append(
+                    ordering::refuse_swap(&session, &request.prior, &planned, change)
+                        .into_iter()
+                        .collect(),
+                );
+            }
             let new_token = agents::token_differs(&request.prior, config);
             diagnostics.append(plan::of_restart(&request.prior, &now, new_token).into_iter().collect());
         }

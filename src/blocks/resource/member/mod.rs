@@ -1,5 +1,6 @@
 //! `etcd_member`: the etcd that runs on one server.
 
+mod combined;
 mod complaints;
 mod diagnostics;
 mod drift;
@@ -35,6 +36,7 @@ use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::leave::Leave;
 use crate::backend::etcd::member::{Decoded, thing};
 use crate::blocks::ownership::objects::Creating;
+use crate::blocks::ownership::ordering;
 use crate::config::kind::Kind;
 use crate::config::model::cluster;
 use crate::config::model::keys::Keys;
@@ -130,6 +132,7 @@ impl MemberResource {
             suspect: drift::is_copied(&prior),
             program: program::known(&prior, &request.planned),
             moved: moved::moved(&decoded.member, &decoded.topology, &prior),
+            size: ordering::size(&prior, &request.planned),
             deadline,
             claim: &claim,
             etcd_client: OnceLock::new(),
@@ -362,6 +365,7 @@ impl Resource for MemberResource {
         }
         if !diagnostics.has_errors() {
             diagnostics.append(self.plan_version(&request.prior, &planned).await);
+            diagnostics.append(combined::check(&self.connections, &request.prior, &planned));
             diagnostics.append(self.plan_room(&request.prior, &planned).await);
         }
         diagnostics.append(plan::wrong_keys(&planned, &request.config));

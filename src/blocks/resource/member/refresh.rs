@@ -293,6 +293,7 @@ impl MemberResource {
             return diagnostics;
         }
         diagnostics.append(looked.of_cluster().of_split(api, &members).await.into_iter().collect());
+        diagnostics.append(looked.of_cluster().of_strangers(&members).into_iter().collect());
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
         let wanted = { decoded.topology.find(&decoded.member.server).ok() }
             .and_then(|(name, _)| decoded.topology.peer_url(name).ok());

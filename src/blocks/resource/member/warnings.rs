@@ -9,6 +9,9 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    RestoredWithoutCompaction {
+        cluster: &'a str,
+    },
     #[strum(serialize = "checksum-not-pinned")]
     ChecksumOfSameSource {
         version: Version,
@@ -119,6 +122,13 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            Warning::RestoredWithoutCompaction { cluster } => {
+                let detail = "Only a cluster that was bootstrapped empty compacts its history by default. Without compaction the database grows \
+                              until it is full. Unless a client compacts, as Kubernetes does, add these lines to `config` of every etcd_member:\n\n  \
+                              \"auto-compaction-mode\"      = \"periodic\"\n  \"auto-compaction-retention\" = \"8h\"";
+                Diagnostic::warning(code, format!("The restored cluster {cluster} does not compact"), detail)
+                    .at(MEMBER.config())
+            }
             Warning::ChecksumOfSameSource { version, arch } => {
                 let summary = "The checksum of this release has the same source as the release";
                 let detail = format!(

@@ -36,6 +36,7 @@ impl fmt::Display for Remark {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::DataDiffers(finding) => write!(f, "{finding}; `terraform plan` says how to repair that"),
             Self::NoQuorum {
                 healthy,
                 quorum,

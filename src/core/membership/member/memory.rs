@@ -17,6 +17,8 @@ pub struct Memory {
     pub old_entries: Option<bool>,
     /// Whether other members of this process wait to be restarted.
     pub others_wait: bool,
+    /// Whether new members can't join before its restart, for another reason than its version.
+    pub precedes_joins: bool,
     /// The run started it with the files that it had, because no quorum answered.
     pub started_as_it_was: bool,
     /// How often the run tried to move the leadership away from this member.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::k3s::NotNow;
 use crate::core::membership::lost::ETCD_IS_LOST;
 use crate::core::membership::quorum;
@@ -48,6 +49,12 @@ pub enum MemberRefusal {
         /// How many of the others are healthy.
         healthy: usize,
     },
+    /// A restart would interrupt the quorum of a cluster that is to have enough voters.
+    #[strum(serialize = "restart-before-join")]
+    JoinFirst { voters: usize, servers: usize },
+    /// The voters hold different data.
+    #[strum(serialize = "data-differs")]
+    Disagree(Box<Disagreement>),
     /// The member must restart, but no member reports a leader.
     NoQuorum,
     /// The same, and this run has started it as it was.
@@ -105,6 +112,7 @@ impl MemberRefusal {
             self,
             Self::Restart { .. }
                 | Self::NoQuorum
+                | Self::Disagree(_)
                 | Self::NoCluster
                 | Self::Unrecognised
                 | Self::RunsElsewhere
@@ -188,6 +196,14 @@ impl fmt::Display for MemberRefusal {
                  server. Bring the others back. If their servers are gone for good, take these out of the configuration. Then apply again",
                 quorum(*voters)
             ),
+            MemberRefusal::JoinFirst { voters, servers } => write!(
+                f,
+                "the cluster has {voters} voting members for its {servers} servers, so a restart would interrupt the quorum. The missing members \
+                 have to join first. Nothing was changed on this server. If they have joined by now, apply again, without `-target`. If they can't \
+                 join with a changed `version` or option, put that back as it was, apply, and change it afterwards. If a server is to have no \
+                 member, take it out of `servers`"
+            ),
+            MemberRefusal::Disagree(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
             MemberRefusal::Unsettled => f.write_str(
                 "it runs with its new peer port, and the member list still has its previous peer URL. No member of the cluster answers and knows a \
                  leader. Bring a quorum back, and apply again",
@@ -248,7 +264,7 @@ impl fmt::Display for MemberRefusal {
                      others. "
                 )?;
                 if minor > other {
-                    write!(f, "If all are to run 3.{minor}, apply again when the others do. If not, set")?;
+                    write!(f, "If the others have restarted with 3.{minor} by now, apply again. If not, set")?;
                 } else {
                     f.write_str("Set")?;
                 }

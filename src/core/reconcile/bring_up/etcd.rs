@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::{DesiredState, Kind, Obstacle, Run, Up};
+use super::{DesiredState, Effect, Kind, Obstacle, Run, Up};
 use crate::core::membership::member::{
     Adoption, Cluster, Data, Inquiry, MemberRefusal, Memory, Observed, Operation, Service, Step, Versions,
     goes_on_out_of_turn, next_step,
@@ -73,9 +73,18 @@ impl<B: Backend> Kind<B> for Etcd {
     const HAS_STATE_IF_STOPPED: bool = true;
     const MAY_END_WHILE_STARTING: bool = false;
 
+    fn effect(operation: &Operation) -> Option<Effect> {
+        match operation {
+            Operation::Adopt | Operation::BeginDowngrade => Some(Effect::Restart),
+            Operation::AddLearner => Some(Effect::Join),
+            _ => None,
+        }
+    }
+
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
         let observed = run.prepared().await?;
         run.memory.others_wait = run.others_wait();
+        run.memory.precedes_joins = observed.adoption.is_some();
         run.ask_versions().await?;
         let step = next_step(&observed, &run.memory, &run.desired.member);
         if step == Step::LookAtCluster && run.glance(&observed).await? {

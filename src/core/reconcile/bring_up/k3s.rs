@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::{AGAIN, DesiredState, Kind, Obstacle, Run, Up};
+use super::{AGAIN, DesiredState, Effect, Kind, Obstacle, Run, Up};
 use crate::core::membership::k3s::shared::{Shared, entry};
 use crate::core::membership::k3s::step::{Facts, Operation, Progress, Step, Unlisted, next_step};
 use crate::core::membership::k3s::{Other, Seen};
@@ -39,6 +39,10 @@ pub trait Backend: super::Backend + Fleet {
     fn members(&self) -> usize;
     /// The desired values of the options that all servers must share.
     fn options(&self) -> Shared;
+    /// Whether the server has other values of these options than the desired ones.
+    fn changes_shared_options(&self, _seen: &Self::Seen) -> bool {
+        false
+    }
     /// Brings the program and the token, which takes time and needs no turn. Then observes the server.
     async fn prepare(&self, seen: &Self::Seen) -> Result<Self::Seen, Self::Error>;
     /// Fails if the version is too far from that of a running server. Deletes the node password of a previous machine with this name.
@@ -84,6 +88,15 @@ impl<B: Backend> Kind<B> for K3s {
     const HAS_STATE_IF_STOPPED: bool = false;
     const MAY_END_WHILE_STARTING: bool = true;
 
+    fn effect(operation: &Operation) -> Option<Effect> {
+        match operation {
+            // Expired certificates are renewed whatever the data is.
+            Operation::Start(Start::Restart, Progress::Started) => Some(Effect::Restart),
+            Operation::Start(Start::Join, _) => Some(Effect::Join),
+            _ => None,
+        }
+    }
+
     async fn decide(&mut self, run: &mut Run<'_, B>) -> Result<Step, Obstacle<B::Error>> {
         let (backend, facts) = (run.backend, &mut self.facts);
         if !std::mem::replace(&mut self.prepared, true) {
@@ -98,6 +111,7 @@ impl<B: Backend> Kind<B> for K3s {
             }
         }
         run.memory.others_wait = run.others_wait();
+        run.memory.precedes_joins = backend.changes_shared_options(&run.seen);
         facts.unlisted = run
             .survey
             .as_ref()
@@ -165,6 +179,7 @@ impl<B: Backend> Kind<B> for K3s {
                 facts.progress = Progress::Left;
             }
             Operation::Yield(why) => {
+                run.note_held_up();
                 run.end_turn().await;
                 if run.limits.remaining() <= AGAIN * 2 {
                     return Err(Obstacle::Refused(MemberRefusal::K3s(why), None));

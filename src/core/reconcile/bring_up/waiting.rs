@@ -91,7 +91,12 @@ impl<B: Backend> Run<'_, B> {
                     .backend
                     .others_stay_down(&refusal, &self.session.departures.coming())
                     .await;
-                let time = if stay_down { SHORT_PATIENCE } else { PATIENCE };
+                // Only the replacement of a member in this run ends a difference of the data.
+                let time = if stay_down || matches!(refusal, MemberRefusal::Disagree(_)) {
+                    SHORT_PATIENCE
+                } else {
+                    PATIENCE
+                };
                 Patience {
                     until: self.limits.deadline.min(now + time),
                     waited: Waited::from_now(),

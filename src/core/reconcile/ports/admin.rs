@@ -1,9 +1,14 @@
 //! etcd's admin API. Each caller implements it, since each gets its certificate in another way and has its own errors.
 
-use async_trait::async_trait;
+use std::time::Duration;
 
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use crate::core::membership::consistency::Disagreement;
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::limits::Limits;
+use crate::core::reconcile::session::Session;
 use crate::core::reconcile::turn::{Lock, Turn};
 
 #[async_trait]
@@ -22,6 +27,11 @@ pub trait Admin: Sync {
     /// Moves the leadership away from the survey's own member, if it leads. A failure costs an election and nothing more.
     /// The default is for callers that survey for no member.
     async fn move_leader(&self, _survey: &Self::Survey) {}
+    /// Compares the data of the voters that answer. `None` if they agree, or can't be compared. The default is for callers that restart and add no
+    /// member, and remove none that runs.
+    async fn compare(&self, _survey: &Self::Survey) -> Option<Disagreement> {
+        None
+    }
 }
 
 /// Not part of [`Admin`], so that no action can remove a member.
@@ -52,4 +62,31 @@ pub async fn survey_under_lock<A: Admin>(
     }
     let (survey, observed) = tokio::join!(admin.survey(own), observe_again);
     survey.and_then(|survey| observed.map(|()| survey))
+}
+
+/// The age from which a survey is no ground for a change.
+const STALE: Duration = Duration::from_secs(2);
+
+pub enum Compared {
+    /// As far as is known, the listed members hold the same data.
+    Same,
+    Different(Box<Disagreement>),
+    /// The comparison took so long that the members have to be asked again.
+    LookAgain,
+}
+
+/// Compares the voters' data, once in a run. Hashing reads the whole database of each.
+pub async fn compare_once<A: Admin>(admin: &A, session: &Session, survey: &A::Survey) -> Compared {
+    if !session.seen.has_compared() {
+        let began = Instant::now();
+        session.seen.note_comparison(admin.compare(survey).await);
+        if began.elapsed() > STALE {
+            return Compared::LookAgain;
+        }
+    }
+    let found = session
+        .seen
+        .disagreement()
+        .filter(|found| found.persists(&admin.list(survey)));
+    found.map_or(Compared::Same, |found| Compared::Different(Box::new(found)))
 }

@@ -1,8 +1,11 @@
 //! What this run has seen on the cluster's servers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use super::locked;
+use crate::core::membership::consistency::{Disagreement, Position};
+use crate::core::membership::older_state::Shown;
 use crate::core::membership::replacing::Absent;
 
 #[derive(Default)]
@@ -14,7 +17,13 @@ pub struct Sightings {
 struct Facts {
     founded: Option<bool>,
     all_data_gone: bool,
-    absent: Absent,
+    /// `None` in a process that has not refreshed.
+    absent: Option<Absent>,
+    positions: BTreeMap<String, Position>,
+    compared: bool,
+    disagreement: Option<Disagreement>,
+    shown: BTreeMap<String, Shown>,
+    servers: Option<BTreeSet<String>>,
     /// The refresh has reached all servers, and none has a member's data.
     no_data: bool,
     no_quorum: bool,
@@ -41,12 +50,51 @@ impl Sightings {
     }
 
     pub fn note_absent(&self, absent: Absent) {
-        locked(&self.facts).absent = absent;
+        locked(&self.facts).absent = Some(absent);
     }
 
     /// The servers that this run's refresh found without data, or did not reach.
-    pub fn absent(&self) -> Absent {
+    pub fn absent(&self) -> Option<Absent> {
         locked(&self.facts).absent.clone()
+    }
+
+    /// Notes how far a member has come. Returns that of all members so far.
+    pub fn note_position(&self, server: &str, position: Position) -> Vec<Position> {
+        let positions = &mut locked(&self.facts).positions;
+        positions.insert(server.to_owned(), position);
+        positions.values().copied().collect()
+    }
+
+    pub fn note_comparison(&self, disagreement: Option<Disagreement>) {
+        let mut facts = locked(&self.facts);
+        (facts.compared, facts.disagreement) = (true, disagreement);
+    }
+
+    /// Whether this run has compared the members' data, or has tried to.
+    pub fn has_compared(&self) -> bool {
+        locked(&self.facts).compared
+    }
+
+    pub fn disagreement(&self) -> Option<Disagreement> {
+        locked(&self.facts).disagreement.clone()
+    }
+
+    pub fn note_shown(&self, shown: BTreeMap<String, Shown>) {
+        locked(&self.facts).shown = shown;
+    }
+
+    /// The tokens and CAs of the servers that this run's refresh has reached.
+    pub fn shown(&self) -> BTreeMap<String, Shown> {
+        locked(&self.facts).shown.clone()
+    }
+
+    pub fn note_servers(&self, servers: BTreeSet<String>) {
+        locked(&self.facts).servers = Some(servers);
+    }
+
+    /// The servers in the cluster's state and plan. A member's own state may be older.
+    pub fn servers(&self) -> Option<BTreeSet<String>> {
+        locked(&self.facts).servers.clone()
     }
 
     pub fn note_all_data_gone(&self, gone: bool) {

@@ -17,6 +17,10 @@ pub trait Backend: Admin {
     fn members(&self, survey: &Self::Survey) -> (Vec<Member>, u64);
     /// Moves the leadership to this member. If that fails, clients wait while the leader is defragmented.
     async fn move_leader_to(&self, survey: &Self::Survey, id: u64);
+    /// The member's server, the bytes in use in its database, and those that are free on its disk. `None` if they are not known.
+    async fn space(&self, _survey: &Self::Survey, _id: u64) -> Option<(String, u64, u64)> {
+        None
+    }
     /// Defragments a member, and waits until it serves again. Returns the bytes that were freed.
     async fn defragment(&self, survey: &Self::Survey, id: u64) -> Result<u64, Self::Error>;
 }
@@ -48,8 +52,16 @@ pub async fn defragment<B: Backend>(
             }
             Next::Defragment(id) => {
                 done.insert(*id);
-                let bytes = backend.defragment(&survey, *id).await;
-                bytes.map(|bytes| freed.push(bytes)).map_err(Obstacle::Step)
+                match backend.space(&survey, *id).await {
+                    Some((server, in_use, free)) if free < upkeep::room_to_defragment(in_use) => {
+                        let needed = upkeep::room_to_defragment(in_use);
+                        Err(Obstacle::NoRoom { server, free, needed })
+                    }
+                    _ => {
+                        let bytes = backend.defragment(&survey, *id).await;
+                        bytes.map(|bytes| freed.push(bytes)).map_err(Obstacle::Step)
+                    }
+                }
             }
         };
         // Other calls may have the turn between two members.

@@ -7,10 +7,13 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::{Obstacle, take_turn};
-use crate::core::membership::member::{Cluster, Desired, Memory, Observed, PeerUrl, Start, Step, next_step};
+use crate::core::membership::member::{
+    Cluster, Desired, MemberRefusal, Memory, Observed, PeerUrl, Start, Step, next_step,
+};
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::ordering::Size;
 use crate::core::reconcile::limits::{Limits, PATIENCE, Waited};
-use crate::core::reconcile::ports::Fleet;
+use crate::core::reconcile::ports::{Compared, Fleet, compare_once};
 use crate::core::reconcile::session::Session;
 
 /// How often to look again at a cluster that does not allow the restart yet.
@@ -24,6 +27,8 @@ pub trait Backend: Fleet {
     /// Why a restarted member does not count as back yet.
     type Missing: Send;
 
+    /// The number of all servers of the cluster.
+    fn servers(&self) -> usize;
     async fn restart(&self, server: &str, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Whether the member has caught up, and is connected both ways with all that answered `before`.
     async fn is_back(&self, server: &str, before: &Self::Survey) -> Result<(), Self::Missing>;
@@ -78,8 +83,12 @@ async fn restart_one<B: Backend>(
     };
     loop {
         let (turn, survey) = take_turn(backend, session, Some(server), limits).await?;
-        let outcome = match decide(&backend.list(&survey), &mut memory) {
-            Step::Install(Start::Restart) => perform(backend, server, &survey, limits).await.map(|()| Some(true)),
+        let outcome = match decide(&backend.list(&survey), backend.servers(), &mut memory) {
+            Step::Install(Start::Restart) => match compare_once(backend, session, &survey).await {
+                Compared::Same => perform(backend, server, &survey, limits).await.map(|()| Some(true)),
+                Compared::Different(found) => Err(Obstacle::Refused(server.to_owned(), MemberRefusal::Disagree(found))),
+                Compared::LookAgain => Ok(None),
+            },
             Step::LetOthersFirst => Ok(Some(false)),
             Step::MoveLeader => {
                 memory.leader_moves += 1;
@@ -100,11 +109,15 @@ async fn restart_one<B: Backend>(
 }
 
 /// The next step of a member that must restart although its files are up to date.
-fn decide(list: &MemberList, memory: &mut Memory) -> Step {
+fn decide(list: &MemberList, servers: usize, memory: &mut Memory) -> Step {
     // A member that does not answer counts with the version of the others.
     let minor = list.own().and_then(|own| own.minor);
     let desired = Desired {
         minor: minor.unwrap_or_else(|| list.minors().map_or(0, |(_, newest)| newest)),
+        size: Size {
+            before: servers,
+            planned: servers,
+        },
         ..Desired::default()
     };
     memory.cluster = Some(Cluster::Lives(list.lives(PeerUrl::Wanted, None)));

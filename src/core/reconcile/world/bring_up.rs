@@ -48,6 +48,7 @@ pub(super) struct BringUp {
     pub peers_moved: bool,
     /// The last refresh found another member's data.
     pub suspect: bool,
+    pub size: crate::core::membership::ordering::Size,
 }
 
 /// The same while it is brought up.
@@ -121,6 +122,7 @@ impl BringUp {
             peers_moved: self.peers_moved,
             peer_url_differs: self.peer_url_differs,
             ids: None,
+            size: self.size,
         }
     }
 }
@@ -144,6 +146,10 @@ impl Admin for Member<'_> {
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<HeldLock, Why> {
         self.world.take_lock(self.process, survey, limits).await
+    }
+
+    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::Disagreement> {
+        self.world.lock().compare(survey)
     }
 
     async fn move_leader(&self, survey: &Survey) {

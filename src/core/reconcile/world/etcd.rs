@@ -2,6 +2,7 @@
 
 mod addresses;
 mod changes;
+mod differences;
 mod k3s;
 mod starting;
 mod survey;
@@ -41,6 +42,10 @@ pub(super) struct World {
     /// Whether the cluster is to be founded from a snapshot.
     pub restores: bool,
     pub k3s: bool,
+    /// The CA of the state that is applied.
+    pub authority: u32,
+    /// Whether the cluster had three voters when the run was planned, and is to keep three members.
+    pub keeps_three: bool,
     /// Objects that had no quorum to record their claim. While their server is down, no delete can know of them.
     pub unrecorded: Vec<Incarnation>,
     /// The processes of the provider that were killed, whose locks end by themselves.
@@ -88,6 +93,8 @@ impl World {
             unfit: BTreeSet::new(),
             restores: false,
             k3s: false,
+            authority: 0,
+            keeps_three: false,
             unrecorded: Vec::new(),
             killed: Vec::new(),
             next_id: 1000,

@@ -180,6 +180,10 @@ impl Admin for Leave<'_> {
         self.world.take_lock(self.process, survey, limits).await
     }
 
+    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::Disagreement> {
+        self.world.lock().compare(survey)
+    }
+
     async fn move_leader(&self, survey: &Survey) {
         let leading = survey.own.filter(|_| survey.own == survey.leader);
         self.world.move_leader(survey, leading).await;

@@ -31,6 +31,8 @@ pub(super) struct Log {
     /// The cluster that it is of, as a place in `World::histories`.
     pub history: usize,
     pub id: Id,
+    /// Whether one of its values differs from the history's.
+    pub damaged: bool,
     /// How much of the history it holds.
     pub length: usize,
     /// The minor version whose format it has: an older one does not start.
@@ -103,6 +105,8 @@ pub(super) struct Machine {
     pub address: u8,
     /// The cluster's block in the hosts file: by which address it reaches each other one.
     pub view: Addresses,
+    /// The CA that its member trusts. Each rotation has a higher number.
+    pub authority: u32,
     /// Servers whose connections with its etcd are stale: they lead to previous addresses.
     pub stale: Servers,
     pub log: Option<Log>,
@@ -150,6 +154,7 @@ impl Machine {
             resting: false,
             address: 0,
             view: Addresses::new(),
+            authority: 0,
             stale: Servers::new(),
             log: None,
             unmounted: None,

@@ -36,7 +36,7 @@ use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestEr
 use crate::core::membership::member::MemberRefusal;
 use call::Why;
 use etcd::Violation;
-use story::{Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_mishap, any_story};
+use story::{Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_difference, any_mishap, any_story};
 
 fn stories() -> u32 {
     let given = std::env::var("WORLD_STORIES").ok();
@@ -159,6 +159,13 @@ fn no_action_ends_badly() {
 #[test]
 fn no_mishap_costs_a_member_its_place() {
     play(&any_mishap(), stories() / 5);
+}
+
+#[test]
+fn no_change_spreads_damage_or_follows_an_older_state() {
+    let seen = play(&any_difference(), stories() / 5).seen;
+    let tried = ["damaged member replaced", "older state applied"].map(|what| seen.contains_key(what));
+    assert!(tried == [true; 2] || only_rules(), "{seen:?}");
 }
 
 /// One server, a quorum or all.

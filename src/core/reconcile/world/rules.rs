@@ -75,10 +75,16 @@ impl World {
             .collect();
         let well = others.iter().filter(|other| self.is_well(history, **other)).count();
         let all = others.len() + 1;
-        if well < quorum(all) && !(all <= 2 && well == others.len()) {
+        if well < quorum(all) && (self.keeps_three || all > 2 || well < others.len()) {
             return Err(format!(
                 "s{server} is restarted, and {well} of {all} voters stay healthy"
             ));
+        }
+        // etcd's check at the start would end it.
+        if let (damaged, voters) = self.damaged()
+            && (1..voters).contains(&damaged.len())
+        {
+            return Err(format!("s{server} is restarted, and the data of {damaged:?} differs"));
         }
         if self.histories[history].leader == Some(id) && well > 0 {
             self.note("leader restarted");

@@ -1,6 +1,7 @@
 //! Stories: sequences of a user's changes, with faults between them.
 
 mod any;
+mod differences;
 mod ending;
 mod events;
 mod machines;
@@ -21,7 +22,7 @@ use super::shared::{Shared, at};
 use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::core::membership::quorum;
 
-pub(super) use any::{any_action, any_mishap, any_story};
+pub(super) use any::{any_action, any_difference, any_mishap, any_story};
 pub(super) use events::Event;
 use machines::{boot, reinstall, wipe};
 pub(super) use volumes::Mishap;

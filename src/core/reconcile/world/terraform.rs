@@ -2,6 +2,7 @@
 //! calls in any order that Terraform may choose.
 
 mod calls;
+mod checks;
 mod refresh;
 mod state;
 
@@ -15,6 +16,7 @@ use super::machine::{Addresses, Ports, Server, Servers, Wanted};
 use super::turn::Process;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::Fate;
+use crate::core::membership::ordering::Size;
 use crate::core::membership::phase::Phase;
 
 pub(super) use state::State;
@@ -116,6 +118,8 @@ pub(super) struct Run {
 pub(super) enum PlanRefused {
     AllServersReplaced,
     Version,
+    TwoApplies,
+    OlderState,
 }
 
 impl Run {
@@ -146,6 +150,7 @@ impl Run {
             let before = before.map(|(server, one)| (server, MemberState { orphan: true, ..one }));
             state.deposed.extend(before);
         }
+        state.check_plan(world, config)?;
         let first = token * 8;
         let mut run = Self {
             token: state.cluster.as_ref().map_or(token, |cluster| cluster.token),
@@ -246,6 +251,10 @@ impl Run {
                 verify,
                 peer_url_differs: prior.is_some_and(|prior| prior.wanted.port != wanted.port || prior.other_url),
                 peers_moved: prior.is_some_and(|prior| prior.has_other_addresses(&after.addresses)),
+                size: Size {
+                    before: prior.map_or(&after.servers, |prior| &prior.servers).len(),
+                    planned: after.servers.len(),
+                },
                 suspect: prior.is_some_and(|prior| prior.copied),
             };
             self.todo.push(Planned::Up(*server, Box::new(up), planned));

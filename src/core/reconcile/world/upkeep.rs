@@ -70,6 +70,10 @@ impl Admin for Action<'_> {
         self.world.take_lock(self.process, survey, limits).await
     }
 
+    async fn compare(&self, survey: &Survey) -> Option<crate::core::membership::consistency::Disagreement> {
+        self.world.lock().compare(survey)
+    }
+
     async fn move_leader(&self, survey: &Survey) {
         self.world.move_leader(survey, survey.own).await;
     }
@@ -85,6 +89,10 @@ impl Fleet for Action<'_> {
 #[async_trait]
 impl restart::Backend for Action<'_> {
     type Missing = ();
+
+    fn servers(&self) -> usize {
+        self.servers.len()
+    }
 
     async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Why> {
         self.pause(server(name).ok_or(Why::Unreached)?, survey).await

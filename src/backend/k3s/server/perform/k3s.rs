@@ -85,6 +85,12 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
         shared(self.up.configuration)
     }
 
+    fn changes_shared_options(&self, seen: &Installed) -> bool {
+        seen.configuration
+            .as_deref()
+            .is_some_and(|before| shared(before) != self.options())
+    }
+
     async fn prepare(&self, seen: &Installed) -> Result<Installed, BringUpError> {
         let cluster = &self.up.server.cluster.name;
         self.up.check_needs(self.host, seen).await?;

@@ -52,6 +52,10 @@ impl Member<'_> {
         let BringUp {
             server, ports, wanted, ..
         } = self.plan;
+        let authority = world.authority;
+        if std::mem::replace(&mut world.machines[*server].authority, authority) > authority {
+            world.violated(format!("s{server} trusts a retired CA again"));
+        }
         let machine = &mut world.machines[*server];
         let starts = matches!(start, Start::Found | Start::Join | Start::Resume);
         match start {

@@ -185,7 +185,17 @@ impl Backend for View<'_> {
             }
         }
         let write = |server: Server, world: &mut World| {
-            let view = world.addresses(self.servers);
+            let mut view = world.addresses(self.servers);
+            if let Some(previous) = self
+                .cluster
+                .previous
+                .filter(|previous| permit.is_none() && !previous.recovers)
+            {
+                let known = &previous.servers | self.servers;
+                view.extend(
+                    { world.machines[server].view.iter() }.filter(|(other, _)| world.keeps_name_of(**other, &known)),
+                );
+            }
             let machine = &mut world.machines[server];
             if std::mem::take(&mut machine.full) {
                 world.note("view not written");

@@ -27,6 +27,7 @@ impl World {
             return Err(Process::Failed);
         };
         self.machines[server].log = Some(Log {
+            damaged: self.is_leader_damaged(history),
             history,
             id,
             length,

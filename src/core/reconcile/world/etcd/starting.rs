@@ -114,6 +114,7 @@ impl World {
             .0;
         self.note("join");
         Some(Log {
+            damaged: self.is_leader_damaged(history),
             history,
             id,
             length: 0,
@@ -144,6 +145,7 @@ impl World {
         }
         self.note("found");
         Ok(Some(Log {
+            damaged: false,
             history,
             id,
             length: 1,

@@ -130,6 +130,24 @@ pub(crate) fn any_mishap() -> impl Strategy<Value = Story> {
     })
 }
 
+/// A new cluster with a member whose data differs, or with an older state, and any changes.
+pub(crate) fn any_difference() -> impl Strategy<Value = Story> {
+    let event = prop_oneof![2 => (0..SERVERS).prop_map(Event::Damage), 1 => any::<bool>().prop_map(|rotates| Event::OlderState { rotates })];
+    (any_story(), event).prop_map(|(mut story, event)| {
+        let founds = Act {
+            parallelism: 10,
+            ..Act::default()
+        };
+        let meets = Act {
+            event: Some(event),
+            ..story.acts.swap_remove(0)
+        };
+        story.k3s &= matches!(event, Event::Damage(_));
+        story.acts = vec![founds, meets];
+        story
+    })
+}
+
 /// k3s has fixed ports and its own versions, and is not adopted, restored or recovered by the provider.
 fn as_k3s(mut story: Story) -> Story {
     (story.k3s, story.restored) = (true, false);

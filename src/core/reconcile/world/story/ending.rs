@@ -133,7 +133,7 @@ impl Stage {
     }
 
     /// `-replace`, if the plan allows it.
-    async fn replace(&mut self, server: Server, note: &'static str) -> Result<(), Violation> {
+    pub(super) async fn replace(&mut self, server: Server, note: &'static str) -> Result<(), Violation> {
         let replace = Replace {
             members: Servers::from([server]),
             ..Replace::default()
@@ -304,6 +304,7 @@ fn needs_another_configuration(why: &Why) -> bool {
             refusal,
             member::MemberRefusal::Skew { .. }
                 | member::MemberRefusal::JoinsApart { .. }
+                | member::MemberRefusal::JoinFirst { .. }
                 | member::MemberRefusal::Version { .. }
                 | member::MemberRefusal::K3s(NotNow::UnresponsiveLearner)
         ),

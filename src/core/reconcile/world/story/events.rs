@@ -22,6 +22,10 @@ pub(crate) enum Event {
     Reinstall(u16),
     /// The servers of these bits keep their data, and something else happens to them.
     Mishap(Mishap, u16),
+    /// One value of a member differs, and the user applies the act's changes. The number chooses the member.
+    Damage(usize),
+    /// The cluster grows or gets another CA, and the user applies the act's changes with the state from before.
+    OlderState { rotates: bool },
     /// Two calls of `etcd_restart` run at the same time.
     Restart,
     /// `etcd_defragment` runs beside `etcd_restart`.
@@ -45,6 +49,11 @@ impl Stage {
             return Ok(());
         };
         self.tell(|| format!("{event:?}"));
+        match event {
+            Event::Damage(member) => return self.damage(member, act).await,
+            Event::OlderState { rotates } => return self.older_state(rotates, act).await,
+            _ => {}
+        }
         // These need the user.
         let passes = |(_, fault): &(usize, Fault)| !matches!(fault, Fault::Wipe(_) | Fault::Copy(..) | Fault::Stop(_));
         let act = Act {
@@ -62,7 +71,7 @@ impl Stage {
                     .await
             }
             Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
-            Event::Reinstall(_) => Ok(()),
+            Event::Reinstall(_) | Event::Damage(_) | Event::OlderState { .. } => Ok(()),
         }
     }
 

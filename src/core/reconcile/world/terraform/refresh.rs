@@ -83,8 +83,10 @@ impl State {
             .iter()
             .map(|server| &world.machines[*server])
             .filter(|machine| machine.up);
-        cluster.views_differ |=
-            { reached }.any(|machine| machine.view != cluster.addresses || (world.k3s && machine.token.is_none()));
+        cluster.views_differ |= { reached }.any(|machine| {
+            let own = { machine.view.iter() }.filter(|(other, _)| !world.keeps_name_of(**other, &cluster.servers));
+            own.ne(&cluster.addresses) || (world.k3s && machine.token.is_none())
+        });
         cluster.phase = refreshed(world, cluster.phase, cluster.token, &cluster.founders, &cluster.ports);
     }
 }

@@ -66,6 +66,8 @@ pub(crate) struct State {
     pub(super) members: BTreeMap<Server, MemberState>,
     /// Objects whose successors are created first, and that are then deleted.
     pub(super) deposed: Vec<(Server, MemberState)>,
+    /// The cluster's CA.
+    pub(crate) authority: u32,
 }
 
 impl State {

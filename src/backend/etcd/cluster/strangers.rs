@@ -1,0 +1,82 @@
+//! Names in the hosts files that are of no server of the state. A newer state may have added their members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::READ;
+use super::clearing::Before;
+use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::older_state::keeps_name;
+use crate::core::topology::{ServerName, Topology};
+use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::survey::survey_as;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::each::on_each;
+use crate::host::Script;
+use crate::host::hosts_file::{self, Line};
+
+/// Those of these names that have to stay. The members are asked only if a name is in the cluster's domain, and of no server of `topology`.
+pub(crate) async fn kept(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    topology: &Topology,
+    names: BTreeSet<String>,
+) -> BTreeSet<String> {
+    let domain = format!(".{}", topology.domain().as_str());
+    let server = |name: &str| ServerName::parse(name.strip_suffix(&domain)?).ok();
+    let mut strangers = names;
+    strangers.retain(|name| server(name).is_some_and(|server| !topology.servers().contains_key(&server)));
+    if strangers.is_empty() {
+        return strangers;
+    }
+    let survey = match borrow(connections, cluster, topology, READ).await {
+        Ok(etcd_client) => survey_as(&etcd_client, "", None, topology).await,
+        Err(_) => None,
+    };
+    let list = survey.map(|survey| survey.list);
+    strangers.retain(|name| server(name).is_some_and(|server| keeps_name(server.as_str(), list.as_ref())));
+    strangers
+}
+
+/// The lines that stay in the block of each server of `cluster`, beside those of its view.
+pub(super) async fn lines(
+    connections: &Connections,
+    (cluster, topology): (&ClusterModel, &Topology),
+    before: &Before,
+    within: Duration,
+) -> BTreeMap<String, Vec<String>> {
+    let script =
+        &hosts_file::with_marks(Script::new("reading the cluster's names"), topology.cluster()).line(hosts_file::TELL);
+    let told = on_each(connections, &cluster.servers, within, false, |_, host| async move {
+        host.run_checked(script).await
+    })
+    .await;
+    let own = topology.servers_by_stable_name();
+    let names = told
+        .values()
+        .flatten()
+        .flat_map(Line::all)
+        .map(|line| line.member.to_owned());
+    let names = names.filter(|name| !own.contains_key(name.as_str())).collect();
+    let kept = kept(connections, &before.cluster, &before.topology, names).await;
+    let render = |line: Line<'_>| {
+        let address: IpAddr = line.address.parse().ok().filter(|_| kept.contains(line.member))?;
+        let is_plain = |name: &&str| {
+            name.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+        };
+        let name = line
+            .name
+            .filter(is_plain)
+            .map(|name| format!(" # {name}"))
+            .unwrap_or_default();
+        Some(format!("{address} {}{name}", line.member))
+    };
+    let reached = told
+        .iter()
+        .filter_map(|(server, told)| Some((server, told.as_ref().ok()?)));
+    reached
+        .map(|(server, told)| (server.clone(), Line::all(told).filter_map(render).collect()))
+        .collect()
+}

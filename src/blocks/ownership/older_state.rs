@@ -1,0 +1,49 @@
+//! The refusals of a state that is older than its cluster. The decision is in [`crate::core::membership::older_state`].
+
+use crate::config::schema::cluster::CLUSTER;
+use crate::core::reconcile::session::Session;
+use crate::fleet::members::findings::NEWER_STATE;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "older-state-")]
+pub(crate) enum OlderState {
+    Token(Vec<String>),
+    Authorities(Vec<String>),
+    /// The rules of a k3s cluster would lose these voters.
+    Voters(Vec<String>),
+}
+
+impl OlderState {
+    pub(crate) fn refusal(self, cluster: &str) -> Diagnostic {
+        let code: &'static str = (&self).into();
+        let evidence = match self {
+            Self::Token(servers) => format!(
+                "The servers {} share a cluster token that neither state nor configuration has, as after a restore or a recovery.",
+                servers.join(", ")
+            ),
+            Self::Authorities(servers) => format!(
+                "The servers {} trust only CAs that neither state nor configuration has, as after a CA rotation. An apply would have them trust \
+                 the retired CA again.",
+                servers.join(", ")
+            ),
+            Self::Voters(members) => format!(
+                "These members vote in the cluster, and neither state nor configuration has their servers: {}. This apply would remove the rules \
+                 by which the other servers reach them.",
+                members.join(", ")
+            ),
+        };
+        let summary = format!("This state may be older than the cluster {cluster}");
+        Diagnostic::error(summary, format!("{evidence} Nothing was changed. {NEWER_STATE}")).coded(Some(code))
+    }
+}
+
+/// Tells the refreshes of the members which servers state and plan have.
+pub(crate) fn note_servers(session: &Session, prior: &Value, planned: &Value) {
+    if let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) {
+        session
+            .seen
+            .note_servers(before.keys().chain(after.keys()).cloned().collect());
+    }
+}

@@ -1,0 +1,55 @@
+//! Plans that change a cluster's servers and restart its members. The decisions are in [`crate::core::membership::ordering`].
+
+use std::collections::BTreeSet;
+
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::ordering::{Size, is_deadlock};
+use crate::core::reconcile::session::Session;
+use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum OrderRefusal {
+    ChangesNeedTwoApplies,
+}
+
+fn servers(member: &Value) -> BTreeSet<&String> {
+    member
+        .known(MEMBER.cluster().servers())
+        .into_iter()
+        .flatten()
+        .map(|(name, _)| name)
+        .collect()
+}
+
+/// Of an `etcd_member` or an `etcd_k3s_server`.
+pub(crate) fn size(prior: &Value, planned: &Value) -> Size {
+    let planned = servers(planned).len();
+    let before = if prior.is_null() { planned } else { servers(prior).len() };
+    Size { before, planned }
+}
+
+/// Refuses to swap servers of a small cluster while `change` restarts its members, if new members can join only after that. Once for a cluster.
+pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, change: &str) -> Option<Diagnostic> {
+    let (before, after) = (servers(prior), servers(planned));
+    if !is_deadlock(&before, &after) || is_told_to_destroy() || !session.once.claim_message("two applies") {
+        return None;
+    }
+    let list = |one: &BTreeSet<&String>, other| {
+        one.difference(other)
+            .map(|name| name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let (leaving, coming) = (list(&before, &after), list(&after, &before));
+    let detail = format!(
+        "This plan removes {leaving}, adds {coming}, and changes {change}. Terraform removes members first. The members that stay are too few to \
+         restart with a quorum, and {coming} can't join before they have restarted. Nothing was changed. Change the servers in one apply, and \
+         {change} in the next. If the change follows from the new server, add {coming} in one apply and remove {leaving} in the next; if {leaving} \
+         is down, remove it first."
+    );
+    let code: &'static str = OrderRefusal::ChangesNeedTwoApplies.into();
+    Some(Diagnostic::error("These changes need two applies", detail).coded(Some(code)))
+}

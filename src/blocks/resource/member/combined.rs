@@ -1,0 +1,43 @@
+//! The checks of a member's plan that depend on the change of its cluster.
+
+use super::warnings::Warning;
+use crate::backend::etcd::member::wanted::COMPACTION;
+use crate::blocks::ownership::ordering::refuse_swap;
+use crate::config::schema::member::MEMBER;
+use crate::etcd::version::Version;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::field::Field;
+use crate::plugin::value::Value;
+
+pub(super) fn check(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
+    let found = [
+        of_swap(connections, prior, planned),
+        of_restore(connections, prior, planned),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+fn of_swap(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.number().1);
+    let token = planned.known(MEMBER.cluster().token())?;
+    // After a recovery or a restore, the cluster has other members than the state.
+    let stays = prior.known(MEMBER.cluster().token()) == Some(token);
+    if !stays || minor(prior, MEMBER.running_version())? == minor(planned, MEMBER.version())? {
+        return None;
+    }
+    refuse_swap(&connections.session(token), prior, planned, "`version`")
+}
+
+/// Only a cluster that was bootstrapped empty compacts by default: the history in a snapshot may be needed.
+fn of_restore(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let (cluster, options) = (planned.get(MEMBER.cluster()), planned.get(MEMBER.config()));
+    let is_restored = planned.get(MEMBER.cluster().founded_empty_at()).is_null()
+        && planned.get(MEMBER.cluster().token()).is_unknown();
+    let is_restored = is_restored || crate::blocks::snapshot::planned::restore_of(connections, cluster).is_some();
+    let is_set = options.is_unknown() || COMPACTION.iter().any(|(option, _)| !options.entry(option).is_null());
+    let name = planned.known(MEMBER.cluster().name())?;
+    let is_first = || connections.session(name).once.claim_message("no compaction");
+    (prior.is_null() && is_restored && !is_set && is_first())
+        .then(|| Warning::RestoredWithoutCompaction { cluster: name }.into())
+}

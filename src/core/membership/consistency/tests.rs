@@ -1,0 +1,95 @@
+use super::*;
+use crate::core::membership::member_list::Entry;
+
+/// Each voter as `hash`, `hash@compaction`, `<revision` if it is behind, `?` without a hash, or `-` if it does not answer.
+fn compared(voters: &str, trusted: Option<&str>) -> Option<Disagreement> {
+    let reading = |(id, text): (u64, &str)| {
+        let (value, compaction) = text.split_once('@').unwrap_or((text, "0"));
+        let hash = value.parse().ok().map(|value| Hash {
+            version: "3.6.16".to_owned(),
+            compaction: compaction.parse().unwrap(),
+            value,
+        });
+        (text != "-").then(|| Reading {
+            id,
+            server: format!("s{id}"),
+            behind: text.strip_prefix('<').map(|revision| revision.parse().unwrap()),
+            hash,
+        })
+    };
+    let subject = Subject {
+        cluster: "main".to_owned(),
+        voters: voters.split(' ').count(),
+        trusted: trusted.map(str::to_owned),
+        ..Subject::default()
+    };
+    compare(
+        subject,
+        &(0..).zip(voters.split(' ')).filter_map(reading).collect::<Vec<_>>(),
+    )
+}
+
+fn list(ids: &[u64], leader: u64) -> MemberList {
+    let entry = |id: &u64| Entry {
+        id: *id,
+        server: Some(format!("s{id}")),
+        known: true,
+        voter: true,
+        started: true,
+        healthy: true,
+        minor: None,
+    };
+    MemberList {
+        entries: ids.iter().map(entry).collect(),
+        own: None,
+        leader: Some(leader),
+    }
+}
+
+#[test]
+fn only_comparable_answers_differ() {
+    for (voters, suspects) in [
+        ("7 7 7", None),
+        ("7 ? -", None),
+        ("7 7 8@5", None),
+        ("8 7 7", Some("s0")),
+        ("7 <3 7", Some("s1")),
+        ("7 <3 -", Some("s1")),
+        ("7 8 -", Some("")),
+        ("7 8 7@5", Some("")),
+        ("7 7 7 8 <3", Some("s3 s4")),
+    ] {
+        let found = compared(voters, None).map(|one| one.suspects().join(" "));
+        assert_eq!(found.as_deref(), suspects, "{voters}");
+    }
+}
+
+#[test]
+fn only_suspects_leave_and_join_again() {
+    let two = compared("7 7 7 8 9", None).unwrap();
+    assert!(two.allows_removal(3) && !two.allows_removal(0));
+    assert!(two.persists(&list(&[0, 1, 2, 4], 0)) && !two.persists(&list(&[0, 1, 2], 0)));
+    assert!(two.allows_join("s3", &list(&[0, 1, 2, 4], 0)));
+    assert!(!two.allows_join("s3", &list(&[0, 1, 2, 4], 4)), "a suspect leads");
+    assert!(!two.allows_join("s5", &list(&[0, 1, 2, 4], 0)), "it is no repair");
+}
+
+#[test]
+fn without_a_majority_the_user_chooses() {
+    let even = compared("7 8 -", None).unwrap();
+    assert!(!even.allows_removal(0) && !even.allows_removal(1) && even.allows_removal(2));
+    let command = r#"ETCD_TRUSTED_MEMBER=main/s1 terraform apply -replace='etcd_member.<name>["s0"]'"#;
+    assert!(even.to_string().contains(command), "{even}");
+    for voters in ["7 8 -", "7 8 7"] {
+        let chosen = compared(voters, Some("s1")).unwrap();
+        assert!(chosen.allows_removal(0) && !chosen.allows_removal(1), "{voters}");
+    }
+}
+
+#[test]
+fn a_member_that_lags_in_its_log_is_no_suspect() {
+    let at = |applied, revision| Position { applied, revision };
+    assert!(!suggest_difference(&[at(20, 13), at(10, 3), at(21, 13)]));
+    assert!(suggest_difference(&[at(20, 13), at(20, 3)]));
+    assert!(suggest_difference(&[at(20, 13), at(22, 4)]));
+}

@@ -1,0 +1,31 @@
+//! The checks of a plan that compare the state with the configuration and with the servers.
+
+use super::{Config, PlanRefused, State};
+use crate::core::membership::ordering::is_deadlock;
+use crate::core::reconcile::world::establish::names;
+use crate::core::reconcile::world::etcd::World;
+
+impl State {
+    /// Also tells the rules what the run is to keep. `config` is `None` for a destroy.
+    pub(super) fn check_plan(&self, world: &mut World, config: Option<&Config>) -> Result<(), PlanRefused> {
+        world.authority = self.authority;
+        world.keeps_three = config.is_some_and(|config| config.members.len() >= 3)
+            && world.damaged().1 >= 3
+            && self.members.values().all(|member| member.servers.len() >= 3);
+        let Some((config, cluster)) = config.zip(self.cluster.as_ref()).filter(|_| self.is_founded()) else {
+            return Ok(());
+        };
+        if !world.k3s && !cluster.recovers && world.is_newer_than(cluster.token, self.authority, &cluster.servers) {
+            return Err(PlanRefused::OlderState);
+        }
+        let planned = names(&config.servers);
+        let mut upgraded = { self.members.iter() }
+            .filter(|(server, member)| config.members.contains(server) && member.running_minor != config.wanted.minor);
+        match upgraded
+            .any(|(_, member)| is_deadlock(&names(&member.servers).iter().collect(), &planned.iter().collect()))
+        {
+            true => Err(PlanRefused::TwoApplies),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Reads the revisions and hashes by which [`crate::core::membership::consistency`] compares the voters' data.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::agreement::has_voice;
+use super::etcd_client::EtcdClient;
+use super::survey::{QUESTION, Survey};
+use crate::config::kind::Kind;
+use crate::core::membership::consistency::{
+    Disagreement, Hash, Position, Reading, Subject, TRUSTED_MEMBER, compare, suggest_difference,
+};
+use crate::etcd::api::{Api, Status};
+
+/// How long a member may take to hash its database.
+const HASHING: Duration = Duration::from_secs(45);
+
+/// A server, with its member's API and status.
+pub type Asked = (String, Api, Status);
+
+pub fn position(status: &Status) -> Position {
+    Position {
+        applied: status.raft_applied_index,
+        revision: status.revision,
+    }
+}
+
+fn subject(cluster: &str, kind: Kind, voters: usize) -> Subject {
+    let trusted = std::env::var(TRUSTED_MEMBER).unwrap_or_default();
+    let trusted = trusted.trim().split_once('/').filter(|(name, _)| *name == cluster);
+    Subject {
+        cluster: cluster.to_owned(),
+        is_k3s: matches!(kind, Kind::K3s),
+        voters,
+        trusted: trusted.map(|(_, server)| server.to_owned()),
+    }
+}
+
+/// A linearizable read shows every write that any member had applied before it. Also returns the lowest revision, which all can hash.
+async fn revisions(voters: &[&Asked]) -> (Vec<Reading>, i64) {
+    let reported = voters.iter().map(|(.., status)| status.revision).max().unwrap_or(0);
+    let read = join_all(voters.iter().map(|(_, api, _)| api.revision(QUESTION))).await;
+    let pairs = || {
+        voters
+            .iter()
+            .zip(&read)
+            .map(|(voter, read)| (*voter, read.as_ref().ok().copied()))
+    };
+    let readings = pairs().map(|((server, _, status), read)| Reading {
+        id: status.member_id,
+        server: server.clone(),
+        behind: read.filter(|revision| *revision < reported),
+        hash: None,
+    });
+    let current = pairs().map(|((.., status), read)| read.unwrap_or(status.revision));
+    (readings.collect(), current.min().unwrap_or(0))
+}
+
+async fn by_hashes(subject: &Subject, voters: &[&Asked]) -> Option<Disagreement> {
+    let (mut readings, revision) = revisions(voters).await;
+    let hashes = join_all(voters.iter().map(|(_, api, _)| api.hash(revision, HASHING))).await;
+    for ((reading, hash), (.., status)) in readings.iter_mut().zip(hashes).zip(voters) {
+        reading.hash = hash.ok().map(|(value, compaction)| Hash {
+            version: status.version.clone(),
+            compaction,
+            value,
+        });
+    }
+    compare(subject.clone(), &readings)
+}
+
+/// Compares revisions and hashes. A difference counts if a second reading shows one too, since a compaction may run during the first.
+pub async fn of_survey(survey: &Survey, kind: Kind) -> Option<Disagreement> {
+    let voters: Vec<&Asked> = survey.answers.iter().filter(|(.., status)| has_voice(status)).collect();
+    if voters.len() < 2 {
+        return None;
+    }
+    let subject = subject(&survey.servers.cluster, kind, survey.servers.voters);
+    let began = tokio::time::Instant::now();
+    let first = by_hashes(&subject, &voters).await;
+    let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+    tracing::info!(millis, "compared the members' data");
+    first?;
+    by_hashes(&subject, &voters).await
+}
+
+/// Compares revisions alone, and asks for nothing unless these statuses suggest a difference. `servers` is the size of the cluster.
+pub async fn of_statuses(answers: &[Asked], cluster: &str, kind: Kind, servers: usize) -> Option<Disagreement> {
+    let mut voters: Vec<&Asked> = answers.iter().filter(|(.., status)| has_voice(status)).collect();
+    // The parts of a split cluster have different leaders, and a warning of their own.
+    let leader = voters.first().map(|(.., status)| status.leader);
+    voters.retain(|(.., status)| Some(status.leader) == leader);
+    let positions: Vec<Position> = voters.iter().map(|(.., status)| position(status)).collect();
+    if !suggest_difference(&positions) {
+        return None;
+    }
+    compare(subject(cluster, kind, servers), &revisions(&voters).await.0)
+}
+
+/// The same with new statuses of these servers.
+pub async fn confirm(
+    etcd_client: &EtcdClient<'_>,
+    servers: &[String],
+    cluster: &str,
+    kind: Kind,
+) -> Option<Disagreement> {
+    let answers = etcd_client.ask_all(servers, QUESTION).await;
+    of_statuses(&answers, cluster, kind, servers.len()).await
+}

@@ -1,0 +1,39 @@
+//! The warnings about members that contradict each other or the state. `docs/guides/codes.md` says what each means.
+
+use crate::plugin::diagnostics::Diagnostic;
+
+/// The way out of a state that is older than its cluster.
+pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty one: see \"A state that is \
+                                      older than the cluster\" in the guide on disaster recovery.";
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum Finding<'a> {
+    MembersDiffer { name: &'a str, found: String },
+    UnknownVoters { name: &'a str, voters: Vec<&'a str> },
+}
+
+impl From<Finding<'_>> for Diagnostic {
+    fn from(finding: Finding<'_>) -> Self {
+        let code: &'static str = (&finding).into();
+        match finding {
+            Finding::MembersDiffer { name, found } => {
+                let detail = format!("An apply restarts and adds no member while {found}.");
+                Diagnostic::warning(
+                    code,
+                    format!("The members of the cluster {name} hold different data"),
+                    detail,
+                )
+            }
+            Finding::UnknownVoters { name, voters } => {
+                let detail = format!(
+                    "These members vote in the cluster, and neither state nor configuration has their servers: {}. The provider keeps their \
+                     addresses on the other servers, and does not manage them. {NEWER_STATE} If the members were added by hand, add their servers \
+                     to `servers`.",
+                    voters.join(", ")
+                );
+                Diagnostic::warning(code, format!("This state may be older than the cluster {name}"), detail)
+            }
+        }
+    }
+}
