@@ -313,6 +313,16 @@ impl<'a> Claim<'a> {
         self.known = true;
     }
 
+    /// Whether no object has had the thing. Known once the thing was taken.
+    pub fn is_first(&self) -> bool {
+        matches!(self.before, Some(None))
+    }
+
+    /// Leaves a first note in etcd even if the create fails, so that the next create recognizes a half-made thing.
+    pub fn keep_note(&mut self) {
+        self.before.take_if(|note| note.is_none());
+    }
+
     /// Whether the previous object left the thing to this block, by its delete or in a snapshot. Known once the thing was taken.
     pub fn is_inherited(&self, block: &Value) -> bool {
         matches!(&self.before, Some(Some(note)) if note.is_left()) || self.is_from_snapshot(block)

@@ -123,7 +123,7 @@ fn refuse_moved(
     goes: bool,
     own: Option<&Incarnation>,
 ) -> Diagnostics {
-    if !thing.moves(connections, goes, own) {
+    if !thing.moves(connections, goes, own) || crate::fleet::other_aliases::is_told_to_destroy() {
         return Diagnostics::new();
     }
     let thing = thing.to_string();

@@ -240,6 +240,17 @@ pub fn user(
     Ok([password.into_iter().collect(), grants(observed), taken].concat())
 }
 
+/// Whether a create may take over a user that no resource has made. `etcd_auth` makes root.
+///
+/// # Errors
+/// [`AccessRefusal::AlreadyExists`] if that would overwrite the user's password.
+pub fn may_take_over(wanted: &User) -> Result<(), AccessRefusal> {
+    match wanted.password && wanted.name != ROOT {
+        true => Err(AccessRefusal::AlreadyExists("user", wanted.name.clone())),
+        false => Ok(()),
+    }
+}
+
 /// The calls that remove a user.
 ///
 /// # Errors

@@ -110,3 +110,32 @@ fn a_key_has_one_owner() -> Result<()> {
     terraform.run(&["state", "rm", "etcd_key.motd"])?.ok()?;
     terraform.coded("apply", &[])?.warned("access-key-taken", &[]).map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_password_or_a_role_that_no_plan_showed_stays() -> Result<()> {
+    let lab = lab("keys-by-hand")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.converge(&cluster(&lab)?.render())?;
+    let user = |label: &str, name: &str, version: u8| {
+        let arguments =
+            format!("name = {name:?}\nroles = [\"app\"]\npassword_wo = \"new\"\npassword_wo_version = {version}");
+        terraform.write("user.tf", &block("resource \"etcd_user\"", label, &arguments))
+    };
+    ctl(&lab, "a1", "user add hand:mine")?;
+    user("one", "hand", 1)?;
+    terraform.coded("apply", &[])?.refused("access-already-exists", &[])?;
+
+    // The missing role leaves a half-made user, which the next create completes.
+    user("one", "app", 1)?;
+    terraform.apply_fails()?;
+    ctl(&lab, "a1", "role add app; etcdctl role add late")?;
+    terraform.apply()?;
+    user("one", "app", 2)?;
+    terraform.coded("plan", &["-out=saved"])?.ok()?;
+    ctl(&lab, "a1", "user grant-role app late")?;
+    terraform.coded("apply", &["saved"])?.ok()?;
+    ensure!(ctl(&lab, "a1", "user get app")?.contains("late"));
+    user("renamed", "app", 2)?;
+    terraform.destroy().map(drop)
+}

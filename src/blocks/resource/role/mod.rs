@@ -63,7 +63,14 @@ impl RoleResource {
         let observed = observe(api, name).await?;
         let wanted = permissions::of(planned.get(ROLE.permissions()), &mut Diagnostics::new());
         let ours = !prior.is_null() || claim.is_inherited(planned);
-        perform(api, access::role(name, &wanted, observed.as_ref(), ours)?, None).await
+        let mut calls = access::role(name, &wanted, observed.as_ref(), ours)?;
+        let is_all_shown = !permissions::has_withheld(prior.get(ROLE.permissions()));
+        if !prior.is_null() && is_all_shown && !updating::has_other_data(prior, planned) {
+            // The plan did not show a permission that was granted after it.
+            let shown = permissions::of(prior.get(ROLE.permissions()), &mut Diagnostics::new());
+            calls.retain(|call| !matches!(call, access::Call::Revoke(_, range) if !shown.contains_key(range)));
+        }
+        perform(api, calls, None).await
     }
 
     async fn apply(&self, request: ApplyRequest) -> ApplyResponse {

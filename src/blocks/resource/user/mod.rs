@@ -10,6 +10,7 @@ use crate::blocks::access::updating::{self, Cause, has_other_data};
 use crate::blocks::access::{
     AccessError, Cluster, READ, belongs_to_another, deleted, import, is_enabled, looked, perform, plan, plan_destroy,
 };
+use crate::config::model::private_state::PrivateState;
 use crate::config::model::reference::remember_cluster;
 use crate::config::schema::access::USER;
 use crate::core::access::{self, User};
@@ -77,7 +78,19 @@ impl UserResource {
             },
         };
         let ours = updates || claim.is_inherited(planned);
-        let calls = access::user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
+        // Users of earlier releases have no note in etcd. A replacement or a restore may meet one.
+        let may_lack_note =
+            PrivateState::read(&request.private).object.is_some() || !planned.get(USER.cluster().restored()).is_null();
+        match observed {
+            None => claim.keep_note(),
+            Some(_) if claim.is_first() && !may_lack_note => access::may_take_over(wanted)?,
+            Some(_) => {}
+        }
+        let mut calls = access::user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
+        if updates && !wanted.old_data {
+            // The plan did not show a role that was granted after it.
+            calls.retain(|call| !matches!(call, access::Call::RevokeRole(_, role) if !roles(prior).contains(role)));
+        }
         cluster.check_passwords(api, &calls).await?;
         perform(api, calls, password.as_ref()).await
     }
