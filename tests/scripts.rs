@@ -114,6 +114,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
         "host/init/openrc/state.sh",
         "host/init/sandbox.sh",
         "host/init/systemd.sh",
+        "host/init/trial.sh",
         "host/init/unit.rs",
         "host/init/units.sh",
         // Advice in a file on the servers. Each change of it is drift.

@@ -24,6 +24,7 @@ pub(crate) enum Code {
     AdoptionMemberUnresponsive,
     AdoptionUnsupportedAuthority,
     AuthorityKeyMismatch,
+    AuthorityUnfit,
     HostKeyChanged,
     HostKeyUnknown,
     ImportClusterUnusable,

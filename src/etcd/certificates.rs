@@ -7,14 +7,16 @@
 //!
 //! Nothing here reads a clock: the time is an argument.
 
+mod issuer;
 mod parse;
 mod revocation;
+pub mod trial;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use time::{Duration, OffsetDateTime};
@@ -206,7 +208,6 @@ impl Ca {
         }
         let failed = |why: rcgen::Error| generate_error(&request.common_name, &why);
         let signing_key = KeyPair::from_pem(self.key_pem.expose()).map_err(failed)?;
-        let issuer = Issuer::from_ca_cert_pem(&self.cert_pem, signing_key).map_err(failed)?;
         let not_after = (now + request.lifetime).min(self.info.not_after);
         let mut params = params(&request.common_name, now, not_after);
         params.is_ca = IsCa::ExplicitNoCa;
@@ -226,9 +227,8 @@ impl Ca {
             params.subject_alt_names.push(SanType::IpAddress(*address));
         }
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
-        let certificate = params.signed_by(&key, &issuer).map_err(failed)?;
         Ok(Leaf {
-            cert_pem: certificate.pem(),
+            cert_pem: issuer::sign(&params, &key, &self.info, &signing_key).map_err(failed)?,
             key_pem: PrivateKeyPem(key.serialize_pem()),
         })
     }

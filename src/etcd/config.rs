@@ -195,8 +195,15 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
         };
         file.put(key, value);
     }
+    let implies_mode = lacks_compaction_mode(&config.extra, minor);
+    if implies_mode {
+        extra.remove(COMPACTION_MODE);
+    }
     for (key, value) in extra {
         file.put(key, value);
+    }
+    if implies_mode {
+        file.0.push(IMPLIED_MODE.to_owned());
     }
     Ok(format!(
         "# Managed by Terraform (terraform-provider-etcd) for etcd {minor}. Changes made here are overwritten.\n{}",
@@ -238,6 +245,17 @@ fn line(key: &str, value: &Value) -> String {
 }
 
 const FEATURE_GATES: &str = "feature-gates";
+const COMPACTION_MODE: &str = "auto-compaction-mode";
+/// The comment tells an import that the user has not set the mode.
+const IMPLIED_MODE: &str = "auto-compaction-mode: \"periodic\" # the default\n";
+/// etcd 3.4 serves its JSON gateway by default only if flags configure it.
+pub const GATEWAY: &str = "enable-grpc-gateway";
+
+/// Before 3.6, only the flag for the mode has a default. With a retention alone in its file, etcd exits or never compacts.
+fn lacks_compaction_mode(extra: &BTreeMap<String, String>, minor: Minor) -> bool {
+    let given = |key: &str| extra.get(key).map_or("", String::as_str);
+    minor < Minor::V3_6 && given(COMPACTION_MODE).is_empty() && !["", "0"].contains(&given("auto-compaction-retention"))
+}
 
 /// Our defaults that differ from etcd's. The user's options win.
 fn defaults(minor: Minor) -> Vec<(&'static str, Value)> {

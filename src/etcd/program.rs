@@ -177,6 +177,16 @@ mod tests {
     }
 
     #[test]
+    fn an_old_etcd_on_arm64_is_told_that_it_may_run() {
+        let Some((_folder, program)) = program("arm") else {
+            return;
+        };
+        let text = "#!/bin/sh\n[ \"$ETCD_UNSUPPORTED_ARCH\" = arm64 ] && echo etcd Version: 3.4.23\n";
+        fs::write(&program, text).expect("written");
+        assert_eq!(said("uname() { echo aarch64; }; version_of \"$1\"", &program), "3.4.23");
+    }
+
+    #[test]
     fn only_a_version_is_taken_for_one() {
         for (text, version) in [
             ("etcd Version: 3.5.30\\nGit SHA: x", "3.5.30"),

@@ -8,20 +8,26 @@ version_by() {
   version_said <"$said"
   rm -f "$said"
 }
+# any_arch: the setting without which etcd 3.4 answers nothing on most processors.
+any_arch() {
+  go_arch=$(uname -m)
+  if [ "$go_arch" = aarch64 ]; then go_arch=arm64; fi
+  printf %s "ETCD_UNSUPPORTED_ARCH=$go_arch"
+}
 # version_of PROGRAM: the version of etcd that a program says it is. It is run as nobody, and not at all if others than root could have put it there.
 version_of() {
-  if [ -z "$(others_write "$1")" ]; then version_by without_root 65534 65534 '' 10 "$1" --version; fi
+  if [ -z "$(others_write "$1")" ]; then version_by without_root 65534 65534 '' 10 env "$(any_arch)" "$1" --version; fi
 }
 # version_of_process PID: the same of the program that a process runs. It is run as the process's own user, which it is run as anyway; root's as
 # nobody, from a copy, as nobody can't reach the original.
 version_of_process() {
-  version=$(version_by as_process "$1" 10 "/proc/$1/exe" --version)
+  version=$(version_by as_process "$1" 10 env "$(any_arch)" "/proc/$1/exe" --version)
   if [ -z "$version" ] && [ "$(stat -c %u "/proc/$1" 2>/dev/null)" = 0 ]; then
     # A file system that is mounted with noexec runs no copy.
     for place in /var/lib /usr/local/lib /opt /run; do
       copy=$(mktemp -d "$place/etcd-look.XXXXXX" 2>/dev/null) || continue
       if head -c 300000000 "/proc/$1/exe" >"$copy/etcd" 2>/dev/null && chmod 0755 "$copy" "$copy/etcd"; then
-        version=$(version_by without_root 65534 65534 '' 10 "$copy/etcd" --version)
+        version=$(version_by without_root 65534 65534 '' 10 env "$(any_arch)" "$copy/etcd" --version)
       fi
       rm -rf "$copy"
       if [ -n "$version" ]; then break; fi

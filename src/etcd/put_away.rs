@@ -45,10 +45,14 @@ pub fn command(layout: &Layout) -> String {
         format!("/var/lib/etcd-metrics/{cluster}.*.prom"),
         format!("/etc/sysctl.d/60-etcd-{cluster}.conf"),
     ];
-    // Within the data directory, which may be a disk of its own.
-    let data = format!("{}/member", layout.data_dir());
+    // The member there may have another data directory than the state knows. The data stays within it, since it may be a disk of its own.
+    let data = format!(
+        "d=$(grep -s ^data-dir: {} | cut -d '\"' -f 2); d=${{d:-{}}}/member",
+        layout.config_file(),
+        layout.data_dir()
+    );
     format!(
-        "{}; {}; mv -T {data} {data}.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {} 2>/dev/null || true",
+        "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {} 2>/dev/null || true",
         by_hand::retire(&[layout.unit_name(), watcher::path_name(cluster)]),
         by_hand::remove(&of_cluster(&UNITS, cluster.as_str())),
         files.join(" "),
@@ -63,6 +67,16 @@ pub fn command(layout: &Layout) -> String {
 mod tests {
     use super::*;
     use crate::core::topology::ClusterName;
+
+    #[test]
+    fn the_guide_has_the_same_command() {
+        let guide = include_str!("../../docs/guides/disaster-recovery.md");
+        let command = command(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap());
+        assert!(
+            guide.replace("\\\n  ", "").replace('\n', "; ").contains(&command),
+            "{command}"
+        );
+    }
 
     #[test]
     fn the_command_names_what_the_providers_own_removal_does() {

@@ -154,7 +154,7 @@ pub fn service(layout: &Layout, what: &Scheduled) -> String {
 }
 
 /// The sandbox of the services that take and copy snapshots.
-fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sandbox<'a> {
+pub(crate) fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sandbox<'a> {
     Sandbox {
         writes: Writes::Folders(writable),
         programs: Some(Programs {

@@ -138,6 +138,11 @@ pub enum VersionRefusal {
         /// The oldest patch level that may be upgraded.
         floor: Version,
     },
+    #[error(
+        "etcd {to} is too old to run in one cluster with {from}, and the cluster could not be upgraded from it again. Set `version` to {floor} or a \
+         later patch level of that minor version"
+    )]
+    TargetTooOld { from: Version, to: Version, floor: Version },
 }
 
 impl Version {
@@ -220,7 +225,12 @@ impl Version {
         }
         let (from, to) = (self.clone(), to.clone());
         if (to_line.0, to_line.1 + 1) == from_line {
-            return Ok(VersionChange::PreviousMinor);
+            return match to.change_to(&from) {
+                Err(VersionRefusal::SourceTooOld { floor, .. }) => {
+                    Err(VersionRefusal::TargetTooOld { from, to, floor })
+                }
+                _ => Ok(VersionChange::PreviousMinor),
+            };
         }
         if to_line < from_line {
             return Err(VersionRefusal::Downgrade { from, to });
@@ -311,6 +321,8 @@ mod tests {
         assert!(said("3.6.10", "3.7.1").contains("Set `version` to 3.6.11 or a later"));
         assert!(said("3.5.33", "3.7.1").contains("to the latest 3.6 first"));
         assert_eq!(v("3.7.1").change_to(&v("3.6.14")), Ok(VersionChange::PreviousMinor));
+        assert!(said("3.7.1", "3.6.10").contains("Set `version` to 3.6.11 or a later"));
+        assert!(said("3.6.16", "3.5.16").contains("Set `version` to 3.5.26 or a later"));
         assert!(said("3.7.1", "3.5.33").contains("Set `version` to 3.7.1 again"));
     }
 }

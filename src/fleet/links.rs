@@ -81,7 +81,7 @@ pub(crate) fn value(topology: &Topology) -> Value {
 
 /// Refuses a plan of a cluster that cuts Terraform off from a server.
 pub(crate) fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
-    let said = way_in::check_plan(prior, planned, connections.bastion().as_deref());
+    let said = way_in::check_plan(connections, prior, planned);
     said.into_iter().filter(|_| !is_told_to_destroy()).collect()
 }
 

@@ -263,6 +263,11 @@ pub enum RootError {
     /// The sudoers file doesn't let this user run a shell as root.
     #[error("sudo doesn't let the user become root: {said}")]
     NoSudoRights { said: String },
+    #[error(
+        "sudo allows this user only some commands without a password, and the provider needs a root shell. Add `USER ALL=(root) NOPASSWD: ALL` to \
+         the sudoers file. If `sudo -l` shows that the user may run all commands with a password, set ETCD_SSH_SUDO_PASSWORD instead"
+    )]
+    OnlySomeCommands,
     /// sudo wants a password and none was given.
     #[error(
         "sudo asks for a password and none is configured. Set `ssh.sudo.password` of the provider, or ETCD_SSH_SUDO_PASSWORD"

@@ -58,9 +58,12 @@ pub fn root_command(sudo: &Sudo) -> String {
     );
     let become_root = match sudo {
         Sudo::No => "echo tpe:not-root >&2; exit 96".to_owned(),
+        // sudo asks for a password before it refuses a command. It lists the user's rules without one if any of them needs none.
+        Sudo::Yes { password: None } => format!(
+            "{without_sudo}sudo -n sh -c {inner}; code=$?; [ $code = 1 ] && sudo -n -l >/dev/null 2>&1 && echo tpe:some-commands >&2; exit $code"
+        ),
         // A first run of sudo is given the password and then the end of its input, so that a wrong one counts once: otherwise sudo would
         // take what follows for further attempts, and the account may be locked.
-        Sudo::Yes { password: None } => format!("{without_sudo}exec sudo -n sh -c {inner}"),
         Sudo::Yes { password: Some(_) } => format!(
             "{without_sudo}printf \"%s\\n\" \"$password\" | sudo -S -p \"\" sh -c : || exit 95; \
              {{ printf \"%s\\n\" \"$password\"; unset password; exec cat; }} | sudo -S -p \"\" sh -c {inner}"
@@ -196,7 +199,10 @@ pub fn root_error(stderr: &str) -> RootError {
         || has("no askpass program")
         || has("interactive authentication is required")
     {
-        return RootError::SudoPasswordNeeded;
+        return match has("tpe:some-commands") {
+            true => RootError::OnlySomeCommands,
+            false => RootError::SudoPasswordNeeded,
+        };
     }
     let said = match stderr.trim().is_empty() {
         true => "the login shell ended and wrote nothing. Look at the user's shell in /etc/passwd, and at what it reads (~/.bashrc)".to_owned(),

@@ -1,11 +1,10 @@
 //! The pool of connections, and what a caller does with a host.
 
+mod bastion;
 mod running;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::authentication::{Shown, fits_pin};
 use super::carried;
 use super::clock::ClockOffset;
-use super::connecting::{DIAL, compare_methods, dial, log_in, with_patience};
+use super::connecting::{compare_methods, dial, log_in, with_patience};
 use super::errors::{ConnectError, RunError, TunnelError};
 use super::known_hosts::HostKey;
 use super::proxy::Proxy;
@@ -77,6 +76,10 @@ struct Slot {
     shown: OnceLock<Shown>,
     /// The first script reads it, so that it costs no round trip.
     clock: Mutex<Option<ClockOffset>>,
+    /// Held while this bastion opens a tunnel over `connection`.
+    opening: tokio::sync::Mutex<()>,
+    /// The connection to its bastion that this machine has blocked. Further attempts use it, and so cost no login there.
+    stalled: tokio::sync::Mutex<Option<Connection>>,
 }
 
 #[derive(Clone)]
@@ -223,56 +226,6 @@ impl Hosts {
             (None, Some(bastion)) => self.through(bastion, target, until, Arc::clone(fate)).await,
         }
     }
-
-    /// A wire to `target`, from its bastion. Boxed because a bastion may have a bastion.
-    fn through<'a>(
-        &'a self,
-        bastion: &'a Target,
-        target: &'a Target,
-        until: Instant,
-        fate: Arc<Fate>,
-    ) -> Pin<Box<dyn Future<Output = Result<Wire, ConnectError>> + Send + 'a>> {
-        Box::pin(async move {
-            let server = || target.to_string();
-            let options = ConnectOptions {
-                timeout: until.saturating_duration_since(Instant::now()),
-                retry: false,
-            };
-            let in_bastion = |source| ConnectError::Bastion {
-                server: server(),
-                source: Box::new(source),
-            };
-            let host = self.enter(bastion, options, Role::Bastion).await.map_err(in_bastion)?;
-            let refused = |detail: String| ConnectError::BastionRefused {
-                server: server(),
-                bastion: bastion.to_string(),
-                detail,
-            };
-            let tunnel = tokio::time::timeout_at(until.min(Instant::now() + DIAL), host.tcp(&target.host, target.port))
-                .await
-                .map_err(|_| refused("no answer in time".to_owned()))?;
-            if let Err(TunnelError::Refused {
-                detail,
-                prohibited: true,
-                ..
-            }) = &tunnel
-                && let Ok(connection) = host.connection().await
-                && carried::has_no_shell(&connection.ssh).await
-            {
-                return Err(ConnectError::BastionProhibits {
-                    server: server(),
-                    bastion: bastion.to_string(),
-                    detail: detail.clone(),
-                });
-            }
-            let tunnel = tunnel.map_err(|error| match error {
-                TunnelError::Connect(source) => in_bastion(source),
-                TunnelError::Refused { detail, .. } => refused(detail),
-                TunnelError::Cancelled { .. } => ConnectError::Cancelled { server: server() },
-            })?;
-            Wire::to(tunnel, fate).map_err(|error| refused(error.to_string()))
-        })
-    }
 }
 
 /// The first use of a connection.
@@ -308,6 +261,10 @@ impl Host {
     /// # Errors
     /// [`TunnelError::Refused`] if no process listens there. Also if the SSH server forwards no connections and the machine has no bash.
     pub async fn tcp(&self, address: &str, port: u16) -> Result<Tunnel, TunnelError> {
+        self.tcp_over(self.connection().await?, address, port).await
+    }
+
+    async fn tcp_over(&self, connection: Connection, address: &str, port: u16) -> Result<Tunnel, TunnelError> {
         let server = || self.target.to_string();
         let named = || {
             if address.contains(':') {
@@ -323,7 +280,6 @@ impl Host {
             prohibited,
         };
         let refused = |detail| refusal(detail, false);
-        let connection = self.connection().await?;
         let carried = || async {
             let opened = connection
                 .carriers

@@ -23,7 +23,7 @@ const WRITES_HOSTS: &str = "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER";
 /// (`net/hosts.go`, `cacheMaxAge`).
 pub const RESOLVER: Duration = Duration::from_secs(6);
 /// Says how old a server's hosts file is.
-pub const HOSTS_AGE: &str = "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts)))\"";
+pub const HOSTS_AGE: &str = "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts 2>/dev/null || echo 0)))\"";
 
 /// How old the hosts file is, as the server says.
 pub fn hosts_age(said: &Output) -> Duration {
@@ -134,10 +134,11 @@ pub fn write(
 ) -> Script {
     let (cluster, block) = (topology.cluster(), block(topology, server, kept));
     let looks_up = look_up::is_needed_on(topology, server);
+    let script = script.line(include_str!("hosts_file/dangling.sh"));
     let script = make_folder(with_marks(with_editor(script), cluster).set("block", &block));
     // The copy comes first, so that the watcher never puts an earlier block back.
     let script = match looks_up {
-        true => look_up::resolve(script)
+        true => look_up::resolve(script, topology)
             .set("copy", copy(cluster))
             .line("write_text \"$copy\" \"$block\""),
         false => script.write_file(&FileSpec::of_root(copy(cluster), 0o600, block)),
@@ -148,7 +149,7 @@ pub fn write(
         .line(CHECK)
         .line("names_hold /etc/hosts \"$block\"");
     match looks_up {
-        true => look_up::begin(script, cluster),
+        true => look_up::begin(script, topology),
         false => script.line(look_up::FORGET).line(format!("forget_look_up {cluster}")),
     }
 }

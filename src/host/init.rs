@@ -51,6 +51,9 @@ const HAS_OPENRC: &str = "tpe:openrc";
 pub const SERVICE_STATE: &str = "service_state() { if [ -d /run/etcd-services ]; then /bin/sh /etc/etcd-services state \"$1\"; \
     else systemctl is-active \"$1\" || true; fi; }\n";
 
+/// The shell function `try_as_service UNIT SETTINGS FOLDER`.
+pub const TRY_AS_SERVICE: super::Fragment = super::Fragment::functions(include_str!("init/trial.sh"), &[]);
+
 /// The units filter system calls by the group `@system-service`, which came with this version (systemd's NEWS).
 const OLDEST_SYSTEMD: u32 = 239;
 

@@ -6,6 +6,7 @@ use terraform_provider_etcd::etcd::certificates::{Ca, LeafRequest, PrivateKeyPem
 use time::OffsetDateTime;
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::outside::{ctl, eventually, leftovers, member_list};
 use crate::prefix;
@@ -431,7 +432,7 @@ fn are_replaced(name: &str, extent: Extent) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
-    let version = "3.6.16";
+    let version = CHOSEN;
     let lab = Builder::standard(&prefix("access-ended")).only(&THREE).up()?;
     let scene = Scene::found_with(&lab, &THREE, version)?;
     // Without the look at the cluster, which is a change of its own.
@@ -483,7 +484,7 @@ fn roots_certificates_on_the_servers_have_ended() -> Result<()> {
 fn without_tls_there_is_no_access_control() -> Result<()> {
     let lab = Builder::standard(&prefix("access-plain")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?.cluster("tls", "{ enabled = false }");
+    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?.cluster("tls", "{ enabled = false }");
     terraform.configure(&(configuration.render() + ACCESS))?;
     let refused = terraform.apply_fails()?;
     ensure!(refused.contains("Access control needs TLS"), "{refused}");

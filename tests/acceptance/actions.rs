@@ -7,6 +7,7 @@ use etcd_lab::{Builder, Lab};
 use serde_json::Value;
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::outside::{ctl, eventually, leader, one_cluster};
 use crate::prefix;
@@ -91,7 +92,7 @@ fn actions_spare_the_quorum_while_a_member_is_down() -> Result<()> {
 fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?;
+    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?;
     terraform.configure(&(configuration.render() + ACTIONS))?;
     terraform.apply()?;
     // Values that supersede each other: the space of all but the last can be won.

@@ -7,13 +7,14 @@ use etcd_lab::{Builder, Lab};
 use serde_json::Value;
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::fingerprint::Fingerprint;
 use crate::outside::one_cluster;
 use crate::prefix;
 use crate::terraform::Terraform;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 
 /// The servers by name, as an import wants to have them, in HCL.
 pub(crate) fn servers(lab: &Lab, hosts: &[&str]) -> Result<String> {

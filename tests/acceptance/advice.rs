@@ -5,13 +5,14 @@ use etcd_lab::{Builder, Lab};
 
 use crate::complaints::has;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually, member_list, on, one_cluster};
 use crate::prefix;
 use crate::refounding::back_from_what_was_set_aside;
 use crate::terraform::Terraform;
 
 pub(crate) const THREE: [&str; 3] = ["a1", "b1", "c1"];
-pub(crate) const ETCD: &str = "3.6.16";
+pub(crate) const ETCD: &str = CHOSEN;
 const TOKEN: &str = "terraform state show -no-color etcd_cluster.main | sed -n 's/^ *token *= *\"\\(.*\\)\"/\\1/p'";
 
 /// A user at night, who does what errors say.

@@ -9,6 +9,7 @@ use etcd_lab::{Builder, Lab};
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{eventually, heard_from, one_cluster};
 use crate::prefix;
@@ -26,7 +27,7 @@ pub(crate) fn make_authorities(folder: &Path) -> Result<()> {
                 "-days",
                 "30",
                 "-subj",
-                &format!("/CN={name} authority of ours"),
+                &format!("/DC=com/DC=example/CN={name} authority of ours"),
             ])
             .args(["-addext", "keyUsage=critical,keyCertSign,cRLSign"])
             .arg("-keyout")
@@ -95,7 +96,7 @@ fn of_the_users_own(test: &str, terraform: &str) -> Result<()> {
     let before = Fingerprint::take(&lab)?;
     let terraform = Terraform::new(&lab, terraform)?;
     make_authorities(&terraform.work())?;
-    let base = Configuration::new(&lab, &HOSTS, "3.6.16")?
+    let base = Configuration::new(&lab, &HOSTS, CHOSEN)?
         .member("on_destroy", quoted("delete_data"))
         .cluster(
             "tls",
@@ -130,7 +131,7 @@ fn without_tls() -> Result<()> {
     let lab = Builder::standard(&prefix("no-tls")).only(&HOSTS).up()?;
     let before = Fingerprint::take(&lab)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?
+    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?
         .member("on_destroy", quoted("delete_data"))
         .cluster("tls", "{ enabled = false }");
     terraform.configure(&configuration.render())?;

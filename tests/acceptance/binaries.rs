@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{one_cluster, status};
@@ -21,7 +22,7 @@ use crate::serving::Serving;
 use crate::terraform::Terraform;
 use serde_json::json;
 
-const VERSION: &str = "3.6.16";
+const VERSION: &str = CHOSEN;
 const PORT: u16 = 8080;
 /// One whose official archive the provider carries the checksum of, and that archive's.
 const KNOWN: &str = "3.5.30";

@@ -7,12 +7,13 @@ use etcd_lab::{Builder, Lab};
 use serde_json::Value;
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::eventually;
 use crate::prefix;
 use crate::terraform::Terraform;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 const STATUS: &str = "data \"etcd_cluster_status\" \"main\" {\n  cluster = etcd_cluster.main\n}\noutput \"status\" {\n  \
     value = { for name in [\"healthy\", \"has_quorum\", \"healthy_voters\"] : name => data.etcd_cluster_status.main[name] }\n}\n";
 

@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, STATUS};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually, leftovers, on};
 use crate::prefix;
 use crate::store::{KEY, Store, TOKEN, with_key};
@@ -48,7 +49,7 @@ fn snapshots_go_to_a_bucket() -> Result<()> {
     let lab = Builder::standard(&prefix("bucket")).only(&["a1"]).up()?;
     let store = Store::start(&lab)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let base = Configuration::new(&lab, &["a1"], "3.6.16")?;
+    let base = Configuration::new(&lab, &["a1"], CHOSEN)?;
     let with = |more: &str| base.clone().member("snapshots", store.snapshots(more)).render();
     let apply = |more: &str| terraform.write("main.tf", &with(more)).and_then(|()| terraform.apply());
     let (key, names) = (with_key(KEY), || store.names("etcd/a1"));
@@ -154,7 +155,7 @@ fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.11")?;
     let snapshots = store.snapshots(&format!("{}, keep = 1", with_key(KEY)));
     terraform.configure(
-        &(Configuration::new(&lab, &["a1"], "3.6.16")?
+        &(Configuration::new(&lab, &["a1"], CHOSEN)?
             .member("snapshots", snapshots)
             .render()
             + STATUS),
@@ -206,4 +207,41 @@ fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
     terraform.destroy()?;
     assert_eq!(leftovers(&lab, "a1")?, "");
     Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_trial_runs_as_the_service_does_and_overwrites_nothing() -> Result<()> {
+    let lab = Builder::standard(&prefix("bucket-trial")).only(&["a1"]).up()?;
+    let store = Store::start(&lab)?;
+    store.fault("create-only")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let base = Configuration::new(&lab, &["a1"], CHOSEN)?;
+    let with = |more: &str| {
+        base.clone()
+            .member("snapshots", store.snapshots(&(with_key(KEY) + more)))
+            .render()
+    };
+    on(&lab, "a1", "echo https_proxy=http://127.0.0.1:1 >>/etc/environment")?;
+    terraform.converge(&with(""))?;
+
+    crate::unpacked::install(&lab, "a1", "age")?;
+    on(&lab, "a1", "mv /usr/bin/age /srv/age; ln -s /srv/age /usr/bin/age")?;
+    terraform.write(
+        "main.tf",
+        &with(&format!(", age_recipients = [{:?}]", crate::store::age_key()?.1)),
+    )?;
+    terraform.refuses(&["/usr/local/bin"])?;
+    let drop_ins = format!("/etc/systemd/system/{COPIER}.service.d");
+    let proxy = "[Service]\nEnvironment=https_proxy=http://127.0.0.1:2";
+    on(
+        &lab,
+        "a1",
+        &format!("cp /srv/age /usr/local/bin; mkdir {drop_ins}; echo '{proxy}' >{drop_ins}/proxy.conf"),
+    )?;
+    terraform.refuses(&["port 2 "])?;
+    on(&lab, "a1", &format!("rm -r {drop_ins}"))?;
+    terraform.apply()?;
+    on(&lab, "a1", "! ls /run /run/systemd/system | grep -e trial -e copy")?;
+    take_and_copy(&lab).map(drop)
 }

@@ -8,6 +8,7 @@ use etcd_lab::{Builder, Delay, Lab};
 use serde_json::Value;
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::eventually;
 use crate::prefix;
 use crate::rolling::started;
@@ -61,7 +62,7 @@ fn rotation(name: &str, one_way: f64) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
     let scene = Scene::found(&lab, &FIVE)?;
-    let configuration = Configuration::new(&lab, &FIVE, "3.6.16")?.cluster("tls", "{ ca_rotation = \"2027\" }");
+    let configuration = Configuration::new(&lab, &FIVE, CHOSEN)?.cluster("tls", "{ ca_rotation = \"2027\" }");
     scene.terraform.write("main.tf", &configuration.render())?;
     let (before, leaves) = (started(&lab, &FIVE)?, sums(&lab, &FIVE, "peer.crt")?);
     let writer = Writer::start(&lab, &FIVE)?;
@@ -152,7 +153,7 @@ fn certificates_are_issued_anew_before_they_end() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("renew")).only(&hosts).up()?;
     let scene = Scene::found(&lab, &hosts)?;
-    let usual = Configuration::new(&lab, &hosts, "3.6.16")?.cluster("tls", "{ certificate_lifetime = \"365d\" }");
+    let usual = Configuration::new(&lab, &hosts, CHOSEN)?.cluster("tls", "{ certificate_lifetime = \"365d\" }");
     let patient = usual.clone().member("renew_before", quoted("48h"));
     scene.terraform.write("main.tf", &patient.render())?;
     scene.terraform.apply()?;

@@ -5,6 +5,7 @@ use etcd_lab::{Builder, Lab};
 use serde_json::Value;
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::on;
 use crate::prefix;
 use crate::terraform::{OPENTOFU, Terraform, VERSIONS};
@@ -46,8 +47,8 @@ fn follows_changes(lab: &Lab, program: &str) -> Result<()> {
         );
         Ok(())
     };
-    apply("founding", &Configuration::new(lab, &THREE[..2], "3.6.16")?, "pass")?;
-    let three = Configuration::new(lab, &THREE, "3.6.16")?;
+    apply("founding", &Configuration::new(lab, &THREE[..2], CHOSEN)?, "pass")?;
+    let three = Configuration::new(lab, &THREE, CHOSEN)?;
     apply("growing", &three, "pass")?;
     let three = three.member("config", "{ snapshot-count = 5000 }");
     apply("rolling", &three, "pass")?;

@@ -6,13 +6,14 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{eventually, one_cluster};
 use crate::prefix;
 use crate::rolling::started;
 use crate::terraform::Terraform;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 
 /// Terraform's output on one line, since its line breaks vary.
 pub(crate) fn said(terraform: &Terraform, arguments: &[&str]) -> Result<(String, i32)> {

@@ -6,12 +6,13 @@ use etcd_lab::{Builder, Lab};
 
 use crate::complaints::{has, said};
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
 use crate::prefix;
 use crate::terraform::Terraform;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 const REPLACE: &str = "-replace=etcd_member.this[\"b1\"]";
 
 fn service(lab: &Lab, host: &str, verb: &str) -> Result<()> {

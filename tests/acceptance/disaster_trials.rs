@@ -13,6 +13,7 @@ use etcd_lab::{Builder, Lab, Output};
 
 use crate::chance::Chance;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::lost_quorum::{FORGET, recovery};
 use crate::outside::{ctl, eventually, one_cluster};
 use crate::prefix;
@@ -21,7 +22,7 @@ use crate::snapshots::{resource, said_by_etcd};
 use crate::terraform::Terraform;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const VERSION: &str = "3.6.16";
+const VERSION: &str = CHOSEN;
 /// How many moments the ordinary tests try.
 const MOMENTS: u32 = 4;
 

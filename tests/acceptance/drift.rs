@@ -7,13 +7,14 @@ use etcd_lab::{Builder, Lab};
 use serde_json::Value;
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually, one_cluster, status};
 use crate::prefix;
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 
 /// The changes of a plan: old and new values, by resource and attribute.
 type Changes = BTreeMap<String, BTreeMap<String, (Value, Value)>>;

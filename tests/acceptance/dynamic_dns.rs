@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab, System};
 
 use crate::configuration::{Configuration, STATUS, quoted};
+use crate::etcd_version::WITH_ANY_SOURCE;
 use crate::extent::Extent;
 use crate::outside::{ctl, dialled, eventually, leftovers, nothing_left, on, one_cluster, to_lead, within};
 use crate::prefix;
@@ -95,7 +96,7 @@ fn two_names_with_one_address_are_refused() -> Result<()> {
     ask_it(&lab, &terraform, folder.path())?;
     let address = |host| lab.public_address(host)?.context("no address");
     let _serving = dns(&lab, address("a1")?)?;
-    let mut configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?;
+    let mut configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?;
     for (host, name) in [("a1", HOME), ("a2", ALIAS)] {
         configuration = configuration.server(host, "public_address", quoted(name)).server(
             host,
@@ -108,6 +109,33 @@ fn two_names_with_one_address_are_refused() -> Result<()> {
     nothing_left(&lab)
 }
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_dead_address_of_two_is_given_up() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = Builder::standard(&prefix("two-records")).only(&hosts).up()?;
+    let (first, second) = (
+        lab.public_address("b1")?.context("no address")?,
+        Ipv4Addr::new(203, 0, 113, 29),
+    );
+    on(
+        &lab,
+        "a1",
+        &format!("echo multi on >/etc/host.conf; printf '%s {HOME}\n' {second} {first} >>/etc/hosts"),
+    )?;
+    let configuration = Configuration::new(&lab, &hosts, WITH_ANY_SOURCE)?
+        .server("b1", "public_address", quoted(HOME))
+        .server("b1", "ssh", format!("{{ host = \"{first}\" }}"));
+    Terraform::new(&lab, "1.15")?.converge(&configuration.render())?;
+    Lab::attach(lab.prefix())?.set_public("b1", second)?;
+    eventually("a1 uses the address that answers", || {
+        Ok(on(&lab, "a1", "cat /etc/hosts")?.contains(&format!("{second} b1.main")))
+    })?;
+    eventually("the quorum is back", || {
+        Ok(crate::outside::ctl(&lab, "a1", "put a b").is_ok())
+    })
+}
+
 fn changes_its_address(lab: Builder, extent: Extent) -> Result<()> {
     let lab = lab.only(&HOSTS).up()?;
     let mut line = Lab::attach(lab.prefix())?;
@@ -117,7 +145,7 @@ fn changes_its_address(lab: Builder, extent: Extent) -> Result<()> {
     let folder = tempfile::tempdir()?;
     ask_it(&lab, &terraform, folder.path())?;
     let key = format!("{{ host_key = {} }}", quoted(&lab.host_key("b1")?));
-    let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?
+    let configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?
         .server("b1", "public_address", quoted(HOME))
         .server("b1", "ssh", key);
 
@@ -237,7 +265,7 @@ fn the_preflight_dials_the_address_that_members_use_for_a_name() -> Result<()> {
     }
     let named = |name: &str| {
         let ssh = format!("{{ host = \"{address}\", host_key = {:?} }}", lab.host_key("b1")?);
-        let all = Configuration::new(&lab, &HOSTS, "3.6.16")?.server("b1", "ssh", ssh);
+        let all = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?.server("b1", "ssh", ssh);
         Ok::<_, anyhow::Error>(all.server("b1", "public_address", format!("{name:?}")).render())
     };
     terraform.configure(&named("six.example.net")?)?;

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, cache_folder};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually, status};
 use crate::prefix;
 use crate::terraform::{OPENTOFU, Terraform};
@@ -69,7 +70,7 @@ fn another_program(test: &str, terraform: &str) -> Result<()> {
         "ctl put greeting \"hello ${{var.revision}}\"; cp cert.pem {seen}.pem; echo \"$ADDRESS\" >{seen}; ss -Hltn >{seen}.ports",
         seen = seen.display()
     );
-    let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?.render();
+    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.render();
     terraform.configure(&(configuration.clone() + &user(&etcdctl, &words)))?;
     terraform.run(&["plan", "-input=false", "-out=first.plan"])?.ok()?;
     terraform.apply()?;
@@ -155,7 +156,7 @@ fn the_tunnel_goes_on_through_another_member() -> Result<()> {
         ready = ready.display(),
         gone = gone.display()
     );
-    let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?.render();
+    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.render();
     terraform.configure(&(configuration + &user(&etcdctl, &words)))?;
     let running = terraform.start(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     eventually("the tunnel is used", || Ok(ready.exists()))?;
@@ -226,7 +227,7 @@ fn a_port_to_a_cluster_without_tls_is_warned_about() -> Result<()> {
     let lab = Builder::standard(&prefix("tunnel-plain")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
     let etcdctl = cache_folder().join("etcd/3.6.16/etcdctl").display().to_string();
-    let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?.cluster("tls", "{ enabled = false }");
+    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?.cluster("tls", "{ enabled = false }");
     let user = |socket: bool| {
         format!(
             r#"

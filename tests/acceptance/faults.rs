@@ -6,6 +6,7 @@ use anyhow::Result;
 use etcd_lab::{Builder, Delay};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::forming::every_view_is_its_own;
 use crate::outside::{eventually, leader, one_cluster};
@@ -29,7 +30,7 @@ fn loses_nothing(name: &str, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).only(&hosts).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &hosts, "3.6.16")?.render())?;
+    terraform.configure(&Configuration::new(&lab, &hosts, CHOSEN)?.render())?;
     terraform.apply()?;
     let cluster = one_cluster(&lab, &hosts)?;
     let comes_back = || eventually("the cluster is whole", || Ok(one_cluster(&lab, &hosts)? == cluster));

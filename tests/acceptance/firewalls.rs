@@ -5,6 +5,7 @@ use etcd_lab::{Builder, Lab};
 use serde_json::{Map, Value, json};
 
 use crate::configuration::{Configuration, STATUS};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{on, one_cluster, with_stand_in};
 use crate::prefix;
 use crate::terraform::Terraform;
@@ -56,7 +57,7 @@ pub(crate) fn flows_with_agents(
     let terraform = Terraform::new(lab, "1.11")?;
     terraform.configure(&format!(
         "{}output \"flows\" {{ value = merge(provider::etcd::{function}({servers}{more}), provider::etcd::access_flows({servers}, {access})) }}\n",
-        Configuration::new(lab, &[], "3.6.16")?.only_servers().render()
+        Configuration::new(lab, &[], CHOSEN)?.only_servers().render()
     ))?;
     terraform.apply()?;
     Ok(serde_json::from_value(terraform.output("flows")?)?)
@@ -97,7 +98,7 @@ fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Resul
     let mut fewer = flows(&lab, "peer_flows", &FOUR[..3])?;
     let missing = fewer.remove("b1 peer from a2").context("no such flow")?;
     allow_only(&lab, &fewer)?;
-    terraform.configure(&Configuration::new(&lab, &FOUR[..3], "3.6.16")?.render())?;
+    terraform.configure(&Configuration::new(&lab, &FOUR[..3], CHOSEN)?.render())?;
     let said = terraform
         .apply_fails()?
         .split_whitespace()
@@ -116,7 +117,7 @@ fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Resul
     let change = |lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]| {
         let mut flows = flows(lab, "peer_flows", hosts)?;
         allow_only(lab, &flows)?;
-        terraform.configure(&(Configuration::new(lab, hosts, "3.6.16")?.render() + STATUS))?;
+        terraform.configure(&(Configuration::new(lab, hosts, CHOSEN)?.render() + STATUS))?;
         terraform.apply()?;
         flows.retain(|_, flow| flow["purpose"] != "ssh");
         assert_eq!(terraform.output("status")?["peer_flows"], Value::Object(flows));
@@ -143,7 +144,7 @@ fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
     fewer.remove("b1 peer from a1");
     allow_only(&lab, &fewer)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    terraform.configure(&Configuration::new(&lab, &TWO, "3.6.16")?.render())?;
+    terraform.configure(&Configuration::new(&lab, &TWO, CHOSEN)?.render())?;
     for (program, answer, words) in [
         ("firewall-cmd", "running", "source address=203.0.113.11 port port=2380"),
         (

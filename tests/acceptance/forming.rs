@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Hairpin, HostSpec, Lab, PASSWORD, Site};
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{dialled, etcd_configuration, eventually, heard_from, leftovers, one_cluster, status};
 use crate::prefix;
@@ -186,7 +187,7 @@ fn five_servers_form_twice_on_etcd_3_7() -> Result<()> {
 #[ignore = "in a slice: tests/slow opentofu"]
 fn three_servers_with_opentofu() -> Result<()> {
     let lab = Builder::standard(&prefix("form-tofu")).only(&THREE).up()?;
-    forms_in(&lab, &THREE, OPENTOFU, &Configuration::new(&lab, &THREE, "3.6.16")?)
+    forms_in(&lab, &THREE, OPENTOFU, &Configuration::new(&lab, &THREE, CHOSEN)?)
 }
 
 #[test]
@@ -195,7 +196,7 @@ fn one_at_a_time_as_root() -> Result<()> {
     let lab = Builder::standard(&prefix("form-one")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
     terraform.configure(
-        &Configuration::new(&lab, &THREE, "3.6.16")?
+        &Configuration::new(&lab, &THREE, CHOSEN)?
             .ssh("user", quoted("root"))
             .render(),
     )?;
@@ -210,7 +211,7 @@ fn one_at_a_time_as_root() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_user_whose_sudo_asks_for_a_password() -> Result<()> {
     let lab = Builder::standard(&prefix("form-sudo")).only(&THREE).up()?;
-    let configuration = Configuration::new(&lab, &THREE, "3.6.16")?
+    let configuration = Configuration::new(&lab, &THREE, CHOSEN)?
         .ssh("user", quoted("ops"))
         .ssh("sudo", format!("{{ password = {} }}", quoted(PASSWORD)));
     forms_in(&lab, &THREE, "1.15", &configuration)
@@ -232,7 +233,7 @@ fn a_site_behind_a_bastion_and_an_outgoing_address_of_its_own() -> Result<()> {
     let hosts = ["i1", "b1", "c1"];
     let door = lab.host_key("door")?;
     let bastion = format!("{{ host = \"203.0.113.12\", host_key = {} }}", quoted(&door));
-    let configuration = Configuration::new(&lab, &hosts, "3.6.16")?.server(
+    let configuration = Configuration::new(&lab, &hosts, CHOSEN)?.server(
         "i1",
         "ssh",
         format!(
@@ -258,7 +259,7 @@ fn a_site_behind_a_bastion_and_an_outgoing_address_of_its_own() -> Result<()> {
 fn sites_on_ipv6_and_one_on_ipv4() -> Result<()> {
     let lab = Builder::standard(&prefix("form-six")).dual_stack().up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
-    let mut configuration = Configuration::new(&lab, &FIVE, "3.6.16")?;
+    let mut configuration = Configuration::new(&lab, &FIVE, CHOSEN)?;
     for host in &FIVE[..4] {
         let addresses = lab.ipv6(host)?.context("no IPv6 addresses")?;
         configuration = configuration

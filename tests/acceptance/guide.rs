@@ -9,13 +9,14 @@ use anyhow::{Context, Result, bail, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::lost_quorum::FORGET;
 use crate::outside::{ctl, eventually, one_cluster};
 use crate::prefix;
 use crate::terraform::Terraform;
 
 const GUIDE: &str = "docs/guides/disaster-recovery.md";
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 
 /// The blocks of code under one heading, in their order, with their languages.
 pub(crate) struct Section {

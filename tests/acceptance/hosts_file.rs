@@ -4,12 +4,13 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{eventually, one_cluster, status};
 use crate::prefix;
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
-const VERSION: &str = "3.6.16";
+const VERSION: &str = CHOSEN;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// A unit that writes the file again at each boot, before the network is there (early) or once it is there (late). Which one, it is told by `when`.

@@ -7,6 +7,7 @@ use etcd_lab::{Builder, Delay, Lab, Output};
 
 use crate::chance::Chance;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{eventually, one_cluster};
 use crate::prefix;
 use crate::running::Running;
@@ -68,7 +69,7 @@ fn converges(name: &str, interrupt: impl Fn(&Lab, &mut Running) -> Result<()>) -
     lab.wan_everywhere(Delay::ms(5.0))?;
     let terraform = Terraform::new(&lab, "1.11")?;
     terraform.configure(
-        &Configuration::new(&lab, &HOSTS, "3.6.16")?
+        &Configuration::new(&lab, &HOSTS, CHOSEN)?
             .member("on_destroy", quoted("delete_data"))
             .render(),
     )?;
@@ -135,7 +136,7 @@ fn ctrl_c_ends_within_ten_seconds_with_state() -> Result<()> {
     let lab = Builder::standard(&prefix("int-ctrlc")).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(50.0))?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &HOSTS, "3.6.16")?.render())?;
+    terraform.configure(&Configuration::new(&lab, &HOSTS, CHOSEN)?.render())?;
     let mut running = terraform.start(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
     eventually("the apply is in the middle", || {
         Ok(lab.exec("a1", "test -e /etc/etcd/main/token")?.success())

@@ -9,6 +9,7 @@ use etcd_lab::{Builder, Delay, Lab};
 use crate::access::{ACCESS, equip, is_on};
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
 use crate::prefix;
@@ -206,7 +207,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
 
 #[test]
 fn a_lost_majority_is_survived() -> Result<()> {
-    goes_on("quorum", "1.11", "3.6.16", false, Extent::Core)
+    goes_on("quorum", "1.11", CHOSEN, false, Extent::Core)
 }
 
 #[test]

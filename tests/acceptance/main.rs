@@ -6,6 +6,7 @@
 
 mod access;
 mod actions;
+mod adopted_options;
 mod adoption;
 mod advice;
 mod advice_authorities;
@@ -35,6 +36,7 @@ mod distributions;
 mod drift;
 mod dynamic_dns;
 mod ephemeral;
+mod etcd_version;
 mod examples;
 mod extent;
 mod faults;
@@ -63,6 +65,7 @@ mod mounts;
 mod moves;
 mod names;
 mod nospace;
+mod odd_servers;
 mod off_site;
 mod older_state;
 mod openrc;

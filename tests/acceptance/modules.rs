@@ -11,12 +11,13 @@ use etcd_lab::{Builder, HostSpec, Lab, Output, private_key_file};
 use serde_json::Value;
 
 use crate::configuration::quoted;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{eventually, leftovers, one_cluster, status};
 use crate::prefix;
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 const HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
 const CLUSTERS: u16 = 10;
 /// Maps the example's regions to the lab's sites.

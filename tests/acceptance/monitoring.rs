@@ -8,6 +8,7 @@ use etcd_lab::{Builder, Delay, Lab};
 use serde_json::Value;
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::off_site::fill;
 use crate::outside::{ctl, eventually, on, to_lead};
 use crate::serving::Serving;
@@ -21,7 +22,7 @@ const THREE: [&str; 3] = ["a1", "b1", "c1"];
 fn metrics_are_served_only_where_they_are_wanted() -> Result<()> {
     let lab = Builder::standard(&prefix("metrics")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let base = Configuration::new(&lab, &["a1"], "3.6.16")?;
+    let base = Configuration::new(&lab, &["a1"], CHOSEN)?;
     let with = |metrics: &str| terraform.write("main.tf", &base.clone().member("metrics", metrics).render());
     let serves = || ["127.0.0.1", "10.0.0.11"].map(|at| on(&lab, "a1", &format!("curl -sf {at}:2381/health")).is_ok());
     terraform.configure(&base.render())?;
@@ -176,7 +177,7 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
     lab.wan_everywhere(Delay::ms(25.0))?;
     lab.slow_disk("c1", "/var/lib/etcd", 10_000)?;
     let store = Store::start(&lab)?;
-    let configuration = Configuration::new(&lab, &THREE, "3.6.16")?.member(
+    let configuration = Configuration::new(&lab, &THREE, CHOSEN)?.member(
         "snapshots",
         format!(
             "each.key == \"a1\" ? {} : null",
@@ -263,7 +264,7 @@ fn alerts_come_before_certificates_expire_and_before_the_quota() -> Result<()> {
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     authority.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(29);
-    let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?
+    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?
         .cluster(
             "tls",
             format!(

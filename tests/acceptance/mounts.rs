@@ -6,11 +6,12 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::Builder;
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually};
 use crate::prefix;
 use crate::terraform::Terraform;
 
-const VERSION: &str = "3.6.16";
+const VERSION: &str = CHOSEN;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Lab};
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::outside::{ctl, dialled, etcd_configuration, one_cluster, status};
 use crate::prefix;
@@ -14,7 +15,7 @@ use crate::terraform::Terraform;
 use crate::writer::Writer;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 
 /// The addresses by which each host is to dial the others, in the order of [`HOSTS`].
 type Views = [[[u8; 4]; 2]; 3];

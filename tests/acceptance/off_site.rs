@@ -8,6 +8,7 @@ use etcd_lab::{Builder, Lab};
 use crate::bucket::take_and_copy;
 use crate::complaint::Complaint;
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, leftovers, on, one_cluster};
 use crate::store::{KEY, Store, TOKEN, age_key, with_key};
 use crate::terraform::Terraform;
@@ -57,7 +58,7 @@ fn one_command_leads_from_a_bucket_to_a_cluster_in_other_networks() -> Result<()
         with_key(KEY)
     ));
     lost.configure(
-        &Configuration::new(&lab, &["a1"], "3.6.16")?
+        &Configuration::new(&lab, &["a1"], CHOSEN)?
             .member("snapshots", snapshots)
             .render(),
     )?;
@@ -78,7 +79,7 @@ fn one_command_leads_from_a_bucket_to_a_cluster_in_other_networks() -> Result<()
         "restore.tf",
         include_str!("../../examples/data-sources/etcd_snapshots/data-source.tf"),
     )?;
-    let configuration = Configuration::new(&lab, &NEW, "3.6.16")?.provider("s3", format!("{{ {} }}", store.arguments));
+    let configuration = Configuration::new(&lab, &NEW, CHOSEN)?.provider("s3", format!("{{ {} }}", store.arguments));
     terraform.configure(&configuration.cluster("restore", "local.restore").render())?;
     terraform.set_environment("AWS_METADATA_ENDPOINT", "http://127.0.0.1:1");
     fails_with(&terraform, &RESTORE, "no key is set")?;
@@ -153,8 +154,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
         }}
         "#
     );
-    let configuration =
-        Configuration::new(&lab, &["a1"], "3.6.16")?.provider("s3", format!("{{ {} }}", store.arguments));
+    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?.provider("s3", format!("{{ {} }}", store.arguments));
     terraform.configure(&(configuration.render() + &blocks))?;
     store.fault("wants-token")?;
     terraform.apply()?;

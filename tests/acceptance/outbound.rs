@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, HostSpec, Lab, Site};
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::WITH_ANY_SOURCE;
 use crate::extent::Extent;
 use crate::outside::{ctl, eventually, leftovers, on, one_cluster, to_lead, within};
 use crate::prefix;
@@ -15,7 +16,7 @@ use crate::writer::Writer;
 mod trials;
 mod way_in;
 
-const ETCD: &str = "3.6.16";
+const ETCD: &str = WITH_ANY_SOURCE;
 /// How long a link may take to come back, and the members behind it to find each other again.
 const BACK: Duration = Duration::from_secs(15);
 

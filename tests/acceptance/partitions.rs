@@ -10,6 +10,7 @@ use etcd_lab::{Builder, CONTROLLER, Delay, Lab};
 use crate::authorities::make_authorities;
 use crate::certificates::{grow_old, sums};
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{member_list, one_cluster, watch};
 use crate::plain::{self, Kind};
 use crate::prefix;
@@ -63,8 +64,8 @@ fn cut_in_a_roll(
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn while_members_roll() -> Result<()> {
-    cut_in_a_roll("cut-roll", "another option", 1, "3.6.16", |lab| {
-        Ok(Configuration::new(lab, &FIVE, "3.6.16")?.member("config", "{ \"snapshot-count\" = \"20000\" }"))
+    cut_in_a_roll("cut-roll", "another option", 1, CHOSEN, |lab| {
+        Ok(Configuration::new(lab, &FIVE, CHOSEN)?.member("config", "{ \"snapshot-count\" = \"20000\" }"))
     })
 }
 
@@ -79,8 +80,8 @@ fn while_the_version_changes() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow cuts"]
 fn while_the_authorities_are_replaced() -> Result<()> {
-    cut_in_a_roll("cut-rotate", "other authorities", 3, "3.6.16", |lab| {
-        Ok(Configuration::new(lab, &FIVE, "3.6.16")?.cluster("tls", "{ ca_rotation = \"2027\" }"))
+    cut_in_a_roll("cut-rotate", "other authorities", 3, CHOSEN, |lab| {
+        Ok(Configuration::new(lab, &FIVE, CHOSEN)?.cluster("tls", "{ ca_rotation = \"2027\" }"))
     })
 }
 

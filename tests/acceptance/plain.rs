@@ -13,6 +13,7 @@ use etcd_lab::{Builder, Lab};
 
 use crate::authorities::make_authorities;
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
@@ -278,13 +279,13 @@ fn a_plain_cluster_of_3_5_is_taken_over_by_id() -> Result<()> {
 
 #[test]
 fn a_plain_cluster_with_tls_is_taken_over() -> Result<()> {
-    taken_over("plain-tls", "3.6.16", Kind::Own, false, Extent::Core)
+    taken_over("plain-tls", CHOSEN, Kind::Own, false, Extent::Core)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_with_tls_grows_after_it_was_taken_over() -> Result<()> {
-    taken_over("plain-tls-whole", "3.6.16", Kind::Own, false, Extent::Full)
+    taken_over("plain-tls-whole", CHOSEN, Kind::Own, false, Extent::Full)
 }
 
 #[test]

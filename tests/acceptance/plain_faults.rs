@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::authorities::make_authorities;
+use crate::etcd_version::CHOSEN;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{ctl, eventually, member_list, one_cluster};
 use crate::plain::{HOSTS, Kind, by_names, configuration, imports, make};
@@ -13,7 +14,7 @@ use crate::prefix;
 use crate::terraform::Terraform;
 use crate::writer::Writer;
 
-const VERSION: &str = "3.6.16";
+const VERSION: &str = CHOSEN;
 const APPLY: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
 
 /// All that isn't the members' own.

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::outside::{ctl, eventually, member_list, one_cluster};
 use crate::prefix;
@@ -13,7 +14,7 @@ use crate::terraform::Terraform;
 use crate::writer::Writer;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 
 /// Waits until the member list has these ports for peers, and all dial all there.
 fn listed(lab: &Lab, ports: &BTreeMap<&str, u16>) -> Result<()> {

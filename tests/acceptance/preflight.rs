@@ -7,6 +7,7 @@ use etcd_lab::{Builder, Delay, HostSpec, Lab, Site};
 use serde_json::Value;
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{etcd_configuration, eventually, hosts_block, leftovers, one_cluster};
@@ -41,7 +42,7 @@ fn one_closed_direction(name: &str, extent: Extent) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(10.0))?;
     lab.close_port("a1", "b1", 2380)?;
-    let good = Configuration::new(&lab, &FIVE, "3.6.16")?;
+    let good = Configuration::new(&lab, &FIVE, CHOSEN)?;
     let wrong = Wrong::new(&lab, "1.15", &good)?;
     let words = [
         "Nothing was changed on any server",
@@ -73,7 +74,7 @@ fn a_nat_that_goes_out_by_another_address_is_seen_and_works() -> Result<()> {
     lab.egress("b1", Some([203, 0, 113, 29].into()))?;
     let terraform = Terraform::new(&lab, "1.11")?;
     // The disk is this machine's own, and as quick as what else is done here lets it be.
-    let configuration = Configuration::new(&lab, &THREE, "3.6.16")?.cluster("preflight", "{ disk = false }");
+    let configuration = Configuration::new(&lab, &THREE, CHOSEN)?.cluster("preflight", "{ disk = false }");
     terraform.configure(&configuration.render())?;
     let said = terraform.apply()?;
     ensure!(!said.contains("Preflight warnings"), "nothing is wrong: {said}");
@@ -134,7 +135,7 @@ pub(crate) fn set_clock(lab: &Lab, host: &str, ahead: &str) -> Result<()> {
 #[test]
 fn what_is_wrong_with_a_server_is_named() -> Result<()> {
     let lab = Builder::standard(&prefix("pre-server")).only(&THREE).up()?;
-    let good = Configuration::new(&lab, &THREE, "3.6.16")?;
+    let good = Configuration::new(&lab, &THREE, CHOSEN)?;
     let wrong = Wrong::new(&lab, "1.15", &good)?;
 
     set_clock(&lab, "c1", "20 seconds")?;
@@ -195,7 +196,7 @@ fn another_server_that_answers_is_named() -> Result<()> {
         .host(HostSpec::new("c2", "C", [192, 168, 7, 32]).forwarded(&[(2222, 22)]))
         .up()?;
     let hosts = ["a1", "c1", "c2"];
-    let configuration = Configuration::new(&lab, &hosts, "3.6.16")?
+    let configuration = Configuration::new(&lab, &hosts, CHOSEN)?
         .server("c2", "peer_port", "2390")
         .server("c2", "client_port", "2389")
         .server("c2", "ssh", "{ port = 2222 }");
@@ -230,7 +231,7 @@ fn a_distant_site_that_loses_packets_is_warned_of_and_timed_for() -> Result<()> 
     let lab = Builder::standard(&prefix("pre-far")).only(&THREE).up()?;
     far_and_poor(&lab)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &THREE, "3.6.16")?.render())?;
+    terraform.configure(&Configuration::new(&lab, &THREE, CHOSEN)?.render())?;
     let said = terraform
         .run(&[
             "apply",
@@ -282,7 +283,7 @@ fn a_server_that_comes_is_tried_first_and_may_slow_the_timing() -> Result<()> {
     let lab = Builder::standard(&prefix("pre-joins")).only(&hosts).up()?;
     lab.wan_everywhere(Delay::ms(5.0))?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &hosts[..3], "3.6.16")?.render())?;
+    terraform.configure(&Configuration::new(&lab, &hosts[..3], CHOSEN)?.render())?;
     terraform.apply()?;
     let cluster = one_cluster(&lab, &hosts[..3])?;
 
@@ -290,7 +291,7 @@ fn a_server_that_comes_is_tried_first_and_may_slow_the_timing() -> Result<()> {
     lab.wan("B", "C", Delay::ms(100.0))?;
     // The member on a1 runs: its own port is tried.
     lab.close_port("c1", "a1", 2380)?;
-    terraform.write("main.tf", &Configuration::new(&lab, &hosts, "3.6.16")?.render())?;
+    terraform.write("main.tf", &Configuration::new(&lab, &hosts, CHOSEN)?.render())?;
     let said = terraform.apply_fails()?;
     ensure!(
         said.contains("c1 a1 203.0.113.11:2380 no answer within 5 s")
@@ -331,7 +332,7 @@ fn a_preflight_that_is_cut_off_leaves_nothing() -> Result<()> {
     let lab = Builder::standard(&prefix("pre-killed")).only(&THREE).up()?;
     // Dialling takes its five seconds.
     lab.close_port("a1", "b1", 2380)?;
-    let good = Configuration::new(&lab, &THREE, "3.6.16")?;
+    let good = Configuration::new(&lab, &THREE, CHOSEN)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.configure(&good.render())?;
     let before = Fingerprint::take(&lab)?;
@@ -366,7 +367,7 @@ fn listeners(lab: &Lab, hosts: &[&str]) -> Result<String> {
 fn a_refused_founding_ends_what_it_began() -> Result<()> {
     let lab = Builder::standard(&prefix("pre-refused")).only(&["a1", "a2"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let base = Configuration::new(&lab, &["a1", "a2"], "3.6.16")?;
+    let base = Configuration::new(&lab, &["a1", "a2"], CHOSEN)?;
     let named = |name: &str| base.clone().cluster("name", quoted(name)).render();
     terraform.configure(&named("first"))?;
     let none = || {
@@ -424,7 +425,7 @@ fn a_refused_founding_ends_what_it_began() -> Result<()> {
 fn took(lab: &Lab, hosts: &[&str], rounds: usize) -> Result<Vec<Duration>> {
     let mut terraform = Terraform::new(lab, "1.15")?;
     let log = terraform.log_everything();
-    terraform.configure(&Configuration::new(lab, hosts, "3.6.16")?.render())?;
+    terraform.configure(&Configuration::new(lab, hosts, CHOSEN)?.render())?;
     for _ in 0..rounds {
         terraform
             .run(&[

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::Builder;
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::prefix;
 use crate::terraform::Terraform;
 
@@ -14,7 +15,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 fn clusters_are_found_on_their_servers() -> Result<()> {
     let lab = Builder::standard(&prefix("query")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?;
+    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?;
     terraform.configure(&configuration.render())?;
     terraform.apply()?;
 

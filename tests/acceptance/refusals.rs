@@ -7,6 +7,7 @@ use etcd_lab::{Builder, HostSpec, Lab, PASSWORD};
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::fingerprint::Fingerprint;
 use crate::outside::eventually;
 use crate::prefix;
@@ -66,7 +67,7 @@ impl<'a> Wrong<'a> {
 fn impatient(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
     hosts
         .iter()
-        .try_fold(Configuration::new(lab, hosts, "3.6.16")?, |all, host| {
+        .try_fold(Configuration::new(lab, hosts, CHOSEN)?, |all, host| {
             let own = format!("{{ port = {} }}", lab.ssh_port(host)?);
             Ok(all
                 .server(host, "ssh", own)
@@ -77,7 +78,7 @@ fn impatient(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
 #[test]
 fn what_the_configuration_gets_wrong() -> Result<()> {
     let lab = Builder::standard(&prefix("wrong-plan")).only(&HOSTS).up()?;
-    let good = Configuration::new(&lab, &HOSTS, "3.6.16")?;
+    let good = Configuration::new(&lab, &HOSTS, CHOSEN)?;
     let wrong = Wrong::new(&lab, "1.11", &good)?;
     let before = Fingerprint::take(&lab)?;
     let member = "etcd_member.this";
@@ -214,7 +215,7 @@ fn what_a_server_is_not() -> Result<()> {
             &[&format!("{user}@"), word],
         )?;
     }
-    let bare = Configuration::new(&lab, &["bare"], "3.6.16")?;
+    let bare = Configuration::new(&lab, &["bare"], CHOSEN)?;
     wrong.complains(
         "no systemd",
         &bare,

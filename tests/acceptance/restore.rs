@@ -9,6 +9,7 @@ use etcd_lab::{Builder, Delay, Lab};
 
 use crate::access::{ACCESS, equip, is_on};
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::{CHOSEN, WITH_BUMP};
 use crate::extent::Extent;
 use crate::fingerprint::Fingerprint;
 use crate::outside::{ctl, eventually, member_list, one_cluster, status};
@@ -182,7 +183,7 @@ fn comes_back_elsewhere(
 
 #[test]
 fn a_lost_cluster_comes_back_elsewhere() -> Result<()> {
-    comes_back_elsewhere("restore", "1.11", "3.6.16", Some(1_000_000), false, Extent::Core)
+    comes_back_elsewhere("restore", "1.11", WITH_BUMP, Some(1_000_000), false, Extent::Core)
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn a_lost_cluster_of_the_newest_etcd_comes_back_elsewhere() -> Result<()> {
 fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
     let lab = Builder::standard(&prefix("restore-bad")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let (file, ..) = with_snapshot(&lab, &terraform, "3.6.16", "")?;
+    let (file, ..) = with_snapshot(&lab, &terraform, CHOSEN, "")?;
     let kept = lab.known_hosts_file().with_file_name("kept.db");
     fs::copy(&file, &kept)?;
     terraform.destroy()?;
@@ -227,7 +228,7 @@ fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<(
     for (name, bytes, words) in bad {
         let path = terraform.work().join(name);
         fs::write(&path, bytes)?;
-        let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?.cluster("restore", restore(&path, ""));
+        let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.cluster("restore", restore(&path, ""));
         terraform.write("main.tf", &configuration.render())?;
         let complaints = terraform.complaints()?;
         crate::complaint::Complaint::expect(&complaints, "etcd_cluster.main", "restore", &[words])?;
@@ -236,7 +237,7 @@ fn what_is_no_whole_snapshot_is_refused_before_anything_is_touched() -> Result<(
     // One that goes bad between the plan and the apply.
     let path = terraform.work().join("later");
     fs::write(&path, &whole)?;
-    let configuration = Configuration::new(&lab, &HOSTS, "3.6.16")?.cluster("restore", restore(&path, ""));
+    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?.cluster("restore", restore(&path, ""));
     terraform.write("main.tf", &configuration.render())?;
     terraform
         .run(&["plan", "-input=false", "-no-color", "-out=saved.plan"])?
@@ -259,7 +260,7 @@ fn the_plan_of_a_restore_names_the_lines_for_compaction() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let (path, plain) = (
         terraform.work().join("main.db"),
-        Configuration::new(&lab, &["a1"], "3.6.16")?,
+        Configuration::new(&lab, &["a1"], CHOSEN)?,
     );
     terraform.configure(&(plain.render() + &resource(&format!("path = {}", quoted(&path.display().to_string())))))?;
     let bootstrapped = terraform.coded("apply", &[])?.ok()?;

@@ -8,6 +8,7 @@ use etcd_lab::{Builder, Delay, Lab};
 
 use crate::complaint::Complaint;
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, etcd_configuration, leader, status};
 use crate::prefix;
 use crate::scaling::Scene;
@@ -73,7 +74,7 @@ fn an_option_changes(name: &str, one_way: f64) -> Result<()> {
     let lab = Builder::standard(&prefix(name)).up()?;
     lab.wan_everywhere(Delay::ms(one_way))?;
     let mut scene = Scene::found(&lab, &FIVE)?;
-    let configuration = Configuration::new(&lab, &FIVE, "3.6.16")?.member("config", snapshots(20_000));
+    let configuration = Configuration::new(&lab, &FIVE, CHOSEN)?.member("config", snapshots(20_000));
     roll(
         &mut scene,
         &format!("another option for five members at {} ms", 2.0 * one_way),
@@ -160,7 +161,7 @@ fn nobody_is_restarted_where_that_would_break_the_quorum() -> Result<()> {
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
     let before = started(&lab, &["a1", "b1"])?;
     let wanted =
-        || Ok::<_, anyhow::Error>(Configuration::new(&lab, &hosts, "3.6.16")?.member("config", snapshots(20_000)));
+        || Ok::<_, anyhow::Error>(Configuration::new(&lab, &hosts, CHOSEN)?.member("config", snapshots(20_000)));
     let hurried = wanted()?.member("timeouts", "{ update = \"15s\" }");
     scene.terraform.write("main.tf", &hurried.render())?;
     let only = "-target=etcd_member.this[\"a1\"]";

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Lab};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::extent::Extent;
 use crate::forming::every_view_is_its_own;
 use crate::outside::{ctl, eventually, hosts_block, leader, leftovers, member_list, one_cluster};
@@ -15,7 +16,7 @@ use crate::terraform::Terraform;
 use crate::writer::Writer;
 
 /// The etcd that runs.
-pub(crate) const VERSION: &str = "3.6.16";
+pub(crate) const VERSION: &str = CHOSEN;
 /// One call at a time, so no call may wait for another call's work.
 const ONE_BY_ONE: &[&str] = &["-parallelism=1"];
 

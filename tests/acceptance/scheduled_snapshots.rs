@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, STATUS};
+use crate::etcd_version::WITH_BUMP;
 use crate::outside::{Listed, ctl, eventually, leftovers, member_list, on, one_cluster};
 use crate::prefix;
 use crate::restore::restore;
@@ -104,7 +105,7 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
     const READER: &str = "/opt/etcd/3.6.16/etcdutl";
     let lab = Builder::standard(&prefix("scheduled")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let wanted = |snapshots: &str| Ok::<_, anyhow::Error>(configuration(&lab, &HOSTS, "3.6.16", snapshots)?.render());
+    let wanted = |snapshots: &str| Ok::<_, anyhow::Error>(configuration(&lab, &HOSTS, WITH_BUMP, snapshots)?.render());
     // A fault that only the server's systemd can find is reported before the member is installed.
     terraform.configure(&wanted("{ schedule = \"*-02-30\" }")?)?;
     let complaints = terraform.complaints()?;
@@ -252,9 +253,9 @@ fn comes_back(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Re
     let file: PathBuf = terraform.work().join("main.db");
     fs::write(&file, ssh(host, &format!("sudo cat {FOLDER}/{name}"))?)?;
     for host in HOSTS {
-        ssh(host, FORGET)?;
+        ssh(host, &forget()?)?;
     }
-    let restored = configuration(lab, &HOSTS, "3.6.16", "{ schedule = \"*-06-15 03:30\", keep = 3 }")?
+    let restored = configuration(lab, &HOSTS, WITH_BUMP, "{ schedule = \"*-06-15 03:30\", keep = 3 }")?
         .cluster("restore", restore(&file, ", bump_revision = 1000000"));
     terraform.configure(&restored.render())?;
     terraform.apply()?;
@@ -280,10 +281,13 @@ fn comes_back(lab: &Lab, newest: &str, before: &str, wanted: &dyn Fn(&str) -> Re
 }
 
 /// The guide's command that removes a server's old member, and renames any remaining data.
-const FORGET: &str = "sudo sh -c 'systemctl disable --now etcd-main etcd-snapshot@main.timer etcd-hosts@main.path
-mv /var/lib/etcd/main /var/lib/etcd/main.lost
-rm -rf /etc/etcd/main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-snapshot@main.* /etc/systemd/system/etcd-hosts@main.*
-systemctl daemon-reload'";
+fn forget() -> Result<String> {
+    let guide = include_str!("../../docs/guides/disaster-recovery.md");
+    Ok(format!(
+        "sudo sh <<'END'\n{}\nEND",
+        crate::advice::between(guide, "sudo sh <<'END'\n", "\nEND")?
+    ))
+}
 
 /// Of the oldest etcd, without TLS, alone: imported as it is, and destroyed with all that it has.
 #[test]
@@ -398,7 +402,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
 fn a_learner_takes_none() -> Result<()> {
     let lab = Builder::standard(&prefix("scheduled-learner")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let wanted = configuration(&lab, &HOSTS, "3.6.16", "{ schedule = \"yearly\" }")?;
+    let wanted = configuration(&lab, &HOSTS, WITH_BUMP, "{ schedule = \"yearly\" }")?;
     terraform.configure(&wanted.render())?;
     terraform.apply()?;
     let of_c1 = |host: &str| -> Result<Listed> {

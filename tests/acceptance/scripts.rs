@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::USUAL;
 use crate::prefix;
-use crate::scaling::VERSION;
 use crate::terraform::Terraform;
 
 pub(crate) mod flows;
@@ -194,8 +194,8 @@ fn every_variable_is_set(folder: &Path) -> Result<()> {
 fn what_runs_as_root_is_what_was_reviewed() -> Result<()> {
     let lab = Builder::standard(&prefix("scripts")).only(&["a1", "b1"]).up()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
-    let one = Configuration::new(&lab, &["a1"], VERSION)?;
-    let two = Configuration::new(&lab, &["a1", "b1"], VERSION)?;
+    let one = Configuration::new(&lab, &["a1"], USUAL)?;
+    let two = Configuration::new(&lab, &["a1", "b1"], USUAL)?;
     let changed = two.clone().member("config", "{ \"snapshot-count\" = \"5000\" }");
     terraform.configure(&one.render())?;
     let steps = [

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Builder, PASSWORD, private_key_file};
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::prefix;
 use crate::terraform::Terraform;
 
@@ -16,7 +17,7 @@ fn secrets_stay_where_they_belong() -> Result<()> {
     let key = fs::read_to_string(private_key_file())?;
     // A line from the middle of the key, which would show in any printed form of it.
     let line = key.lines().nth(3).unwrap_or_default().to_owned();
-    let mut configuration = Configuration::new(&lab, &hosts, "3.6.16")?
+    let mut configuration = Configuration::new(&lab, &hosts, CHOSEN)?
         .ssh("user", quoted("ops"))
         .ssh("private_key", quoted(&key))
         .ssh("sudo", format!("{{ password = {} }}", quoted(PASSWORD)));

@@ -5,12 +5,13 @@ use etcd_lab::{Builder, HostSpec, Lab, PASSWORD, Site};
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::with_stand_in;
 use crate::prefix;
 use crate::terraform::{Terraform, VERSIONS};
 
 fn servers(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
-    Ok(Configuration::new(lab, hosts, "3.6.16")?.only_servers())
+    Ok(Configuration::new(lab, hosts, CHOSEN)?.only_servers())
 }
 
 #[test]
@@ -186,7 +187,7 @@ fn a_cluster_on_hardened_machines() -> Result<()> {
     lab.exec("b1", "mount --bind /dev/null \"$(readlink -f \"$(command -v gzip)\")\"")?
         .ok()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let three = Configuration::new(&lab, &hosts, "3.6.16")?;
+    let three = Configuration::new(&lab, &hosts, CHOSEN)?;
     terraform.configure(&three.render())?;
     terraform.apply()?;
     terraform.untouched()?;
@@ -202,7 +203,7 @@ fn a_cluster_on_hardened_machines() -> Result<()> {
 fn an_old_systemd_is_refused() -> Result<()> {
     let lab = Builder::standard(&prefix("old-init")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    terraform.configure(&Configuration::new(&lab, &["a1"], "3.6.16")?.only_servers().render())?;
+    terraform.configure(&Configuration::new(&lab, &["a1"], CHOSEN)?.only_servers().render())?;
     let said = with_stand_in(&lab, "a1", "systemctl", "systemd 219", || terraform.apply_fails())?;
     ensure!(said.contains("It has version 219"), "{said}");
     with_stand_in(&lab, "a1", "systemctl", "systemd 239 (239-82.el8)", || {

@@ -10,6 +10,7 @@ use etcd_lab::{Builder, Delay, Lab, cache_folder, private_key_file};
 use serde_json::Value;
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{leader, status};
 use crate::prefix;
 use crate::terraform::Terraform;
@@ -132,7 +133,7 @@ fn taken_under_load(test: &str, terraform: &str, etcd: &str, hosts: &[&str]) -> 
 
 #[test]
 fn a_snapshot_is_taken_while_a_client_writes() -> Result<()> {
-    taken_under_load("snapshot", "1.11", "3.6.16", &HOSTS[..1])
+    taken_under_load("snapshot", "1.11", CHOSEN, &HOSTS[..1])
 }
 
 #[test]
@@ -293,7 +294,7 @@ fn saved_through_ssh(lab: &Lab, folder: &Path) -> Result<Duration> {
 fn how_long_a_gibibyte_takes() -> Result<()> {
     let lab = Builder::standard(&prefix("snapshot-large")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?
+    let configuration = Configuration::new(&lab, &["a1"], CHOSEN)?
         .member("config", "{ \"quota-backend-bytes\" = \"4294967296\" }")
         .render();
     terraform.configure(&configuration)?;

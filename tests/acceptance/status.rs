@@ -8,6 +8,7 @@ use etcd_lab::{Builder, Delay, Lab};
 use serde_json::Value;
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{dialled, eventually, heard_from, leader, status};
 use crate::prefix;
 use crate::preflight::{far_and_poor, set_clock};
@@ -61,7 +62,7 @@ fn the_status_says_what_is_seen_from_outside() -> Result<()> {
     let mut lab = Builder::standard(&prefix("status")).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(20.0))?;
     lab.egress("b1", Some([203, 0, 113, 29].into()))?;
-    let terraform = formed(&lab, "3.6.16", "1.11")?;
+    let terraform = formed(&lab, CHOSEN, "1.11")?;
     let (seen, _) = look(&terraform)?;
     ensure!(seen["healthy"] == true && problems(&seen).is_empty(), "{seen:#}");
     assert_eq!(
@@ -208,7 +209,7 @@ fn what_becomes_poor_after_founding_is_named() -> Result<()> {
     let data = "/var/lib/etcd";
     lab.slow_disk("c1", data, 100_000)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let good = Configuration::new(&lab, &HOSTS, "3.6.16")?;
+    let good = Configuration::new(&lab, &HOSTS, CHOSEN)?;
     terraform.configure(&(good.render() + DATA))?;
     terraform.apply()?;
     let (seen, _) = look(&terraform)?;

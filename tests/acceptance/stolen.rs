@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::Configuration;
+use crate::etcd_version::CHOSEN;
 use crate::outside::{eventually, member_list, one_cluster};
 use crate::prefix;
 use crate::terraform::Terraform;
@@ -11,7 +12,7 @@ use crate::writer::Writer;
 
 const FOUR: [&str; 4] = ["a1", "a2", "b1", "c1"];
 const THREE: [&str; 3] = ["a1", "a2", "c1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 
 /// Whether `host`'s member answers who shows this certificate out of a folder on that host, to clients and to peers.
 fn lets_in(lab: &Lab, host: &str, folder: &str) -> Result<(bool, bool)> {

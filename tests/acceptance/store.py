@@ -47,6 +47,7 @@ class Store(Handler):
         now, writes = fault.read_text(), self.command == "PUT"
         signed = self.headers[TOKEN] == token and self.headers["Authorization"] == self.authorization(TOKEN)
         denied = {"denies": True, "wants-token": not signed, "write-only": not writes, "keeps": self.command == "DELETE"}
+        denied["create-only"] = not writes or pathlib.Path("data" + self.path).exists()
         if denied.get(now):
             # Amazon's errors repeat the request too.
             return self.answer(403, f"<Error><Code>AccessDenied</Code>{self.headers}</Error>".encode())

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually, on};
 use crate::prefix;
 use crate::store::{KEY, Store, with_key};
@@ -87,7 +88,7 @@ fn a_cluster_that_is_founded_empty_spares_the_snapshots_of_the_one_before() -> R
         "{{ {}, access_key = \"store-id\", secret_key = {KEY:?} }}",
         store.arguments
     );
-    let cluster = Configuration::new(&lab, &["a1"], "3.6.16")?
+    let cluster = Configuration::new(&lab, &["a1"], CHOSEN)?
         .provider("s3", provider)
         .member("snapshots", store.snapshots(&format!("keep = 1, {}", with_key(KEY))));
     let take = || {
@@ -162,12 +163,12 @@ fn new_authorities_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<(
     let hosts = ["a1", "b1", "c1"];
     let lab = Builder::standard(&prefix("old-quorum")).only(&hosts).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&Configuration::new(&lab, &hosts, "3.6.16")?.render())?;
+    terraform.configure(&Configuration::new(&lab, &hosts, CHOSEN)?.render())?;
     terraform.apply()?;
     lab.power_off_together(&hosts[1..])?;
     let accepted = "main goes on from a1, and what only b1, c1 had is lost";
     let recovery = format!("{{ survivor = \"a1\", lost = [\"b1\", \"c1\"], accept_data_loss = {accepted:?} }}");
-    let alone = Configuration::new(&lab, &["a1"], "3.6.16")?.cluster("recovery", recovery);
+    let alone = Configuration::new(&lab, &["a1"], CHOSEN)?.cluster("recovery", recovery);
     terraform.write("main.tf", &alone.render())?;
     terraform
         .coded("apply", &[])?
@@ -202,7 +203,7 @@ fn one_member_gets_another_data_directory_as_the_refusal_says() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = Builder::standard(&prefix("other-directory")).only(&hosts).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let three = Configuration::new(&lab, &hosts, "3.6.16")?;
+    let three = Configuration::new(&lab, &hosts, CHOSEN)?;
     terraform.configure(&three.render())?;
     terraform.apply()?;
     terraform.write(

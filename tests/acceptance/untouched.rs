@@ -5,12 +5,13 @@ use etcd_lab::{Builder, Delay, Lab};
 
 use crate::access::ACCESS;
 use crate::configuration::{Configuration, STATUS, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{eventually, one_cluster};
 use crate::prefix;
 use crate::terraform::Terraform;
 
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 const CERTIFICATE: &str = "resource \"etcd_client_certificate\" \"backup\" {\n  cluster     = etcd_cluster.main\n  common_name = \"backup\"\n}\n";
 
 fn founding(terraform: &Terraform) -> Result<String> {

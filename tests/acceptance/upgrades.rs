@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use crate::certificates::{LEAVES, sign_again};
 use crate::configuration::Configuration;
+use crate::etcd_version::USUAL;
 use crate::outside::{ctl, etcd_configuration, eventually, leftovers, on, one_cluster};
 use crate::prefix;
 use crate::rolling::started;
-use crate::scaling::VERSION;
 use crate::terraform::{PROVIDER, Terraform};
 use crate::writer::Writer;
 
@@ -38,7 +38,7 @@ fn an_older_provider_is_followed() -> Result<()> {
     let lab = Builder::standard(&prefix("upgrade")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.use_provider(&old)?;
-    let text = Configuration::new(&lab, &HOSTS, VERSION)?.render() + MORE;
+    let text = Configuration::new(&lab, &HOSTS, USUAL)?.render() + MORE;
     terraform.configure(&text)?;
     if let Some(folder) = &kept {
         // The permits to found are gone as soon as members have started.
@@ -65,7 +65,7 @@ fn a_cluster_that_an_older_provider_left_to_a_power_cut_is_repaired() -> Result<
     let lab = Builder::standard(&prefix("upgrade-cut")).only(&HOSTS);
     let lab = lab.all_on(FileSystem::Xfs).disk("a1", FileSystem::Ext4).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let founded = Configuration::new(&lab, &HOSTS, VERSION)?;
+    let founded = Configuration::new(&lab, &HOSTS, USUAL)?;
     let changed = founded.clone().member("config", r#"{ "snapshot-count" = "20000" }"#);
     for (what, configuration) in [("a founding", founded), ("a change", changed)] {
         terraform.use_provider(&old)?;
@@ -130,7 +130,7 @@ fn is_followed(name: &str) -> Result<()> {
         .up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let [begin, end] = PARTS;
-    let ours = Configuration::new(&lab, &HOSTS, VERSION)?.render();
+    let ours = Configuration::new(&lab, &HOSTS, USUAL)?.render();
     let ours = &ours[ours.find(begin).context("no provider")?..ours.find(end).context("no server")?];
     let text = fs::read_to_string(release.join("main.tf"))?.replace("provider \"etcd\" {}\n", ours);
     fs::copy(

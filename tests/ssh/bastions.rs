@@ -180,3 +180,35 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     let error = error.expect_err("no name").to_string();
     assert!(error.contains("bastion_host_key"), "{error}");
 }
+
+fn behind(bastion: &Sshd, at: &Sshd, port: u16) -> terraform_provider_etcd::host::Target {
+    let mut target = at.target();
+    (target.port, target.bastion) = (port, Some(Box::new(bastion.target())));
+    target
+}
+
+#[tokio::test]
+async fn a_dead_server_does_not_block_its_bastion() {
+    let (at, bastion) = (Sshd::start(""), Sshd::start(""));
+    // Linux drops the packets for a listener whose queue is full.
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("bound");
+    let dead = socket.listen(0).expect("it listens");
+    let address = dead.local_addr().expect("an address");
+    let _queued = std::net::TcpStream::connect(address).expect("connected");
+    let (hosts, options) = (crate::hosts(), Default::default());
+    let (dead, healthy) = (behind(&bastion, &at, address.port()), behind(&bastion, &at, at.port));
+    let (dead, healthy) = tokio::join!(hosts.connect(&dead, options), hosts.connect(&healthy, options));
+    assert!(matches!(dead, Err(ConnectError::BastionRefused { .. })), "{dead:?}");
+    assert_eq!(
+        crate::says(&healthy.expect("connected"), "echo yes").await.trim(),
+        "yes"
+    );
+}
+
+#[tokio::test]
+async fn a_relay_without_a_link_is_explained() {
+    let relay = Sshd::start("");
+    let refused = crate::connect(&behind(&relay, &relay, crate::sshd::free_port())).await;
+    assert!(refused.is_err_and(|error| error.to_string().contains("`ssh_link`")));
+}

@@ -167,6 +167,7 @@ async fn becoming_root() {
     let free = User::create("free", "USER ALL=(ALL) NOPASSWD: ALL\n");
     let asked = User::create("asked", "USER ALL=(ALL) ALL\nDefaults:USER timestamp_timeout=0\n");
     let none = User::create("none", "");
+    let some = User::create("some", "USER ALL=(ALL) NOPASSWD: /usr/bin/id\n");
     let tty = User::create("tty", "USER ALL=(ALL) NOPASSWD: ALL\nDefaults:USER requiretty\n");
     let with = |password: Option<&str>| Sudo::Yes {
         password: password.map(Secret::from),
@@ -179,6 +180,7 @@ async fn becoming_root() {
         (&asked, with(None), Some(RootError::SudoPasswordNeeded)),
         (&asked, with(Some("wrong")), Some(RootError::SudoPasswordWrong)),
         (&none, with(None), Some(RootError::SudoPasswordNeeded)),
+        (&some, with(None), Some(RootError::OnlySomeCommands)),
         (&tty, with(None), Some(RootError::NeedsTerminal)),
     ];
     for (user, sudo, expected) in cases {

@@ -6,7 +6,8 @@ use time::{Duration, OffsetDateTime};
 use crate::config::refusals::{Code, SharedRefusal};
 use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, Authority, CLUSTER, TLS};
 use crate::config::warnings::Warning;
-use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, PrivateKeyPem, parse_all};
+use crate::etcd::certificates::{Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, parse_all, trial};
+use crate::etcd::version::Minor;
 use crate::input::{flaw, tidy};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::field::Field;
@@ -42,6 +43,14 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
                 if given || !replaced {
                     diagnostics.append(authority(kind, &all[0], (given, runs), now, &at));
                 }
+                if given && !runs && all[0].is_ca && all[0].not_after > now {
+                    diagnostics.append(
+                        try_out(kind, text, planned, now)
+                            .map(|refusal| refusal.at(at))
+                            .into_iter()
+                            .collect(),
+                    );
+                }
                 Some(all)
             }
             Err(error) => {
@@ -59,6 +68,28 @@ pub(crate) fn check(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diag
         }
     }
     diagnostics
+}
+
+/// Refuses a new CA whose certificates would be rejected. If the servers are not known yet, the plan during the apply tries their names.
+fn try_out(kind: Field<Authority>, certificate: &str, planned: &Value, now: OffsetDateTime) -> Option<Diagnostic> {
+    let topology = super::cluster::topology(planned, &Path::root(), &mut Diagnostics::new());
+    let extra = planned.known(CLUSTER.tls().extra_names()).unwrap_or_default();
+    let extra: Vec<String> = extra.iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    let requests = topology.iter().flat_map(|topology| {
+        topology
+            .servers()
+            .values()
+            .map(|server| match kind == AUTHORITIES.peer() {
+                true => LeafRequest::peer_server(server, topology.domain(), Minor::NEWEST),
+                false => LeafRequest::client_server(server, topology.domain()).valid_for(&extra),
+            })
+    });
+    let unfit = trial::unfit(certificate, &requests.collect::<Vec<_>>(), now)?;
+    let detail = format!(
+        "etcd would reject the certificates that this CA signs: {unfit}. Nothing was changed on any server. Give another CA certificate, or leave \
+         the attribute out to have the provider create a CA."
+    );
+    Some(Diagnostic::error(format!("The {kind} CA can't be used"), detail).coded(Some(Code::AuthorityUnfit.into())))
 }
 
 /// The authority that one kind has now can't become that of the other kind: certificates that it signed are still in use.

@@ -51,8 +51,17 @@ fn identity_files(said: &HostSettings) -> (Vec<GivenKey>, Vec<String>) {
     let names = |name: &&str| said.identity_files.iter().any(|path| path.ends_with(name));
     let are_usual = USUAL_KEYS.iter().all(names);
     let mut missing = Vec::new();
+    // One `IdentityFile` may name a certificate, and another one its key.
+    let is_certificate = |text: String| {
+        text.split(' ')
+            .next()
+            .is_some_and(|kind| kind.ends_with("-cert-v01@openssh.com"))
+    };
+    let mut named = said.identity_files.clone();
+    named.retain(|path| read_text(path).is_ok_and(is_certificate));
     for path in &said.identity_files {
-        let read = |file: &Path| GivenKey::read(file, said.certificates_of(path));
+        let others = named.iter().filter(|file| **file != beside(path, "-cert.pub"));
+        let read = |file: &Path| GivenKey::read(file, said.certificates_of(path).chain(others.clone().cloned()));
         // With only the public key there, an agent has the private one.
         match read(path).or_else(|error| read(&beside(path, ".pub")).map_err(|_| error)) {
             Ok(key) => keys.push(key),
@@ -60,6 +69,8 @@ fn identity_files(said: &HostSettings) -> (Vec<GivenKey>, Vec<String>) {
             Err(error) => unread.push(format!("IdentityFile {} can't be read: {error}", path.display())),
         }
     }
+    let paired: Vec<String> = keys.iter().flat_map(|key| key.certificates.clone()).collect();
+    keys.retain(|key| !paired.contains(&key.text));
     if !missing.is_empty() && (keys.is_empty() || !are_usual) {
         unread.push(format!("IdentityFile: there is no file {}", missing.join(", ")));
     }

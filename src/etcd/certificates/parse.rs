@@ -19,6 +19,7 @@ pub struct CertificateInfo {
     pub serial: Serial,
     /// The subject as text, like "CN=a1".
     pub subject: String,
+    pub subject_der: Vec<u8>,
     /// The subject's common name; empty if there is none.
     pub common_name: String,
     pub issuer: String,
@@ -170,6 +171,7 @@ fn read(block: &Pem) -> Result<CertificateInfo, CertificateError> {
     Ok(CertificateInfo {
         serial: Serial::of(certificate.raw_serial()),
         subject: certificate.subject().to_string(),
+        subject_der: certificate.subject().as_raw().to_vec(),
         common_name,
         issuer: certificate.issuer().to_string(),
         dns_names,

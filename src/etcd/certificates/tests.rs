@@ -257,3 +257,66 @@ fn keys_are_not_shown() {
     let leaf = ca.issue(&LeafRequest::operator("x"), now).unwrap();
     assert!(!format!("{ca:?} {leaf:?}").contains("PRIVATE KEY"));
 }
+
+/// A CA that OpenSSL has made, as `ca` in the folder.
+fn of_openssl(folder: &std::path::Path, key: &str, subject: &str, extension: &str) -> Ca {
+    let made = Command::new("openssl")
+        .current_dir(folder)
+        .args("req -x509 -nodes -utf8 -multivalue-rdn -keyout key -out ca -newkey".split(' '))
+        .args([key, "-subj", subject, "-addext", extension])
+        .output()
+        .unwrap();
+    assert!(made.status.success(), "{made:?}");
+    let read = |name| std::fs::read_to_string(folder.join(name)).unwrap();
+    Ca::from_pem(&read("ca"), &PrivateKeyPem::new(read("key"))).unwrap()
+}
+
+#[test]
+fn a_ca_may_have_any_name() {
+    let folder = tempfile::tempdir().unwrap();
+    for (key, subject) in [
+        ("rsa:2048", "/DC=com/DC=example/CN=Issuing CA"),
+        ("ed25519", "/O=Müller/OU=IT/OU=PKI"),
+        ("ed25519", "/CN=CA+serialNumber=2/emailAddress=pki@example.com"),
+    ] {
+        let ca = of_openssl(folder.path(), key, subject, "keyUsage=keyCertSign");
+        let (request, now) = (
+            LeafRequest::client_server(&server(), &domain()),
+            OffsetDateTime::now_utc(),
+        );
+        std::fs::write(folder.path().join("leaf"), ca.issue(&request, now).unwrap().cert_pem).unwrap();
+        let mut verify = Command::new("openssl");
+        verify
+            .current_dir(folder.path())
+            .args(["verify", "-CAfile", "ca", "leaf"]);
+        assert!(verify.status().unwrap().success(), "{subject}");
+        assert_eq!(trial::unfit(ca.cert_pem(), &[request], now), None);
+    }
+}
+
+#[test]
+fn a_ca_whose_certificates_would_be_rejected_is_unfit() {
+    use trial::Unfit;
+    let folder = tempfile::tempdir().unwrap();
+    let unfit = |extension: &str, days_ago: i64| {
+        let ca = of_openssl(folder.path(), "ed25519", "/CN=CA", extension);
+        let request = LeafRequest::peer_server(&server(), &domain(), Minor::V3_6);
+        trial::unfit(
+            ca.cert_pem(),
+            &[request],
+            OffsetDateTime::now_utc() - Duration::days(days_ago),
+        )
+    };
+    assert_eq!(unfit("keyUsage=cRLSign", 0), Some(Unfit::KeyUsage));
+    assert_eq!(unfit("extendedKeyUsage=serverAuth", 0), Some(Unfit::ExtendedKeyUsage));
+    assert_eq!(
+        unfit("1.2.3.4=critical,ASN1:NULL", 0),
+        Some(Unfit::CriticalExtension("1.2.3.4".into()))
+    );
+    assert_eq!(unfit("nameConstraints=permitted;DNS:etcd.internal", 0), None);
+    assert!(matches!(
+        unfit("nameConstraints=permitted;DNS:example.com", 0),
+        Some(Unfit::Rejected { .. })
+    ));
+    assert!(matches!(unfit("keyUsage=keyCertSign", 1), Some(Unfit::NotYetValid(_))));
+}

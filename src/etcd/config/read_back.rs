@@ -7,12 +7,12 @@ use serde_json::Value;
 use super::super::version::Version;
 use super::super::yaml;
 use super::table::{OptionKind, find};
-use super::{FEATURE_GATES, defaults};
+use super::{FEATURE_GATES, IMPLIED_MODE, defaults};
 
 /// The options in `text` that are neither the provider's own nor its defaults, as a user would write them.
 #[must_use]
 pub fn extra_options(text: &str, version: &Version) -> BTreeMap<String, String> {
-    let file = yaml::options(text).unwrap_or_default();
+    let file = yaml::options(text.trim_end_matches(IMPLIED_MODE)).unwrap_or_default();
     let ours: BTreeMap<&str, Value> = defaults(version.minor()).into_iter().collect();
     let options = file.iter().filter_map(|(key, value)| {
         let option = find(key)?;

@@ -1,7 +1,7 @@
 //! Every option of etcd's in one table: its type, the versions that have it, and whether users or the provider set it.
 //!
 //! An option without `removed` is in every later version. So a new minor version needs the options that it brings and those that it removes, and
-//! nothing for the others. `tests/etcd_configuration.rs` compares the table with real etcd.
+//! nothing for the others. `tests/etcd_configuration/` compares the table with real etcd.
 
 use super::super::version::{Minor, Version};
 use Minor::{V3_4, V3_5, V3_6, V3_7};

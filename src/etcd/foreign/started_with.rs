@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::super::config::table::{OptionKind, find};
-use super::super::config::written_option;
+use super::super::config::{GATEWAY, written_option};
+use super::super::version::Minor;
 use super::super::yaml;
 
 /// Options by the names of their flags, without dashes.
@@ -38,6 +39,18 @@ impl StartedWith {
             }
         };
         options.retain(|_, value| !value.is_empty());
+        Ok(options)
+    }
+
+    /// The same with the defaults of a configuration file that an adoption would change.
+    ///
+    /// # Errors
+    /// If the configuration file is not YAML.
+    pub fn options_of(&self, minor: Minor) -> Result<Options, String> {
+        let mut options = self.options()?;
+        if self.file.is_some() && minor == Minor::V3_4 {
+            options.entry(GATEWAY.into()).or_insert_with(|| "false".into());
+        }
         Ok(options)
     }
 }

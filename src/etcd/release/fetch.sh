@@ -46,7 +46,8 @@ fetch_etcd() (
   [ "$got" = "$sum" ] || fail 65 "$shown has the SHA-256 sum $got, but $sum was expected; nothing was unpacked"
   mkdir "$work/unpacked" "$work/new" || fail 73 "no folder can be made in $parent"
   (trap '' XFSZ; ulimit -f 2097152; gzip -dc "$work/archive" >"$work/tar" 2>"$work/said") || fail 66 "$shown can't be unpacked: $(tail -n 1 "$work/said")"
-  tar -C "$work/unpacked" -xf "$work/tar" 2>"$work/said" || fail 66 "$shown can't be unpacked: $(tail -n 1 "$work/said")"
+  # An unprivileged container lacks the archive's owners, which -o ignores. The last line of tar only says that there were errors.
+  tar -C "$work/unpacked" -xof "$work/tar" 2>"$work/said" || fail 66 "$shown can't be unpacked: $(sed -n 1p "$work/said")"
   for program in "$@"; do
     for place in "$work/unpacked/$program" "$work/unpacked"/*/"$program"; do
       [ -f "$place" ] && [ ! -L "$place" ] && break

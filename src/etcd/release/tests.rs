@@ -459,3 +459,35 @@ fn tools_without_fetchers(bin: &Path) {
         symlink(place, bin.join(tool)).unwrap();
     }
 }
+
+#[test]
+fn an_archive_is_unpacked_without_its_owners_and_an_error_has_its_cause() {
+    if !etcd_lab::needs::root() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (bin, folder) = (dir.path().join("bin"), dir.path().join("3.6.14"));
+    tools_without_fetchers(&bin);
+    symlink("/usr/bin/curl", bin.join("curl")).unwrap();
+    fs::remove_file(bin.join("tar")).unwrap();
+    let in_container = "#!/bin/sh\nPATH=/usr/bin:/bin\nexec setpriv --bounding-set=-chown tar \"$@\"\n";
+    fs::write(bin.join("tar"), in_container).unwrap();
+    fs::set_permissions(bin.join("tar"), fs::Permissions::from_mode(0o755)).unwrap();
+    let files = Files::start();
+    let fetched = |make: &str| {
+        let archive = Command::new("sh")
+            .args(["-c", make])
+            .current_dir(dir.path())
+            .output()
+            .unwrap()
+            .stdout;
+        files.put("/a", &archive);
+        fetch(Some(&bin), &folder, &files.url("/a"), &sum(&archive), &["etcd"])
+    };
+    assert_eq!(
+        outcome(&fetched("echo x >etcd; tar --owner=600260513 -cz etcd")),
+        "changed"
+    );
+    assert!(refusal(&fetched("seq 9999 | gzip"), 66).contains("does not look like a tar archive"));
+    assert!(refusal(&fetch(None, &folder, &files.url("/none"), &sum(b""), THREE), 69).contains("`upload`"));
+}

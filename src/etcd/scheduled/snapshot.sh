@@ -39,7 +39,8 @@ is_fit() {
       why="the member is a learner, which may not have all data yet; a voter's server takes one"
       return 1
       ;;
-    *"memberID:$member alarm:CORRUPT"*)
+    # etcd 3.7 prints one space or two, depending on its build.
+    *"memberID:$member alarm:CORRUPT"* | *"memberID:$member  alarm:CORRUPT"*)
       passes=no
       why="the alarm CORRUPT is raised for this member, so its data can't be trusted"
       return 1

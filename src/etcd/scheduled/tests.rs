@@ -251,6 +251,10 @@ fn data_that_may_be_old_is_not_taken() {
         &FIT.replace("memberID:9", "memberID:8"),
         "CORRUPT is raised for this member",
     );
+    refused(
+        &FIT.replace("memberID:9", "memberID:8 "),
+        "CORRUPT is raised for this member",
+    );
     server.mark("no-quorum");
     refused(
         FIT,

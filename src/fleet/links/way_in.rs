@@ -10,6 +10,7 @@ use crate::config::schema::server::SERVER;
 use crate::config::warnings::Warning;
 use crate::core::topology::links::{Rights, Traffic, links};
 use crate::core::topology::{ServerName, Topology};
+use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};
@@ -17,8 +18,37 @@ use crate::plugin::value::{Value, from_value};
 /// By relay: the servers that keep a link there, with their rights.
 pub(crate) type HeldLinks = BTreeMap<ServerName, BTreeMap<ServerName, Rights>>;
 
-fn is_reached_by_link(server: &ServerModel) -> bool {
-    let host = server.ssh.as_ref().and_then(|ssh| ssh.host.as_deref());
+/// A server with `ssh_link`, whose `ssh` also has the host, port and bastion that `ssh.config_file` gives it.
+fn as_reached(connections: &Connections, server: &Value) -> Value {
+    let mut server = server.clone();
+    if server.known(SERVER.ssh_link()) == Some(true) {
+        resolve(connections, &mut server);
+    }
+    server
+}
+
+/// The same for any server. Values that are not known yet stay so.
+pub(crate) fn resolve(connections: &Connections, server: &mut Value) {
+    let model = from_value(&server.unknown_as_null())
+        .ok()
+        .filter(|_| server.get(SERVER.ssh()).is_wholly_known());
+    let Some(target) = model.and_then(|model| connections.way_to(&model)) else {
+        return;
+    };
+    let bastion = target.bastion.map(|bastion| bastion.host);
+    let ssh = [
+        (SERVER.ssh().host().as_str(), target.host.into()),
+        (SERVER.ssh().port().as_str(), i64::from(target.port).into()),
+        (
+            SERVER.ssh().bastion().as_str(),
+            Value::object([(SERVER.ssh().bastion().host().as_str(), bastion.into())]),
+        ),
+    ];
+    server.set(SERVER.ssh(), Value::object(ssh));
+}
+
+/// `host` is where SSH connects to.
+fn is_reached_by_link(server: &ServerModel, host: Option<&str>) -> bool {
     server.outbound_only == Some(true)
         && server.ssh_link == Some(true)
         && matches!(host, Some("127.0.0.1" | "localhost"))
@@ -26,13 +56,15 @@ fn is_reached_by_link(server: &ServerModel) -> bool {
 
 /// The links of the servers that leave, and can only be cleared through them. Relays take these until that is done.
 pub(crate) fn of_leaving(
+    connections: &Connections,
     before: &ClusterModel,
     topology: &Topology,
     traffic: Traffic<'_>,
     after: &ClusterModel,
 ) -> HeldLinks {
-    let is_needed =
-        |name: &str| !after.servers.contains_key(name) && before.servers.get(name).is_some_and(is_reached_by_link);
+    let uses_link =
+        |server: &ServerModel| is_reached_by_link(server, connections.way_to(server).map(|way| way.host).as_deref());
+    let is_needed = |name: &str| !after.servers.contains_key(name) && before.servers.get(name).is_some_and(uses_link);
     let mut kept = HeldLinks::new();
     for (relay, mut links) in links(topology, traffic) {
         links.takes.retain(|keeper, _| is_needed(keeper.as_str()));
@@ -43,15 +75,23 @@ pub(crate) fn of_leaving(
     kept
 }
 
-/// Checks a cluster's plan for a relay that goes or changes while it is the bastion of such a server. `bastion`: the provider's own.
-pub(crate) fn check_plan(prior: &Value, planned: &Value, bastion: Option<&str>) -> Diagnostics {
+/// Checks a cluster's plan for a relay that goes or changes while it is the bastion of such a server.
+pub(crate) fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
     let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
         return Diagnostics::new();
     };
-    let uses_link =
-        |server: &Value| from_value(&server.unknown_as_null()).is_ok_and(|server| is_reached_by_link(&server));
+    let [before, after]: [BTreeMap<String, Value>; 2] = [before, after].map(|servers| {
+        servers
+            .iter()
+            .map(|(name, server)| (name.clone(), as_reached(connections, server)))
+            .collect()
+    });
+    let uses_link = |server: &Value| {
+        from_value(&server.unknown_as_null())
+            .is_ok_and(|model| is_reached_by_link(&model, server.known(SERVER.ssh().host())))
+    };
     let bastion_of = |server: &Value| match server.get(SERVER.ssh().bastion().host()) {
-        Value::Null => bastion.into(),
+        Value::Null => connections.bastion().into(),
         own => own.clone(),
     };
     let differs = |name: &String, field: Field<String>| {
@@ -152,7 +192,9 @@ mod tests {
                 "" => drop(servers.remove("a1")),
                 name => servers.get_mut("a1").unwrap().set(name, Value::Unknown),
             });
-            let said = check_plan(&prior, &planned, None).into_iter().next()?;
+            let said = check_plan(&Connections::default(), &prior, &planned)
+                .into_iter()
+                .next()?;
             assert!(said.detail.contains("b1 (192.0.2.2)"), "{said:?}");
             said.code
         };

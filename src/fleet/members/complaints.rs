@@ -18,6 +18,7 @@ use crate::config::model::k3s::DATA;
 use crate::config::warnings::Warning;
 use crate::core::membership::consistency::suggest_difference;
 use crate::core::membership::damage::{Damage, Remedy};
+use crate::core::topology::Address;
 use crate::etcd::api::{Api, Member, Status};
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
@@ -54,7 +55,7 @@ impl ClusterComplaints<'_> {
         }
         self.connections.session(self.cluster.token()).seen.note_no_quorum();
         let (voters, well) = standing.voters();
-        let (kind, name, down) = (self.kind, self.name, lines(&standing.down));
+        let (kind, name, down) = (self.kind, self.name, lines(&standing.down) + &self.dialled_names());
         Some(
             Warning::NoQuorum {
                 kind,
@@ -65,6 +66,18 @@ impl ClusterComplaints<'_> {
             }
             .into(),
         )
+    }
+
+    /// A paragraph for each server that the others reach by a DNS name.
+    fn dialled_names(&self) -> String {
+        let named = self.cluster.servers.values().filter_map(|server| match server.public_address.as_ref()?.parse() {
+            Ok(Address::Name(name)) => Some(format!(
+                "\n\nThe other servers reach {} by the name {name}. Check there that all of its A records are right: `getent ahostsv4 {name}`.",
+                server.name
+            )),
+            _ => None,
+        });
+        named.collect()
     }
 
     /// Of a member that answers: whether it knows no leader, or an alarm.

@@ -140,7 +140,7 @@ impl Sight {
         let version = Version::parse(&self.version).map_err(|error| NotAdoptable::because(error.to_string()))?;
         let options = self
             .started_with
-            .options()
+            .options_of(version.minor())
             .map_err(|error| NotAdoptable::because(format!("its configuration file is not valid YAML ({error})")))?;
         let foreign_member = ForeignMember::of(&options, &version).map_err(NotAdoptable::of_options)?;
         let mut obstacles = misplaced(&foreign_member, server);

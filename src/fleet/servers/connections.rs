@@ -107,15 +107,28 @@ impl Connections {
 
     /// The address of the first machine on the way to a server, if its SSH port takes no connection within the time. Nothing is sent there.
     pub async fn closed_port(&self, server: &ServerModel, within: Duration) -> Option<String> {
+        let target = self.way_to(server)?;
+        let first = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
+        let is_open = first.proxy_command.is_some() || first.takes_connections(within).await;
+        self.contact(server, |contact| contact.is_open = is_open);
+        (!is_open).then(|| first.address())
+    }
+
+    /// The address, port and bastion at which SSH reaches a server, also by OpenSSH's configuration.
+    pub fn way_to(&self, server: &ServerModel) -> Option<Target> {
         let own = server.ssh.clone().unwrap_or_default();
-        let target = self
-            .configured()
+        self.configured()
             .ok()?
             .ssh
             .target(&own, server.ssh_address(), Pins::default())
-            .ok()?;
-        let first = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
-        (first.proxy_command.is_none() && !first.takes_connections(within).await).then(|| first.address())
+            .ok()
+    }
+
+    /// Whether this process has logged in to the server, or has found its SSH port open and was not refused.
+    pub fn has_answered(&self, server: &ServerModel) -> bool {
+        self.contact(server, |contact| {
+            contact.host.is_some() || contact.is_open && contact.denied.is_none()
+        }) == Some(true)
     }
 
     /// The host of the provider's own bastion.
@@ -265,10 +278,7 @@ impl Connections {
 
     /// `None` if the provider is not configured, or the server's SSH configuration is of no use.
     fn contact<T>(&self, server: &ServerModel, use_it: impl FnOnce(&mut Contact) -> T) -> Option<T> {
-        let configured = self.configured().ok()?;
-        let own = server.ssh.clone().unwrap_or_default();
-        let target = configured.ssh.target(&own, server.ssh_address(), Pins::default());
-        Some(configured.contact(&target.ok()?, use_it))
+        Some(self.configured().ok()?.contact(&self.way_to(server)?, use_it))
     }
 
     /// Whether it was not said yet in this run that this server refuses the login. The caller says it.

@@ -29,6 +29,8 @@ pub(super) struct Contact {
     /// Connections that wait for a member's refresh, by the cluster's token and the client port.
     pub ahead: HashMap<(String, u16), Connecting>,
     pub host: Option<Host>,
+    /// Whether the plan of a new server has found its SSH port open.
+    pub is_open: bool,
     /// The last facts of a refresh, and when they came. The lock is held while they are asked for.
     pub facts: Arc<tokio::sync::Mutex<Option<(Instant, Facts)>>>,
     /// The last connection attempt that got no answer.

@@ -11,7 +11,7 @@ resolve_targets() {
         address=$(at_present "$2:$3")
         address=${address%:*}
         case $address in *[!0-9.]*) address= ;; esac
-        address=$(address_of "$2" "$address")
+        address=$(address_of "$2" "$address" "$3")
         if [ "$address" = "$2" ]; then address=; fi
         ;;
       *) address=$2 ;;

@@ -28,10 +28,20 @@ pub fn is_needed_on(topology: &Topology, server: &str) -> bool {
 
 /// Has the script look up the names in its `block`, and write the copy of that. The script ends if one has no address.
 #[must_use]
-pub(super) fn resolve(script: Script) -> Script {
+pub(super) fn resolve(script: Script, topology: &Topology) -> Script {
     script
+        .set("peer_ports", peer_ports(topology))
         .include(LOOK_UP)
         .line("block=$(look_up_names \"$block\" \"$(cat /etc/hosts 2>/dev/null)\"); all_known \"$block\"")
+}
+
+fn peer_ports(topology: &Topology) -> String {
+    let named = topology
+        .servers()
+        .values()
+        .filter(|server| server.public_name().is_some());
+    let places = named.map(|server| format!("{}:{}", topology.domain().stable_name(&server.name), server.peer_port));
+    places.collect::<Vec<String>>().join(" ")
 }
 
 fn program_file(cluster: &ClusterName) -> String {
@@ -63,12 +73,14 @@ pub(crate) fn timer(cluster: &ClusterName) -> String {
 
 /// Has the names looked up from now on.
 #[must_use]
-pub(super) fn begin(script: Script, cluster: &ClusterName) -> Script {
+pub(super) fn begin(script: Script, topology: &Topology) -> Script {
+    let cluster = topology.cluster();
     let [service, timer] = units(cluster);
     let program = format!(
-        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\n{DISK}{PRIVILEGE}{EDIT}{LOOK_UP}{}",
+        "#!/bin/sh\n{MANAGED}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\npeer_ports={}\n{DISK}{PRIVILEGE}{EDIT}{LOOK_UP}{}",
         copy(cluster),
         RESOLVER.as_secs(),
+        crate::host::shell::quote(&peer_ports(topology)),
         include_str!("look_up/run.sh")
     );
     script

@@ -1,15 +1,27 @@
 # The lines of a block that end with ` # NAME` are of servers whose address may change. NAME is looked up, and the line begins with its address. It begins with
 # NAME as long as nothing is known: programs ignore such a line.
 # Needs host/privilege.sh: root reads no answer of a DNS server.
-# address_of NAME KNOWN: prints its IPv4 address. KNOWN stays if it is still one of several, or if there is no answer.
+# takes_connections ADDRESS PORT
+takes_connections() {
+  if command -v bash >/dev/null 2>&1; then set -- bash -c ': <"/dev/tcp/$0/$1"' "$@"; else set -- nc -w 1 "$@"; fi
+  without_root 65534 65534 '' 2 "$@" >/dev/null 2>&1
+}
+# address_of NAME KNOWN [PORT]: prints its IPv4 address. Of several, that is one that takes connections at PORT. KNOWN stays if it is as good as any
+# other, or if there is no answer.
 address_of() {
   found=$(without_root 65534 65534 '' 5 getent ahostsv4 "$1" 2>/dev/null | awk '$1 ~ /^[0-9.]+$/ && $1 !~ /^(0|127)\./ && !seen[$1]++ { print $1 }') || found=
+  case ${3:+$found} in *[!0-9.]*)
+    for candidate in $(printf '%s\n' "$found" | grep -xF "$2" || true; printf '%s\n' "$found" | grep -vxF "$2" | head -n 4); do
+      if takes_connections "$candidate" "$3"; then echo "$candidate"; return 0; fi
+    done
+    ;;
+  esac
   printf '%s\n' "$found" | awk -v known="$2" -v name="$1" '
     NR == 1 { first = $1 }
     $1 == known { still = 1 }
     END { if (known != "" && (still || first == "")) print known; else if (first != "") print first; else print name }'
 }
-# look_up_names BLOCK KNOWN: prints the block with the addresses of now. KNOWN is an earlier block.
+# look_up_names BLOCK KNOWN: prints the block with the addresses of now. KNOWN is an earlier block. peer_ports has a word MEMBER:PORT for each line.
 look_up_names() {
   printf '%s\n' "$1" | while IFS= read -r each; do
     case $each in
@@ -17,7 +29,9 @@ look_up_names() {
       *' # '*)
         rest=${each#* }
         known=$(printf '%s\n' "$2" | awk -v rest="$rest" '$1 ~ /^[0-9.]+$/ && substr($0, length($1) + 2) == rest { print $1; exit }')
-        each="$(address_of "${each##* # }" "$known") $rest"
+        peer_port=
+        for place in ${peer_ports-}; do if [ "${place%:*}" = "${rest%% *}" ]; then peer_port=${place##*:}; fi; done
+        each="$(address_of "${each##* # }" "$known" "$peer_port") $rest"
         ;;
     esac
     printf '%s\n' "$each"

@@ -3,6 +3,6 @@ remove_block() {
   # Before the block goes: nothing puts it back.
   forget_look_up "$1"
   forget_names "$1"
-  edit_hosts /etc/hosts "$begin_mark" "$end_mark" '' >/dev/null
+  if [ -f /etc/hosts ]; then edit_hosts /etc/hosts "$begin_mark" "$end_mark" '' >/dev/null; fi
   edit_templates "$begin_mark" "$end_mark" ''
 }

@@ -7,12 +7,13 @@ use etcd_lab::{Builder, Lab, System, Trait};
 
 use crate::authorities::make_authorities;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually, on, one_cluster, status};
 use crate::plain::{Kind, configuration, imports, make};
 use crate::prefix;
 use crate::terraform::Terraform;
 
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
 const DATA: &str = "/var/lib/etcd/main";
 const UNIT: &str = "/etc/systemd/system/etcd-main.service";
@@ -195,8 +196,8 @@ fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
     let lab = Builder::standard(&prefix("swapped")).only(&["a1"]).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_authorities(&terraform.work())?;
-    make(&lab, &["a1"], "3.6.16", Kind::Debian, &terraform.work())?;
-    let text = configuration(&lab, &["a1"], "3.6.16", Kind::Debian)?.member("on_destroy", "\"delete_data\"");
+    make(&lab, &["a1"], CHOSEN, Kind::Debian, &terraform.work())?;
+    let text = configuration(&lab, &["a1"], CHOSEN, Kind::Debian)?.member("on_destroy", "\"delete_data\"");
     terraform.configure(&(text.render() + &imports(&lab, &["a1"], Kind::Debian, true)?))?;
     terraform.apply()?;
     let swap = "set -e; owner=$(stat -c %U /var/lib/etcd); mkdir -p /srv/others; echo kept >/srv/others/file; \

@@ -5,11 +5,12 @@ use etcd_lab::Builder;
 
 use crate::complaint::Complaint;
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::one_cluster;
 use crate::prefix;
 use crate::terraform::Terraform;
 
-const ETCD: &str = "3.6.16";
+const ETCD: &str = CHOSEN;
 
 /// Every user may open /etc/hosts and /run, and so may hold a lock on them.
 #[test]

@@ -104,10 +104,13 @@ impl Change {
             member.filter(|_| wanted.hosts.len() > 3).map(Self::Shrink),
             Some(Self::Option),
             (wanted.version + 1 < VERSIONS.len()).then_some(Self::Upgrade),
-            (wanted.version > 0).then_some(Self::GoBack),
+            // etcd 3.4 has no links, and no downgrade leads to it.
+            (wanted.version > 1).then_some(Self::GoBack),
             Some(Self::Rotate),
             mover.map(Self::Move),
-            Some(Self::Link(mover.filter(|_| wanted.home.is_none()))),
+            Some(Self::Link(
+                mover.filter(|_| wanted.home.is_none() && wanted.version > 0),
+            )),
             member.zip(key).map(|(host, key)| Self::Replace(host, key)),
             Some(Self::Snapshot),
             has_snapshot.then_some(Self::Restore),
@@ -200,6 +203,7 @@ impl Life<'_> {
         let wanted = &mut self.wanted;
         (wanted.snapshot, wanted.restore) = (None, Some(snapshot.file.clone()));
         (wanted.version, wanted.access) = (snapshot.version, snapshot.access);
+        wanted.home.take_if(|_| snapshot.version == 0);
         self.history = History::begin(self.lab, &self.folder, self.history.number + 1, &wanted.hosts)?;
         Ok(())
     }

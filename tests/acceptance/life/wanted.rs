@@ -12,7 +12,7 @@ use crate::configuration::{Configuration, quoted};
 use crate::{restore, snapshots};
 
 pub(super) const HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
-pub(super) const VERSIONS: [&str; 3] = ["3.5.30", "3.6.16", "3.7.3"];
+pub(super) const VERSIONS: [&str; 4] = ["3.4.23", "3.5.30", "3.6.16", "3.7.3"];
 
 pub(super) type Hosts = BTreeSet<&'static str>;
 
@@ -38,7 +38,7 @@ impl Wanted {
     pub(super) fn first(chance: &mut Chance) -> Self {
         Self {
             hosts: ["a1", "b1", "c1"].into(),
-            version: chance.one_of(&[0, 1, 2]).unwrap_or_default(),
+            version: chance.one_of(&[0, 1, 2, 3]).unwrap_or_default(),
             ..Self::default()
         }
     }

@@ -4,13 +4,14 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Builder, Lab};
 
 use crate::configuration::{Configuration, quoted};
+use crate::etcd_version::CHOSEN;
 use crate::outside::{ctl, eventually, member_list, nothing_left, on, one_cluster, status, to_lead};
 use crate::prefix;
 use crate::reinstall::{HostKey, reinstall};
 use crate::terraform::Terraform;
 
 const THREE: [&str; 3] = ["a1", "b1", "c1"];
-const VERSION: &str = "3.6.16";
+const VERSION: &str = CHOSEN;
 const DISK: &str = "/srv/disk";
 const DATA: &str = "/srv/disk/etcd";
 const ETC: &str = "/etc/etcd/main";

@@ -105,3 +105,26 @@ fn the_command_for_a_home_that_was_off_leaves_nothing() -> Result<()> {
     ensure!(left.is_empty(), "{left}");
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_link_that_the_ssh_configuration_uses_is_not_taken_away() -> Result<()> {
+    let lab = lab_of("way-in-file")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let of = |hosts: &[&str]| anyhow::Ok(cluster(&lab, hosts, &["b1"])?.ssh("config_file", quoted("ssh_config")));
+    terraform.write("ssh_config", "")?;
+    terraform.converge(&of(&HOSTS)?.server("b1", "ssh_link", "true").render())?;
+    let address = |host| lab.public_address(host)?.context("no address");
+    let (home, relay) = (address("b1")?, address("a1")?);
+    terraform.write(
+        "ssh_config",
+        &format!("Host {home}\nHostName 127.0.0.1\nPort 12390\nProxyJump admin@{relay}\n"),
+    )?;
+    terraform.write("main.tf", &of(&HOSTS)?.render())?;
+    terraform.refuses(&["`ssh_link`", "12390"])?;
+    terraform.write("main.tf", &of(&HOSTS[1..])?.server("b1", "ssh_link", "true").render())?;
+    terraform
+        .coded("plan", &[])?
+        .refused("bastion-relay-changed", &[])
+        .map(drop)
+}

@@ -183,6 +183,10 @@ impl Recording {
             return Ok(());
         }
         super::every_variable_is_set(self.0.path())?;
+        // The golden files have the paths and options of one version.
+        if crate::etcd_version::CHOSEN != crate::etcd_version::USUAL {
+            return Ok(());
+        }
         let (all, parts) = (sent(self.0.path())?, parts()?);
         for Flow(name, steps) in flows {
             let texts = steps.iter().map(|step| step.render(lab, &all, &parts));

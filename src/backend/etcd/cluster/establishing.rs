@@ -75,6 +75,7 @@ impl<'a> Establishing<'a> {
         let before = previous.as_ref().map(|previous| linked(&previous.before.topology));
         let kept = previous.as_ref().map(|previous| {
             crate::fleet::links::way_in::of_leaving(
+                connections,
                 &previous.before.cluster,
                 &previous.before.topology,
                 Traffic::Peers,

@@ -1,6 +1,7 @@
 //! Where a member's binaries come from, and how they get onto its server.
 
 pub(crate) mod owner;
+pub(crate) mod tools;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -36,6 +36,15 @@ pub(crate) enum BringUpError {
     /// The member's user can't use a path.
     #[error("server {server}: {closed}. Then apply again. The member there was not changed")]
     Closed { server: String, closed: String },
+    #[error(
+        "server {server}: {reset}{}\n\nThen apply again. A new member can instead get a `data_dir` outside that folder. The member was not changed",
+        if *.is_closed { .reset.reopen() } else { String::new() }
+    )]
+    ResetAtBoot {
+        server: String,
+        reset: crate::host::tmpfiles::Reset,
+        is_closed: bool,
+    },
     /// The server does not keep the files, or reports them wrongly.
     #[error(
         "server {server}: the member was installed {MOST_INSTALLS} times, and the server still reports differences{}. Another program may change the \

@@ -85,6 +85,19 @@ impl BringUp<'_> {
 
     /// The same for a member that is dialled at these hosts too: its certificate for peers carries them.
     pub(super) fn plan_for(&self, seen: &Seen, hosts: &[String]) -> Result<Plan, BringUpError> {
+        // An installed member can still be changed. Its refresh warns.
+        if let Some(reset) = seen
+            .reset_at_boot
+            .clone()
+            .filter(|_| seen.configuration.is_none() || seen.closed.is_some())
+        {
+            let server = self.member.server.clone();
+            return Err(BringUpError::ResetAtBoot {
+                server,
+                reset,
+                is_closed: seen.closed.is_some(),
+            });
+        }
         if let Some(closed) = &seen.closed {
             return Err(BringUpError::Closed {
                 server: self.member.server.clone(),

@@ -18,7 +18,7 @@ use crate::fleet::members::etcd_client::Lent;
 use crate::fleet::members::leaving::was_left_running;
 use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, TOKEN};
 use crate::fleet::servers::ports;
-use crate::host::{Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, ServiceState, missing_mount};
+use crate::host::{Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, ServiceState, missing_mount, tmpfiles};
 
 /// After several restarts, a process may end once more until it is so many seconds old.
 const YOUNG: f64 = 60.0;
@@ -26,6 +26,7 @@ const OBSERVE: Fragment = Fragment::steps(
     include_str!("observe.sh"),
     &[
         missing_mount::SCRIPT,
+        tmpfiles::SCRIPT,
         PLACES,
         PRIVILEGE,
         command::SCRIPT,
@@ -118,6 +119,7 @@ pub(crate) struct Seen {
     pub other_place: bool,
     /// A path that the member's user needs and can't use, with the remedy.
     pub closed: Option<String>,
+    pub reset_at_boot: Option<tmpfiles::Reset>,
     /// Whether the binary is a script.
     pub script: bool,
     pub configuration: Option<String>,
@@ -409,6 +411,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         running_sum: sum("running-sum"),
         other_place: output.value("binary-other-place").is_some(),
         closed: text("closed"),
+        reset_at_boot: tmpfiles::Reset::read(output),
         script: output.value("binary-script").is_some(),
         loose: text("binary-loose").filter(|loose| !loose.is_empty()),
         configuration: output.text("config").map(str::to_owned),

@@ -91,6 +91,7 @@ if [ -n "$binary" ]; then
     fi
   fi
 fi
+if [ -n "$binary" ]; then tell_reset "$user" "$data" "$etc" "${binary%/*}"; fi
 # A member that is adopted gets its folders opened, or its data moved.
 if [ -n "$obstacles" ]; then
   closed=

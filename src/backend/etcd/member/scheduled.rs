@@ -142,7 +142,7 @@ pub(super) async fn try_bucket(
     let Some(s3) = s3.filter(|_| changes) else {
         return Ok(None);
     };
-    let output = s3.try_out(host, &member.cluster, &member.server).await?;
+    let output = s3.try_out(host, &member.cluster, layout, &member.server).await?;
     match output.value("s3").map(str::to_owned) {
         Some(why) => Err(BringUpError::Scheduled {
             server: member.server.clone(),

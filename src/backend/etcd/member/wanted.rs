@@ -19,10 +19,10 @@ use crate::core::topology::{Domain, Server, ServerName, Topology, ViewError, tim
 use crate::etcd::certificates::{
     AS_AUTHORITY, CertificateError, LeafRequest, ROOT, has_other_lifetime, have_ended, needs_renewal, parse,
 };
-use crate::etcd::config::{ConfigError, InitialClusterState, MemberConfig, render};
+use crate::etcd::config::{ConfigError, GATEWAY, InitialClusterState, MemberConfig, render};
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile;
-use crate::etcd::version::Version;
+use crate::etcd::version::{Minor, Version};
 use crate::fleet::members::survey::Survey;
 use crate::host::hosts_file::watcher;
 
@@ -91,6 +91,11 @@ fn standing(
     let mut extra = member.config.clone().unwrap_or_default();
     if member.cluster.founded_empty_at.is_some() && !COMPACTION.iter().any(|(option, _)| extra.contains_key(*option)) {
         extra.extend(COMPACTION.map(|(option, value)| (option.to_owned(), value.to_owned())));
+    }
+    // Most adopted members were started by flags, and their clients may need the gateway.
+    let is_3_4 = Version::parse(&member.version).is_ok_and(|version| version.minor() == Minor::V3_4);
+    if is_3_4 && member.cluster.adopted_from.is_some() {
+        extra.entry(GATEWAY.into()).or_insert_with(|| "true".into());
     }
     if let Some(wanted) = member.metrics {
         extra.insert(METRICS_OPTION.into(), format!("http://{}", wanted.address(server)));

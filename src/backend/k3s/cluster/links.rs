@@ -20,6 +20,7 @@ impl Decoded {
         let kept = before.and_then(|before| {
             let traffic = before.translation.as_ref()?.traffic();
             Some(links::way_in::of_leaving(
+                connections,
                 &before.etcd,
                 &before.topology,
                 traffic,

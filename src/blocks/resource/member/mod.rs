@@ -3,6 +3,7 @@
 mod combined;
 mod complaints;
 mod diagnostics;
+mod download;
 mod drift;
 mod etcd_3_4;
 mod import;
@@ -366,6 +367,8 @@ impl Resource for MemberResource {
         if !diagnostics.has_errors() {
             diagnostics.append(self.plan_version(&request.prior, &planned).await);
             diagnostics.append(combined::check(&self.connections, &request.prior, &planned));
+            let download = Box::pin(download::check(&self.connections, &request.prior, &planned));
+            diagnostics.append(download.await.into_iter().collect());
             diagnostics.append(self.plan_room(&request.prior, &planned).await);
         }
         diagnostics.append(plan::wrong_keys(&planned, &request.config));

@@ -102,7 +102,11 @@ impl MemberResource {
             return (Value::Null, warning.into_iter().collect());
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
+        let reset = seen.reset_at_boot.clone();
         let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
+        if let Some(reset) = reset {
+            diagnostics.push(Warning::FolderResetAtBoot { server, reset }.into());
+        }
         let cluster = &decoded.member.cluster;
         if cluster.tls_enabled() {
             let far_off = servers::clock::warning(&self.connections, cluster.token(), &host, server).await;

@@ -9,6 +9,10 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
+    FolderResetAtBoot {
+        server: &'a str,
+        reset: crate::host::tmpfiles::Reset,
+    },
     RestoredWithoutCompaction {
         cluster: &'a str,
     },
@@ -122,6 +126,11 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            Warning::FolderResetAtBoot { server, reset } => Diagnostic::warning(
+                code,
+                "A reboot may lock a member out of its folders",
+                format!("On server {server}, {reset}"),
+            ),
             Warning::RestoredWithoutCompaction { cluster } => {
                 let detail = "Only a cluster that was bootstrapped empty compacts its history by default. Without compaction the database grows \
                               until it is full. Unless a client compacts, as Kubernetes does, add these lines to `config` of every etcd_member:\n\n  \

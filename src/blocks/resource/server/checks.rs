@@ -6,6 +6,8 @@ use super::refusals::ServerRefusal;
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::refusals;
 use crate::config::schema::server::SERVER;
+use crate::fleet::links::way_in;
+use crate::fleet::servers::connections::Connections;
 use crate::host::Facts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -30,11 +32,13 @@ pub(super) fn check(server: &ServerModel, facts: &Facts) -> Diagnostics {
 }
 
 /// Refuses a plan that ends the link through which Terraform reaches the server. No later apply could bring it back.
-pub(super) fn refuse_lockout(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(super) fn refuse_lockout(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let near_end =
         |block| model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_near_end());
     let port = near_end(prior)??;
-    let uses_it = planned.known(SERVER.ssh().port()) == Some(port.into())
-        && matches!(planned.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
+    let mut reached = planned.clone();
+    way_in::resolve(connections, &mut reached);
+    let uses_it = reached.known(SERVER.ssh().port()) == Some(port.into())
+        && matches!(reached.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
     (uses_it && near_end(planned)? != Some(port)).then(|| ServerRefusal::Lockout { port }.into())
 }

@@ -374,7 +374,11 @@ impl Resource for ServerResource {
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let mut diagnostics = Diagnostics::new();
         let planned = self.refine(&request, &mut diagnostics).await;
-        diagnostics.append(refuse_lockout(&request.prior, &planned).into_iter().collect());
+        diagnostics.append(
+            refuse_lockout(&self.connections, &request.prior, &planned)
+                .into_iter()
+                .collect(),
+        );
         PlanResponse {
             diagnostics,
             planned,

@@ -5,13 +5,16 @@ use std::time::Duration;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::schema::durations::SNAPSHOT_AGE;
 use crate::config::schema::member::{BucketModel, FOLDER, REGION};
-use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS};
-use crate::etcd::snapshot::name;
-use crate::host::{Fragment, Host, Output, RunError, Script, Secret};
+use crate::etcd::layout::Layout;
+use crate::etcd::scheduled::bucket::{Bucket, FUNCTIONS, service_name};
+use crate::etcd::scheduled::sandbox;
+use crate::host::shell::quote;
+use crate::host::{ANSWERS, Fragment, Host, Output, RunError, Script, Secret, TRY_AS_SERVICE};
 
 /// How long the server may take to write the first object.
 const TRIAL: Duration = Duration::from_secs(180);
-const TRY_BUCKET: Fragment = Fragment::steps(include_str!("try_bucket.sh"), &[name::SCRIPT]);
+const TRY_BUCKET: &str = include_str!("try_bucket.sh");
+const AS_COPIER: Fragment = Fragment::steps(include_str!("as_copier.sh"), &[TRY_AS_SERVICE]);
 
 impl BucketModel {
     /// The bucket as this server writes to it.
@@ -33,23 +36,41 @@ impl BucketModel {
     ///
     /// # Errors
     /// If the server could not be asked.
-    pub async fn try_out(&self, host: &Host, cluster: &ClusterModel, server: &str) -> Result<Output, RunError> {
+    pub async fn try_out(
+        &self,
+        host: &Host,
+        cluster: &ClusterModel,
+        layout: &Layout,
+        server: &str,
+    ) -> Result<Output, RunError> {
         let bucket = self.of_server(server);
-        let settings = bucket.settings().into_iter();
-        let script = Script::new("writing to the bucket for snapshots").allow(TRIAL);
-        let script = settings
-            .fold(script, |script, (name, value)| script.set(name, value))
-            .set("s3_secret_key", self.secret_key.as_ref().map_or("", Secret::expose))
-            .set(
+        let more = [
+            (
+                "s3_secret_key",
+                self.secret_key.as_ref().map_or("", Secret::expose).to_owned(),
+            ),
+            (
                 "authority",
                 crate::input::tidy(self.ca_certificate.as_deref().unwrap_or_default()),
-            )
-            .set("cluster", &cluster.name)
-            .set("founded_empty", cluster.founded_empty_at.as_deref().unwrap_or_default())
-            .set("server", server)
-            .include(name::SCRIPT)
-            .line(FUNCTIONS)
-            .include(TRY_BUCKET);
+            ),
+            ("cluster", cluster.name.clone()),
+            ("founded_empty", cluster.founded_empty_at.clone().unwrap_or_default()),
+            ("server", server.to_owned()),
+        ];
+        let variables = bucket.settings().into_iter().chain(more);
+        let variables: Vec<String> = variables
+            .map(|(name, value)| format!("{name}={}\n", quote(&value)))
+            .collect();
+        let trial = format!(
+            "set -eu; export LC_ALL=C\n{}{ANSWERS}{FUNCTIONS}{TRY_BUCKET}",
+            variables.concat()
+        );
+        let script = Script::new("writing to the bucket for snapshots")
+            .allow(TRIAL)
+            .set("trial", trial)
+            .set("copier", service_name(layout.cluster()))
+            .set("sandbox", sandbox(&[], None).to_string())
+            .include(AS_COPIER);
         host.run_checked(&script).await
     }
 }

@@ -12,10 +12,12 @@ if [ -n "$authority" ]; then
 fi
 printf 'Server %s of the etcd cluster %s can write here.\n' "$server" "$cluster" >"$object"
 if [ -n "$s3_recipients" ] && ! encrypted "$object" >/dev/null; then
-  tell s3 "the server can't run age, which encrypts the copies ($(head -n 1 "$errors")). Install the package age"
+  tell s3 "the server can't run age, which encrypts the copies ($(head -n 1 "$errors")). Install the package age, or copy the program to /usr/local/bin: the service runs no program outside /usr"
   exit 0
 fi
-if put_object "$object" "$cluster.txt" 20 || { may_pass && sleep 2 && put_object "$object" "$cluster.txt" 20; }; then
+# A key may be allowed to create objects, and not to overwrite one.
+put_trial() { put_object "$object" "$cluster.$(snapshot_stamp).${object##*.}.txt" 20; }
+if put_trial || { may_pass && sleep 2 && put_trial; }; then
   if [ -z "${founded_empty-}" ]; then exit 0; fi
   # The earlier cluster's servers may have had other names. A key may be allowed to list only this server's folder.
   since=$(printf %s "$founded_empty" | tr -cd 0-9) most_pages=3
@@ -28,4 +30,6 @@ if put_object "$object" "$cluster.txt" 20 || { may_pass && sleep 2 && put_object
   done <"$object"
   exit 0
 fi
-tell s3 "it can't write to the bucket $s3_bucket: $(why_not). If the member can't wait for the store, remove s3 for now"
+proxy=
+if [ "$status" = 000 ]; then proxy=" The service etcd-snapshot-copy@$cluster does not get the login's proxy: see the guide \"Off-site snapshots\"."; fi
+tell s3 "it can't write to the bucket $s3_bucket: $(why_not).$proxy If the member can't wait for the store, remove s3 for now"

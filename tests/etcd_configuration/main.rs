@@ -3,6 +3,8 @@
 //! The binaries are looked for in `$ETCD_BINARIES` or `~/.cache/terraform-provider-etcd/etcd`, in folders named after
 //! their versions. Versions that aren't there are not tried.
 
+mod advised;
+
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -337,7 +339,7 @@ fn wrong_in(version: &Version, binaries: &Path, folder: &Path, option: &EtcdOpti
 /// The alerts of `examples/monitoring` are about metrics that every version has.
 #[test]
 fn alerts_are_about_metrics_that_there_are() {
-    let rules = include_str!("../examples/monitoring/etcd.rules.yml");
+    let rules = include_str!("../../examples/monitoring/etcd.rules.yml");
     let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let wanted: std::collections::BTreeSet<&str> = words
         .filter(|word| word.starts_with("etcd_") && word.len() > 20)

@@ -1,0 +1,34 @@
+//! The programs with which a server downloads etcd.
+
+use crate::etcd::layout::{Layout, binaries_dir, other_binaries_dir};
+use crate::etcd::version::Version;
+use crate::host::{Host, RunError, Script};
+
+/// The programs that the server needs for this version, and lacks. `created`: the member, if the apply creates or replaces it.
+pub(crate) async fn missing(
+    host: &Host,
+    version: &Version,
+    created: Option<&Layout>,
+) -> Result<Vec<&'static str>, RunError> {
+    let script = Script::new("looking for the programs that download etcd")
+        .set("usual", binaries_dir(version).as_str())
+        .set("other", other_binaries_dir(version).as_str())
+        .set(
+            "replaced",
+            created
+                .map(|layout| layout.config_file().to_string())
+                .unwrap_or_default(),
+        )
+        .line(include_str!("tools.sh"));
+    let output = host.run_checked(&script).await?;
+    let lacks = |tool: &str| output.values("missing").any(|missing| missing == tool);
+    let tools = [
+        ("curl or wget", lacks("curl") && lacks("wget")),
+        ("tar", lacks("tar")),
+        ("gzip", lacks("gzip")),
+    ];
+    Ok(tools
+        .into_iter()
+        .filter_map(|(name, is_missing)| is_missing.then_some(name))
+        .collect())
+}

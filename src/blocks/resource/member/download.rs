@@ -1,0 +1,42 @@
+//! The plan's check that a server can download etcd. In the apply it would come after changes of the cluster and of other members.
+
+use super::refusals::MemberBlockRefusal;
+use super::{READ, plan};
+use crate::backend::etcd::member::binary::tools;
+use crate::config::model::server::ServerModel;
+use crate::config::schema::member::{BINARY, MEMBER};
+use crate::config::schema::server::SERVER;
+use crate::core::topology::ClusterName;
+use crate::etcd::version::Version;
+use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::{Value, from_value};
+
+/// Asks only a machine that has answered in this run. For any other, the plan during the apply asks.
+pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let binary = planned.get(MEMBER.binary());
+    let downloads = [BINARY.host_path(), BINARY.upload()]
+        .iter()
+        .all(|source| binary.get(source).is_null());
+    let name = planned.known(MEMBER.server())?;
+    let server = planned.get(MEMBER.cluster().servers()).entry(name);
+    let is_known = server.get(SERVER.instance_id()).is_wholly_known() && server.get(SERVER.ssh()).is_wholly_known();
+    if !downloads || !is_known || !planned.get(MEMBER.binary_sha256()).is_unknown() || is_told_to_destroy() {
+        return None;
+    }
+    let server: ServerModel = from_value(&server.unknown_as_null())
+        .ok()
+        .filter(|server| connections.has_answered(server))?;
+    let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
+    let layout = plan::layout(
+        planned,
+        &ClusterName::parse(planned.known(MEMBER.cluster().name())?).ok()?,
+    )
+    .ok()?;
+    let host = connections.connect(&server, READ, false).await.ok()?;
+    let missing = tools::missing(&host, &version, prior.is_null().then_some(&layout))
+        .await
+        .ok()?;
+    (!missing.is_empty()).then(|| MemberBlockRefusal::DownloadToolsMissing { name, missing }.into())
+}

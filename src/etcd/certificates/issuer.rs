@@ -1,0 +1,48 @@
+//! Signs a certificate with the exact name of its CA.
+//!
+//! Verifiers compare that name byte by byte. rcgen keeps only one part of each type, and so would spoil `DC=com, DC=example, CN=…`.
+
+use rcgen::{CertificateParams, Error, Issuer, KeyIdMethod, KeyPair, SigningKey as _};
+
+use super::CertificateInfo;
+
+/// The certificate for `key`, in PEM.
+pub(super) fn sign(
+    params: &CertificateParams,
+    key: &KeyPair,
+    ca: &CertificateInfo,
+    ca_key: &KeyPair,
+) -> Result<String, Error> {
+    let mut unnamed = CertificateParams::default();
+    if let Some(id) = &ca.subject_key_id {
+        unnamed.key_identifier_method = KeyIdMethod::PreSpecified(id.clone());
+    }
+    let draft = params.signed_by(key, &Issuer::from_params(&unnamed, ca_key))?;
+    // RFC 5280, 4.1 has the order of the fields.
+    let mut certificate = fields(draft.der())?;
+    let [body, _algorithm, signature] = certificate.as_mut_slice() else {
+        return Err(Error::CouldNotParseCertificate);
+    };
+    let mut signed = fields(body)?;
+    let [_version, _serial, _algorithm, issuer, ..] = signed.as_mut_slice() else {
+        return Err(Error::CouldNotParseCertificate);
+    };
+    issuer.clone_from(&ca.subject_der);
+    *body = sequence(&signed);
+    let bits = ca_key.sign(body)?;
+    *signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&bits, bits.len() * 8));
+    let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    Ok(pem::encode_config(
+        &pem::Pem::new("CERTIFICATE", sequence(&certificate)),
+        lines,
+    ))
+}
+
+fn fields(sequence: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+    yasna::parse_der(sequence, |all| all.collect_sequence_of(|field| field.read_der()))
+        .map_err(|_| Error::CouldNotParseCertificate)
+}
+
+fn sequence(fields: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|all| all.write_sequence(|all| fields.iter().for_each(|field| all.next().write_der(field))))
+}

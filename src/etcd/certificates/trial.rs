@@ -1,0 +1,95 @@
+//! Whether etcd and the provider would accept the certificates that a user's CA signs.
+//!
+//! A cluster's plan may lack the CA's key. So the trial signs with a key of its own, under the CA's name and constraints.
+
+use std::error::Error;
+
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{RootCertStore, crypto};
+use time::{Duration, OffsetDateTime};
+use x509_parser::extensions::ParsedExtension;
+
+use super::{Ca, CaPurpose, LeafRequest, parse};
+use crate::core::topology::ClusterName;
+use crate::input::tidy;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    #[error("it is not valid before {0}")]
+    NotYetValid(OffsetDateTime),
+    #[error("its key usage lacks keyCertSign")]
+    KeyUsage,
+    #[error("its extended key usage does not allow both serverAuth and clientAuth")]
+    ExtendedKeyUsage,
+    #[error("it has the critical extension {0}, which etcd does not know")]
+    CriticalExtension(String),
+    #[error(
+        "a trial certificate for {names} fails verification ({why}). If the CA has name constraints, they must permit all of these names"
+    )]
+    Rejected { names: String, why: String },
+}
+
+/// The first reason against the CA. `requests` are server certificates that it has to sign.
+pub fn unfit(cert_pem: &str, requests: &[LeafRequest], now: OffsetDateTime) -> Option<Unfit> {
+    let cert_pem = tidy(cert_pem);
+    let rejected = |request: &LeafRequest| {
+        let why = verify(&cert_pem, request, now).err()?.to_string();
+        let addresses = request.ip_addresses.iter().map(ToString::to_string);
+        let names: Vec<String> = request.dns_names.iter().cloned().chain(addresses).collect();
+        Some(Unfit::Rejected {
+            names: names.join(", "),
+            why,
+        })
+    };
+    for_go(&cert_pem, now).or_else(|| requests.iter().find_map(rejected))
+}
+
+/// Go checks these fields of a trusted certificate, and rustls does not.
+fn for_go(cert_pem: &str, now: OffsetDateTime) -> Option<Unfit> {
+    let (_, block) = x509_parser::pem::parse_x509_pem(cert_pem.as_bytes()).ok()?;
+    let ca = block.parse_x509().ok()?;
+    let begins = ca.validity().not_before.to_datetime();
+    if begins > now + Duration::minutes(5) {
+        return Some(Unfit::NotYetValid(begins));
+    }
+    ca.extensions()
+        .iter()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::KeyUsage(usage) if !usage.key_cert_sign() => Some(Unfit::KeyUsage),
+            ParsedExtension::ExtendedKeyUsage(usage) if !(usage.any || usage.server_auth && usage.client_auth) => {
+                Some(Unfit::ExtendedKeyUsage)
+            }
+            ParsedExtension::UnsupportedExtension { oid } if extension.critical => {
+                Some(Unfit::CriticalExtension(oid.to_id_string()))
+            }
+            _ => None,
+        })
+}
+
+fn verify(cert_pem: &str, request: &LeafRequest, now: OffsetDateTime) -> Result<(), Box<dyn Error>> {
+    let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes());
+    let own = Ca::generate(&ClusterName::parse("trial")?, CaPurpose::Peers, now)?;
+    let mut trusted = RootCertStore::empty();
+    trusted.add(der(cert_pem)?)?;
+    trusted.add(der(&own.cert_pem)?)?;
+    trusted.roots[0].subject_public_key_info = trusted.roots.remove(1).subject_public_key_info;
+    let stand_in = Ca {
+        info: parse(cert_pem)?,
+        ..own
+    };
+    let leaf = der(&stand_in.issue(request, now)?.cert_pem)?;
+    let now = UnixTime::since_unix_epoch((now - OffsetDateTime::UNIX_EPOCH).unsigned_abs());
+    let algorithms = crypto::aws_lc_rs::default_provider()
+        .signature_verification_algorithms
+        .all;
+    Ok(verify_server_cert_signed_by_trust_anchor(
+        &ParsedCertificate::try_from(&leaf)?,
+        &trusted,
+        &[],
+        now,
+        algorithms,
+    )?)
+}

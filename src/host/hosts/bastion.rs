@@ -1,0 +1,112 @@
+//! The way to a machine through its bastion.
+//!
+//! libssh2 opens one channel at a time, and can't give one up. So a dead machine blocks a connection to the bastion for minutes. That connection is then
+//! left to the dead machine, and the other machines get a new one.
+
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{ConnectOptions, Connection, Hosts, Role, Tunnel};
+use crate::host::carried;
+use crate::host::connecting::DIAL;
+use crate::host::errors::{ConnectError, TunnelError};
+use crate::host::ssh::{Fate, Wire};
+use crate::host::target::Target;
+
+/// How long one machine may keep the others waiting.
+const STALLED: Duration = Duration::from_secs(1);
+const NO_LINK: &str = ". If this port belongs to the server's `ssh_link`, the bastion has no link from the server now. A new relay gets its links only in an \
+                       apply: use a relay that has a link as the bastion, apply, and change the bastion afterwards";
+
+impl Hosts {
+    /// A wire to `target`, from its bastion. Boxed because a bastion may have a bastion.
+    pub(super) fn through<'a>(
+        &'a self,
+        bastion: &'a Target,
+        target: &'a Target,
+        until: Instant,
+        fate: Arc<Fate>,
+    ) -> Pin<Box<dyn Future<Output = Result<Wire, ConnectError>> + Send + 'a>> {
+        Box::pin(async move {
+            let server = || target.to_string();
+            let in_bastion = |source| ConnectError::Bastion {
+                server: server(),
+                source: Box::new(source),
+            };
+            let refused = |detail: String| ConnectError::BastionRefused {
+                server: server(),
+                bastion: bastion.to_string(),
+                detail,
+            };
+            let opened = self.open_tunnel(bastion, target, until).await.map_err(in_bastion)?;
+            let (connection, tunnel) = opened.ok_or_else(|| refused("no answer in time".to_owned()))?;
+            if let Err(TunnelError::Refused {
+                detail,
+                prohibited: true,
+                ..
+            }) = &tunnel
+                && carried::has_no_shell(&connection.ssh).await
+            {
+                return Err(ConnectError::BastionProhibits {
+                    server: server(),
+                    bastion: bastion.to_string(),
+                    detail: detail.clone(),
+                });
+            }
+            let tunnel = tunnel.map_err(|error| match error {
+                TunnelError::Connect(source) => in_bastion(source),
+                TunnelError::Refused { detail, .. } if ["127.0.0.1", "localhost"].contains(&target.host.as_str()) => {
+                    refused(detail + NO_LINK)
+                }
+                TunnelError::Refused { detail, .. } => refused(detail),
+                TunnelError::Cancelled { .. } => ConnectError::Cancelled { server: server() },
+            })?;
+            Wire::to(tunnel, fate).map_err(|error| refused(error.to_string()))
+        })
+    }
+
+    /// The bastion's answer and the connection that carried it, if the answer came in time.
+    async fn open_tunnel(
+        &self,
+        bastion: &Target,
+        target: &Target,
+        until: Instant,
+    ) -> Result<Option<(Connection, Result<Tunnel, TunnelError>)>, ConnectError> {
+        let (shared, own) = (self.slot(bastion), self.slot(target));
+        let Ok(turn) = timeout_at(until, shared.opening.lock()).await else {
+            return Ok(None);
+        };
+        let options = ConnectOptions {
+            timeout: until.saturating_duration_since(Instant::now()),
+            retry: false,
+        };
+        let host = self.enter(bastion, options, Role::Bastion).await?;
+        let stalled = own
+            .stalled
+            .lock()
+            .await
+            .clone()
+            .filter(|kept| kept.ssh.fate().reason().is_none());
+        let (connection, turn) = match stalled {
+            Some(kept) => {
+                drop(turn);
+                (kept, None)
+            }
+            None => (host.connection().await?, Some(turn)),
+        };
+        let until = until.min(Instant::now() + DIAL);
+        let mut opening = pin!(host.tcp_over(connection.clone(), &target.host, target.port));
+        if let Some(_turn) = turn {
+            if let Ok(tunnel) = timeout(STALLED, &mut opening).await {
+                return Ok(Some((connection, tunnel)));
+            }
+            *shared.connection.lock().await = None;
+            *own.stalled.lock().await = Some(connection.clone());
+        }
+        Ok(timeout_at(until, opening).await.ok().map(|tunnel| (connection, tunnel)))
+    }
+}

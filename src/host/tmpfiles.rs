@@ -1,0 +1,115 @@
+//! Rules of tmpfiles.d that lock a member out of its folders at each boot. Flatcar has one for `/var/lib/etcd`. PURE.
+
+use std::fmt;
+
+use super::{Fragment, Output};
+
+/// The shell function `tell_reset USER DATA PATH…`.
+pub const SCRIPT: Fragment = Fragment::functions(include_str!("tmpfiles.sh"), &[]);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reset {
+    line: u32,
+    folder: String,
+    file: String,
+}
+
+impl Reset {
+    /// The paths go into a command for root, so an answer with a character that a shell interprets is dropped.
+    pub fn read(output: &Output) -> Option<Self> {
+        let mut words = output.value("reset-at-boot")?.splitn(3, ' ');
+        let line = words.next()?.parse().ok()?;
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte);
+        let mut path = || {
+            words
+                .next()
+                .filter(|path| path.starts_with('/') && path.bytes().all(is_plain))
+                .map(str::to_owned)
+        };
+        Some(Self {
+            line,
+            folder: path()?,
+            file: path()?,
+        })
+    }
+
+    /// The end of the command, for a folder that the rule has closed already.
+    pub fn reopen(&self) -> String {
+        format!(" && chown root:root {0} && chmod o+x {0}", self.folder)
+    }
+}
+
+/// As the rest of a sentence, and a paragraph with the command.
+impl fmt::Display for Reset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { line, folder, file } = self;
+        let own = format!("/etc/tmpfiles.d/{}", file.rsplit('/').next().unwrap_or_default());
+        let copy = match own == *file {
+            true => String::new(),
+            false => format!("mkdir -p /etc/tmpfiles.d && cp {file} {own} && "),
+        };
+        write!(
+            f,
+            "line {line} of {file} resets {folder} at each boot, so the member may not start after a reboot. A `chown` alone does not last. If no \
+             other program needs that rule, turn it off. Run there as root:\n\n  {copy}sed -i '{line}s/^/#/' {own}"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn only_a_rule_that_counts_and_harms_is_found() {
+        let flatcar = "# etcd\nd /var/lib/etcd 0700 etcd etcd - -\n";
+        for (shipped, own_name, own, found) in [
+            (flatcar, "other", "", "2 /var/lib/etcd"),
+            (flatcar, "etcd", "", ""),
+            (flatcar, "00-etcd", "d /var/lib/etcd 0755 root root", ""),
+            (flatcar, "zz-etcd", "d /var/lib/etcd 0755 root root", "2 /var/lib/etcd"),
+            (
+                "d /var/lib 0755 - - -\nd /var/lib/etcd2 0700 etcd\nd /etc/etcd :0700",
+                "other",
+                "",
+                "",
+            ),
+            (
+                "d /var/lib/etcd/main 0700 etcd-main\nd /etc/etcd 0750 root etcd-main",
+                "other",
+                "",
+                "",
+            ),
+            ("Z %S/etcd/ - root root", "other", "", "1 /var/lib/etcd"),
+            ("z /var/lib/etcd/* 0700 etcd", "other", "", "1 /var/lib/etcd/main"),
+            ("", "other", "d \"/etc/etcd\" 0750\r\n", "1 /etc/etcd"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            for (folder, name, text) in [("usr/lib", "etcd", shipped), ("etc", own_name, own)] {
+                let folder = root.path().join(folder).join("tmpfiles.d");
+                fs::create_dir_all(&folder).unwrap();
+                fs::write(folder.join(format!("{name}.conf")), text).unwrap();
+            }
+            let script = SCRIPT.text().replace("in /etc", "in etc").replace(".conf /", ".conf ")
+                + "tell() { echo \"${2% *}\"; }; tell_reset etcd-main /var/lib/etcd/main /etc/etcd";
+            for shell in crate::host::shells() {
+                let mut command = Command::new(shell[0]);
+                let output = command
+                    .args(&shell[1..])
+                    .args(["-euc", &script])
+                    .current_dir(root.path())
+                    .output()
+                    .unwrap();
+                assert!(output.stderr.is_empty(), "{output:?}");
+                assert_eq!(
+                    String::from_utf8_lossy(&output.stdout).trim(),
+                    found,
+                    "{shipped} {own_name} {shell:?}"
+                );
+            }
+        }
+    }
+}

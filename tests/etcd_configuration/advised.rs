@@ -1,0 +1,101 @@
+//! Every `config` that a page, an example or a message advises starts a real etcd of each version.
+
+use std::collections::BTreeSet;
+
+use terraform_provider_etcd::etcd::config::{extra_options, table};
+
+use super::*;
+
+type Config = BTreeMap<String, String>;
+
+/// The option of a text like `"snapshot-count" = "100"`. Names without a hyphen are also attributes.
+fn option_in(line: &str) -> Option<(String, String)> {
+    let plain = line.replace(['"', '\\', '`'], " ");
+    let words: Vec<&str> = plain.split_whitespace().collect();
+    let is_option = |key: &str| key.contains('-') && table::find(key).is_some_and(|option| option.owned.is_none());
+    let found = words.windows(3).find(|three| is_option(three[0]) && three[1] == "=")?;
+    Some((found[0].to_owned(), found[2].to_owned()))
+}
+
+/// Options on neighbouring lines are one `config`.
+fn collect(path: &Path, found: &mut BTreeSet<Config>) {
+    for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
+        collect(&entry.path(), found);
+    }
+    let text = std::fs::read_to_string(path).unwrap_or_default().replace("\\n", "\n");
+    let options: Vec<_> = text.lines().map(option_in).collect();
+    found.extend(
+        options
+            .split(Option::is_none)
+            .map(|run| run.iter().flatten().cloned().collect()),
+    );
+}
+
+/// The log of a member that has come to serve.
+fn log_with(version: &Version, binaries: &Path, extra: &Config) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    let [peer, client] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
+    let config = MemberConfig {
+        name: "a1".into(),
+        data_dir: folder.path().join("data"),
+        initial_cluster: format!("a1={peer}"),
+        listen_peer_urls: vec![peer.clone()],
+        listen_client_urls: vec![client.clone()],
+        initial_advertise_peer_urls: vec![peer],
+        advertise_client_urls: vec![client],
+        initial_cluster_state: InitialClusterState::New,
+        initial_cluster_token: "main".into(),
+        peer_tls: None,
+        client_tls: None,
+        revoked_file: None,
+        heartbeat_interval_ms: 10,
+        election_timeout_ms: 100,
+        extra: extra.clone(),
+    };
+    let (text, file, log) = (
+        render(&config, version).unwrap(),
+        folder.path().join("yaml"),
+        folder.path().join("log"),
+    );
+    assert_eq!(
+        extra_options(&text, version),
+        *extra,
+        "an import would read other options"
+    );
+    std::fs::write(&file, text).unwrap();
+    let (mut member, deadline) = (start(binaries, &file, &log), Instant::now() + Duration::from_secs(120));
+    loop {
+        let said = std::fs::read_to_string(&log).unwrap();
+        if said.contains("serving client traffic") {
+            return said;
+        }
+        assert!(
+            member.0.try_wait().unwrap().is_none() && Instant::now() < deadline,
+            "{version} with {extra:?}: {said}"
+        );
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn every_advised_config_starts_every_version() {
+    let mut advised = BTreeSet::from([Config::from([("auto-compaction-retention".into(), "8".into())])]);
+    for place in ["README.md", "docs", "examples", "src"] {
+        collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join(place), &mut advised);
+    }
+    assert!(advised.len() > 6, "{advised:?}");
+    for (version, binaries) in binaries() {
+        // Only a member of 3.5 gets that advice.
+        for config in advised
+            .iter()
+            .filter(|config| !config.contains_key("enable-v2") || version.number() == (3, 5))
+        {
+            let compacts = !log_with(&version, &binaries, config).contains(r#""auto-compaction-interval":"0s""#);
+            assert_eq!(
+                compacts,
+                config.contains_key("auto-compaction-retention"),
+                "{version} with {config:?}"
+            );
+        }
+    }
+}
