@@ -127,3 +127,21 @@ fn wireguard_is_tried_and_an_exit_after_ready_is_a_failure() -> Result<()> {
     wireguard_fails_for(&lab, "a1", "nothing")?;
     terraform.apply().map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn no_server_leaves_vxlan_while_one_lacks_wireguard() -> Result<()> {
+    let lab = lab("k3s-half", &["a1", "a2"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let k3s = K3s::new(&lab, &["a1", "a2"])?;
+    terraform.converge(&k3s.render())?;
+    on(
+        &lab,
+        "a2",
+        "ip link show flannel.1 || ip link add flannel.1 type vxlan id 1",
+    )?;
+    wireguard_fails_for(&lab, "a2", "etcd-k3s-try")?;
+    terraform.write("main.tf", &k3s.cluster("remote_agents", "true").render())?;
+    terraform.coded("apply", &[])?.refused("k3s-no-wireguard", &["a2"])?;
+    on(&lab, "a1", "! grep -r wireguard /etc/rancher/k3s").map(drop)
+}

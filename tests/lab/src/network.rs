@@ -258,6 +258,7 @@ impl Builder {
         let mut hairpin = String::new();
         let mut outgoing = String::new();
         let mut dropped = String::new();
+        let mut routed = String::new();
         for host in hosts {
             let private = host.private;
             match &host.public {
@@ -273,7 +274,7 @@ impl Builder {
                 Public::OnInterface(public) => {
                     let _ = writeln!(outgoing, "ip saddr {public} return;");
                     let _ = writeln!(
-                        dropped,
+                        routed,
                         "iifname p-{0} oifname lan drop;\noifname p-{0} accept;",
                         host.name
                     );
@@ -307,7 +308,7 @@ impl Builder {
              chain incoming {{ type nat hook prerouting priority dstnat;\n{not_from_inside}{incoming}}}\n\
              chain outgoing {{ type nat hook postrouting priority srcnat;\n{hairpin}iifname lan oifname lan ct status dnat masquerade;\n\
              {outgoing}oifname wan snat to {};\n}}\n\
-             chain through {{ type filter hook forward priority filter;\n{dropped}\
+             chain through {{ type filter hook forward priority filter;\n{dropped}{routed}\
              iifname wan ct state established,related accept;\niifname wan ct status dnat accept;\niifname wan drop;\n}}\n}}\n",
             site.public
         )

@@ -8,8 +8,10 @@ use crate::backend::k3s::peers::{delete_object, peers};
 use crate::core::membership::k3s::needs::{Need, needs};
 use crate::core::membership::k3s::tokens;
 use crate::core::membership::k3s::versions::{Misstep, misfit};
-use crate::fleet::servers::each::root_file;
+use crate::fleet::servers::each::{on_each, root_file};
 use crate::host::{Host, Script, Secret};
+
+const TRY_WIREGUARD: &str = "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try";
 
 impl BringUp<'_> {
     /// Refuses a server that lacks what its options need.
@@ -40,7 +42,7 @@ impl BringUp<'_> {
             let trial = match need {
                 Need::EncryptionKey => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
                 Need::Interface => "ip link show dev \"$interface\" >/dev/null 2>&1",
-                Need::WireGuard => "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try",
+                Need::WireGuard => TRY_WIREGUARD,
             };
             let script = Script::new("trying what k3s needs")
                 .set("interface", interface.map_or("", String::as_str))
@@ -50,8 +52,36 @@ impl BringUp<'_> {
                 let server = self.server.server.clone();
                 return Err(BringUpError::Lacks { server, need });
             }
+            if need == Need::WireGuard
+                && before
+                    .as_ref()
+                    .is_some_and(|before| before.is("flannel-backend", "vxlan"))
+            {
+                self.check_all_have_wireguard().await?;
+            }
         }
         Ok(())
+    }
+
+    /// If only some servers left VXLAN, their pods would not reach those of the others.
+    async fn check_all_have_wireguard(&self) -> Result<(), BringUpError> {
+        let script = &Script::new("trying WireGuard").line(format!(
+            "if ip link show dev flannel.1 >/dev/null 2>&1 && ! {{ {TRY_WIREGUARD}; }}; then tell lacks yes; fi"
+        ));
+        let (servers, within) = (&self.server.cluster.servers, std::time::Duration::from_secs(30));
+        let told = on_each(self.connections, servers, within, false, |_, host| async move {
+            host.run_checked(script).await
+        });
+        let lacking = told
+            .await
+            .into_iter()
+            .find(|(_, told)| told.as_ref().is_ok_and(|told| told.value("lacks").is_some()));
+        lacking.map_or(Ok(()), |(server, _)| {
+            Err(BringUpError::Lacks {
+                server,
+                need: Need::WireGuard,
+            })
+        })
     }
 
     /// Gives the server a token that was rotated. It gets that before its turn: from now on, any restart needs it.

@@ -21,7 +21,12 @@ pub(super) fn not_up(server: &K3sServerModel, error: &BringUpError) -> Diagnosti
         }
         _ => K3S_SERVER.server().to_path(),
     };
-    Diagnostic::error(format!("k3s on server {} is not up", server.server), error.to_string())
+    let outcome = if matches!(error, BringUpError::Lacks { .. }) {
+        "was not changed"
+    } else {
+        "is not up"
+    };
+    Diagnostic::error(format!("k3s on server {} {outcome}", server.server), error.to_string())
         .at(at)
         .coded(Some(error.code()))
 }

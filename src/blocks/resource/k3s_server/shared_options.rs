@@ -81,6 +81,11 @@ fn compare(
         };
         diagnostics.push(Diagnostic::from(warning).at(at(&one)));
     }
+    let is_open =
+        |options: &Shared| options.is("flannel-backend", "vxlan") && options.is("flannel-external-ip", "true");
+    if is_open(own) && !before.is_some_and(is_open) {
+        diagnostics.push(Diagnostic::from(Warning::FlannelUnencrypted).at(place(config, "flannel-backend")));
+    }
     diagnostics
 }
 
@@ -120,6 +125,14 @@ mod tests {
 
         let said = compare("b1", Some(&differs), &of(&differs), Some(&nothing), &BTreeMap::new());
         assert!(!said.has_errors() && said.iter().count() == 1, "a warning");
+        let said = compare(
+            "b1",
+            None,
+            &of(&config("flannel-external-ip", "true")),
+            Some(&nothing),
+            &BTreeMap::new(),
+        );
+        assert!(said.iter().any(|one| one.code == Some("flannel-unencrypted")));
         assert!(compare("b1", None, &nothing, Some(&nothing), &others).is_empty());
     }
 }

@@ -15,6 +15,7 @@ pub(crate) enum Warning<'a> {
         before: String,
         after: String,
     },
+    FlannelUnencrypted,
     FlannelBackendChanged {
         server: &'a str,
         one: &'a Difference,
@@ -105,6 +106,15 @@ impl From<Warning<'_>> for Diagnostic {
                     by_hand::restart("k3s")
                 );
                 Diagnostic::warning(code, "The secrets of k3s are not encrypted yet", detail).at(K3S_SERVER.config())
+            }
+            Warning::FlannelUnencrypted => {
+                let detail = "flannel would use VXLAN between the public addresses of the nodes. VXLAN does not encrypt, and a firewall made of \
+                     `k3s_flows` blocks it. Take `flannel-backend` out of `config`, so that flannel uses WireGuard.";
+                Diagnostic::warning(
+                    code,
+                    "Traffic between pods would cross public networks unencrypted",
+                    detail,
+                )
             }
             Warning::FlannelBackendChanged { server, one } => {
                 let advice = "The servers restart one at a time, and the provider deletes the interface of the previous backend on each. Meanwhile \
