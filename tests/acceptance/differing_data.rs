@@ -112,6 +112,23 @@ fn a_cluster_with_a_damaged_member_can_be_destroyed() -> Result<()> {
     scene.terraform.destroy().map(drop)
 }
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_advice_leads_out_if_a_third_member_has_lost_its_data() -> Result<()> {
+    let lab = Builder::standard(&prefix("differs-wiped")).only(&THREE).up()?;
+    let scene = Scene::found(&lab, &THREE)?;
+    to_lead(&lab, &THREE, "a1")?;
+    damage(&lab, "a1")?;
+    on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    let said = scene
+        .terraform
+        .coded("apply", &[])?
+        .refused("member-data-differs", &[])?;
+    follow(&scene, &said, "a1", "ETCD_TRUSTED_MEMBER=main/b1")?;
+    is_right(&lab, &THREE)?;
+    scene.is_whole()
+}
+
 /// Has a member believe that it has applied ten writes which it has not.
 fn skip_writes(lab: &Lab, host: &str, through: &str) -> Result<()> {
     on(lab, host, "systemctl stop etcd-main")?;

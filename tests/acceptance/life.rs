@@ -129,13 +129,13 @@ impl<'a> Life<'a> {
 
     /// Returns the codes with which applies were refused after the fault had healed.
     fn take(&mut self, step: &Step) -> Result<Vec<String>> {
-        let version = (self.wanted.version, self.wanted.allow_downgrade);
+        let before = (self.wanted.version, self.wanted.allow_downgrade, self.wanted.home);
         step.changes.iter().try_for_each(|change| self.begin_change(*change))?;
         self.history.through(&self.wanted.hosts);
         self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
         let mut refusals = Vec::new();
         if Change::needs_order(&step.changes) {
-            refusals = self.put_in_order(version)?;
+            refusals = self.put_in_order(before)?;
         }
         let mut disturbed = String::new();
         if let Some(fault) = step.fault {
@@ -146,18 +146,18 @@ impl<'a> Life<'a> {
         Ok(refusals)
     }
 
-    /// Applies a new version beside a change of the members. If that is refused, follows the advice: the members first, with the previous `version`.
-    fn put_in_order(&mut self, version: (usize, bool)) -> Result<Vec<String>> {
+    /// Applies a new version or link beside a change of the members. If that is refused, follows the advice: the members first.
+    fn put_in_order(&mut self, before: (usize, bool, Option<&'static str>)) -> Result<Vec<String>> {
         let together = self.apply()?;
         if together.output.success() {
             return Ok(Vec::new());
         }
         ensure!(ORDER.iter().any(|code| together.errors.contains(*code)), "{together}");
-        let wanted = (self.wanted.version, self.wanted.allow_downgrade);
-        (self.wanted.version, self.wanted.allow_downgrade) = version;
+        let wanted = (self.wanted.version, self.wanted.allow_downgrade, self.wanted.home);
+        (self.wanted.version, self.wanted.allow_downgrade, self.wanted.home) = before;
         self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
         self.converge(false).context(together.to_string())?;
-        (self.wanted.version, self.wanted.allow_downgrade) = wanted;
+        (self.wanted.version, self.wanted.allow_downgrade, self.wanted.home) = wanted;
         self.terraform.write("main.tf", &self.wanted.render(self.lab)?)?;
         Ok(together.errors.into_iter().collect())
     }

@@ -96,3 +96,29 @@ fn a_state_from_before_the_cluster_grew_keeps_the_names_of_voters() -> Result<()
     newer.restore(terraform)?;
     terraform.apply().map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_learner_that_no_state_has_is_named() -> Result<()> {
+    let lab = Builder::standard(&prefix("older-learner")).only(&["a1"]).up()?;
+    let plain = Configuration::new(&lab, &["a1"], VERSION)?.cluster("tls", "{ enabled = false }");
+    let terraform = Scene::found_as(&lab, &["a1"], &plain)?.terraform;
+    let (peer, client) = ("http://127.0.0.1:2480", "http://127.0.0.1:2479");
+    ctl(
+        &lab,
+        "a1",
+        &format!("member add stray --learner --peer-urls {peer} | grep ^ETCD >/run/stray"),
+    )?;
+    let start = format!(
+        "systemd-run -p EnvironmentFile=/run/stray /opt/etcd/{VERSION}/etcd --listen-peer-urls {peer} --listen-client-urls {client} \
+         --advertise-client-urls {client}"
+    );
+    lab.exec("a1", &start)?.ok()?;
+    crate::outside::eventually("the learner has started", || {
+        Ok(ctl(&lab, "a1", "member list")?.contains("stray"))
+    })?;
+    terraform
+        .coded("plan", &[])?
+        .warned("unknown-learner", &["etcdctl-main member remove"])
+        .map(drop)
+}

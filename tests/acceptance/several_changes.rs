@@ -139,3 +139,21 @@ fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() 
         .ok()?;
     scene.is_whole()
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_join_beside_a_downgrade_or_a_new_link_is_refused_in_the_plan() -> Result<()> {
+    let lab = Builder::standard(&prefix("join-beside")).only(&THREE).up()?;
+    let terraform = Scene::found_with(&lab, &THREE[..2], "3.6.16")?.terraform;
+    let back = Configuration::new(&lab, &THREE, "3.5.30")?.member("allow_downgrade", "true");
+    let linked = Configuration::new(&lab, &THREE, "3.6.16")?
+        .server("b1", "outbound_only", "true")
+        .server("b1", "peer_port", "2390");
+    for (both, named) in [(back, "`version`"), (linked, "`outbound_only`")] {
+        terraform.write("main.tf", &both.render())?;
+        terraform
+            .coded("plan", &[])?
+            .refused("changes-need-two-applies", &[named])?;
+    }
+    Ok(())
+}

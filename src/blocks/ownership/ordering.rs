@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::config::model::server::has_another_instance_id;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::ordering::{Size, is_deadlock};
 use crate::core::reconcile::session::Session;
@@ -50,6 +51,23 @@ pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, cha
          {change} in the next. If the change follows from the new server, add {coming} in one apply and remove {leaving} in the next; if {leaving} \
          is down, remove it first."
     );
-    let code: &'static str = OrderRefusal::ChangesNeedTwoApplies.into();
-    Some(Diagnostic::error("These changes need two applies", detail).coded(Some(code)))
+    Some(two_applies(detail))
+}
+
+/// Refuses to add or replace another server beside a `change` during which etcd lets no member join. Once for a cluster.
+pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, change: &str) -> Option<Diagnostic> {
+    let joins = |name: &&String| {
+        let [before, after] = [prior, planned].map(|member| member.get(MEMBER.cluster().servers()).entry(name));
+        planned.known(MEMBER.server()) != Some(name) && (before.is_null() || has_another_instance_id(before, after))
+    };
+    let coming = servers(planned).into_iter().find(joins)?;
+    let detail = format!(
+        "A new member joins on {coming}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. Nothing was \
+         changed. Put {change} back and apply, so that {coming} joins. Make the change in the next apply."
+    );
+    (!is_told_to_destroy() && session.once.claim_message("two applies")).then(|| two_applies(detail))
+}
+
+fn two_applies(detail: String) -> Diagnostic {
+    Diagnostic::error("These changes need two applies", detail).coded(Some(OrderRefusal::ChangesNeedTwoApplies.into()))
 }

@@ -127,6 +127,11 @@ impl Disagreement {
             .collect()
     }
 
+    /// Whether a majority or the user says which data counts.
+    pub fn is_decided(&self) -> bool {
+        self.right().is_some()
+    }
+
     pub fn is_suspect(&self, id: u64) -> bool {
         let server = self.groups.iter().find_map(|group| group.members.get(&id));
         server.is_some_and(|server| self.suspects().contains(&server.as_str()))

@@ -111,7 +111,7 @@ impl ClusterComplaints<'_> {
             .then(|| Finding::MembersDiffer { name, found }.into())
     }
 
-    /// A warning if started voters are in no `servers`. Once for a cluster and run.
+    /// A warning if started members are in no `servers`. Once for a cluster and run.
     pub fn of_strangers(&self, members: &[Member]) -> Option<Diagnostic> {
         let servers = self.connections.session(self.cluster.token()).seen.servers()?;
         let known = self.etcd_client.names_of(members);
@@ -124,16 +124,24 @@ impl ClusterComplaints<'_> {
                     .map(|(name, _)| name)
                     .filter(|_| matches!(self.kind, Kind::K3s)),
             ];
-            !one.is_learner
-                && one.has_started()
+            one.has_started()
                 && !known.contains_key(&one.id)
                 && !names.into_iter().flatten().any(|name| servers.contains(name))
         };
         let voters: Vec<&str> = members
             .iter()
-            .filter(is_stranger)
+            .filter(|one| !one.is_learner && is_stranger(one))
             .map(|one| one.name.as_str())
             .collect();
+        if let (Some(learner), [], Kind::Etcd) = (members.iter().find(is_stranger), voters.as_slice(), self.kind) {
+            return self.claim_message("unknown learner").then(|| {
+                Finding::UnknownLearner {
+                    name: self.name,
+                    learner,
+                }
+                .into()
+            });
+        }
         (!voters.is_empty() && self.claim_message("unknown voters")).then(|| {
             Finding::UnknownVoters {
                 name: self.name,

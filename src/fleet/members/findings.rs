@@ -1,5 +1,6 @@
 //! The warnings about members that contradict each other or the state. `docs/guides/codes.md` says what each means.
 
+use crate::etcd::api::Member;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The way out of a state that is older than its cluster.
@@ -10,6 +11,7 @@ pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Finding<'a> {
     MembersDiffer { name: &'a str, found: String },
+    UnknownLearner { name: &'a str, learner: &'a Member },
     UnknownVoters { name: &'a str, voters: Vec<&'a str> },
 }
 
@@ -25,10 +27,23 @@ impl From<Finding<'_>> for Diagnostic {
                     detail,
                 )
             }
+            Finding::UnknownLearner { name, learner } => {
+                let detail = format!(
+                    "The learner {} is in no `servers`. etcd allows one learner at a time, so no member can join, and a replaced member could not \
+                     come back. Add the learner's server to `servers`, or remove the learner. Run as root on a server:\n\n  etcdctl-{name} member remove {:x}",
+                    learner.name, learner.id
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("An unknown learner blocks joins to the cluster {name}"),
+                    detail,
+                )
+            }
             Finding::UnknownVoters { name, voters } => {
                 let detail = format!(
                     "These members vote in the cluster, and neither state nor configuration has their servers: {}. The provider keeps their \
-                     addresses on the other servers, and does not manage them. {NEWER_STATE} If the members were added by hand, add their servers \
+                     addresses on the other servers, and does not manage them. Add or replace no member with this state: a new server would lack these \
+                     addresses. {NEWER_STATE} If the members were added by hand, add their servers \
                      to `servers`.",
                     voters.join(", ")
                 );

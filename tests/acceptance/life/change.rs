@@ -79,10 +79,12 @@ impl Change {
 
     /// Whether the provider may ask for two applies.
     pub(super) fn needs_order(changes: &[Self]) -> bool {
-        changes.iter().any(|one| matches!(one, Self::Upgrade | Self::GoBack))
+        changes
+            .iter()
+            .any(|one| matches!(one, Self::Upgrade | Self::GoBack | Self::Link(Some(_))))
             && changes
                 .iter()
-                .any(|one| matches!(one, Self::Shrink(_) | Self::Replace(..)))
+                .any(|one| matches!(one, Self::Grow(_) | Self::Shrink(_) | Self::Replace(..)))
     }
 
     fn draw(chance: &mut Chance, wanted: &Wanted, has_snapshot: bool) -> Self {

@@ -1,9 +1,12 @@
 //! The checks of a member's plan that depend on the change of its cluster.
 
+use std::cmp::Ordering;
+
 use super::warnings::Warning;
 use crate::backend::etcd::member::wanted::COMPACTION;
-use crate::blocks::ownership::ordering::refuse_swap;
+use crate::blocks::ownership::ordering::{refuse_join, refuse_swap};
 use crate::config::schema::member::MEMBER;
+use crate::config::schema::server::SERVER;
 use crate::etcd::version::Version;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -12,21 +15,41 @@ use crate::plugin::value::Value;
 
 pub(super) fn check(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
     let found = [
-        of_swap(connections, prior, planned),
+        of_order(connections, prior, planned),
         of_restore(connections, prior, planned),
     ];
     found.into_iter().flatten().collect()
 }
 
-fn of_swap(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+fn of_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.number().1);
     let token = planned.known(MEMBER.cluster().token())?;
     // After a recovery or a restore, the cluster has other members than the state.
-    let stays = prior.known(MEMBER.cluster().token()) == Some(token);
-    if !stays || minor(prior, MEMBER.running_version())? == minor(planned, MEMBER.version())? {
+    if prior.known(MEMBER.cluster().token()) != Some(token) {
         return None;
     }
-    refuse_swap(&connections.session(token), prior, planned, "`version`")
+    let (session, server) = (connections.session(token), planned.known(MEMBER.server())?);
+    let is_linked = |block: &Value| {
+        block
+            .get(MEMBER.cluster().servers())
+            .entry(server)
+            .known(SERVER.outbound_only())
+            == Some(true)
+    };
+    // The others dial its new address from the start of the apply, and reach it only after its restart.
+    if is_linked(planned) && !is_linked(prior) {
+        let change = format!("`outbound_only` and `peer_port` of {server}");
+        if let Some(refusal) = refuse_join(&session, prior, planned, &change) {
+            return Some(refusal);
+        }
+    }
+    match minor(planned, MEMBER.version())?.cmp(&minor(prior, MEMBER.running_version())?) {
+        Ordering::Equal => None,
+        Ordering::Less if planned.known(MEMBER.allow_downgrade()) == Some(true) => {
+            refuse_join(&session, prior, planned, "`version`")
+        }
+        _ => refuse_swap(&session, prior, planned, "`version`"),
+    }
 }
 
 /// Only a cluster that was bootstrapped empty compacts by default: the history in a snapshot may be needed.

@@ -30,6 +30,8 @@ impl<B: Backend> Run<'_, B> {
             {
                 Some(step)
             }
+            // The entry of a member without data may keep a suspect from leaving.
+            Compared::Different(found) if matches!(step, Step::RemoveOld) && found.is_decided() => Some(step),
             Compared::Different(found) => Some(Step::Refuse(MemberRefusal::Disagree(found))),
             Compared::LookAgain => {
                 self.use_survey();
