@@ -50,7 +50,7 @@ const CODES: &[&[&str]] = &[
     blocks::ownership::older_state::OlderState::VARIANTS,
     config::refusals::Code::VARIANTS,
     config::refusals::SharedRefusal::VARIANTS,
-    fleet::members::findings::Finding::VARIANTS,
+    fleet::members::warnings::Finding::VARIANTS,
     backend::etcd::member::errors::JoinCode::VARIANTS,
     fleet::servers::clock::Code::VARIANTS,
     config::warnings::Warning::VARIANTS,

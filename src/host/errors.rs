@@ -268,6 +268,10 @@ pub enum RootError {
          the sudoers file. If `sudo -l` shows that the user may run all commands with a password, set ETCD_SSH_SUDO_PASSWORD instead"
     )]
     OnlySomeCommands,
+    #[error(
+        "the root shell may run no programs, as with `noexec` in the sudoers file. Add `Defaults:USER !noexec` there, and remove any NOEXEC tag of this user"
+    )]
+    NoExec,
     /// sudo wants a password and none was given.
     #[error(
         "sudo asks for a password and none is configured. Set `ssh.sudo.password` of the provider, or ETCD_SSH_SUDO_PASSWORD"

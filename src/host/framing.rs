@@ -48,10 +48,13 @@ const LOOP: &str = concat!(
     "done"
 );
 
+/// With sudo's `noexec` the shell starts, and can run no program.
+const MAY_EXECUTE: &str = "cat </dev/null 2>/dev/null; if [ $? = 126 ]; then echo tpe:no-exec >&2; exit 96; fi";
+
 /// The command to execute for a root shell. It holds no newline, exclamation mark or secret: it is seen in the process list, and the
 /// user's login shell may be any.
 pub fn root_command(sudo: &Sudo) -> String {
-    let inner = quote(LOOP);
+    let (inner, may_execute) = (quote(&format!("{MAY_EXECUTE}; {LOOP}")), quote(MAY_EXECUTE));
     // doas reads passwords from a terminal alone, so it has to allow this user without one.
     let without_sudo = format!(
         "command -v sudo >/dev/null 2>&1 || {{ command -v doas >/dev/null 2>&1 && exec doas -n sh -c {inner}; echo tpe:no-sudo >&2; exit 96; }}; "
@@ -65,7 +68,7 @@ pub fn root_command(sudo: &Sudo) -> String {
         // A first run of sudo is given the password and then the end of its input, so that a wrong one counts once: otherwise sudo would
         // take what follows for further attempts, and the account may be locked.
         Sudo::Yes { password: Some(_) } => format!(
-            "{without_sudo}printf \"%s\\n\" \"$password\" | sudo -S -p \"\" sh -c : || exit 95; \
+            "{without_sudo}printf \"%s\\n\" \"$password\" | sudo -S -p \"\" sh -c {may_execute} || exit 95; \
              {{ printf \"%s\\n\" \"$password\"; unset password; exec cat; }} | sudo -S -p \"\" sh -c {inner}"
         ),
     };
@@ -173,6 +176,9 @@ pub fn root_error(stderr: &str) -> RootError {
     };
     if has("tpe:not-root") {
         return RootError::NotRoot;
+    }
+    if has("tpe:no-exec") {
+        return RootError::NoExec;
     }
     if has("tpe:no-sudo") {
         return RootError::NoSudo;

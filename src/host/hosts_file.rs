@@ -157,7 +157,9 @@ pub fn write(
 /// The command with which a user removes the cluster's block from the file and its templates.
 pub fn remove_by_hand(cluster: &ClusterName) -> String {
     let (begin, end) = (begin_mark(cluster), end_mark(cluster));
-    format!("sed -i '/^{begin}$/,/^{end}$/d' {PATH} $(grep -ls '^# BEGIN etcd' /etc/cloud/templates/hosts.*)")
+    format!(
+        "sed -i '/^{begin}$/,/^{end}$/d' $(readlink -f {PATH}) $(grep -ls '^# BEGIN etcd' /etc/cloud/templates/hosts.*)"
+    )
 }
 
 /// A line of a block on a server.

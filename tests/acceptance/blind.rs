@@ -26,6 +26,11 @@ fn said(text: &str, what: &str) -> usize {
     text.matches(what).count()
 }
 
+/// Without the advice against an old etcd.
+fn warnings(text: &str) -> usize {
+    said(text, "Warning:") - said(text, "Warning: Consider another version")
+}
+
 fn fails_once(terraform: &Terraform, what: &str) -> Result<String> {
     let (text, code) = plan(terraform)?;
     ensure!(code == 1, "the plan ended with {code}: {text}");
@@ -64,7 +69,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
             "{text}"
         );
     }
-    ensure!(said(&text, "Warning:") == 3, "more than one warning a server: {text}");
+    ensure!(warnings(&text) == 3, "more than one warning a server: {text}");
 
     // The servers let the user in, and not become root.
     let sudo = "/etc/sudoers.d/zz-password";
@@ -141,7 +146,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
     let begun = Instant::now();
     let (text, code) = plan(&terraform)?;
     let took = begun.elapsed();
-    ensure!(code != 1 && said(&text, "Warning:") == 1, "{code}: {text}");
+    ensure!(code != 1 && warnings(&text) == 1, "{code}: {text}");
     ensure!(text.contains("Server c1 can't be reached"), "{text}");
     ensure!(took < usual + Duration::from_secs(10), "{took:?}, and {usual:?} before");
     lab.start_sshd("c1")?;
@@ -150,10 +155,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
     lab.power_off("c1")?;
     let (text, code) = plan(&terraform)?;
     ensure!(code == 0 || code == 2, "{text}");
-    ensure!(
-        said(&text, "Warning:") == 1,
-        "more than one warning for one server: {text}"
-    );
+    ensure!(warnings(&text) == 1, "more than one warning for one server: {text}");
     ensure!(text.contains("Server c1 can't be reached"), "{text}");
 
     // Each step is a line of the log, if it is asked for.
@@ -169,10 +171,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
     let refreshed = terraform
         .run(&["apply", "-refresh-only", "-auto-approve", "-no-color", "-input=false"])?
         .ok()?;
-    ensure!(
-        said(&refreshed, "Warning:") == 3,
-        "more than one warning a server: {refreshed}"
-    );
+    ensure!(warnings(&refreshed) == 3, "more than one warning a server: {refreshed}");
     let status = terraform.state()?["values"]["outputs"]["status"]["value"].clone();
     let nothing =
         serde_json::json!({ "healthy": Value::Null, "has_quorum": Value::Null, "healthy_voters": Value::Null });

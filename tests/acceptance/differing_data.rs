@@ -28,6 +28,8 @@ fn damage(lab: &Lab, host: &str) -> Result<()> {
     );
     eventually("the member serves the damage", || {
         on(lab, host, &script)?;
+        // Before 3.6, the damage shows only after another write.
+        ctl(lab, host, "put another write")?;
         Ok(ctl(lab, host, "get marked --print-value-only")?.contains("WRONG"))
     })
 }

@@ -7,7 +7,7 @@ pub(crate) const CHOSEN: &str = match option_env!("ACCEPTANCE_ETCD_VERSION") {
     None => USUAL,
 };
 
-/// For links and DNS names. etcd 3.4 lacks both, since it compares a peer's source address with its certificate.
+/// For links, DNS names and undeclared source addresses. etcd 3.4 allows none, since it compares a peer's source address with its certificate.
 pub(crate) const WITH_ANY_SOURCE: &str = since(5);
 /// For `bump_revision`, which etcd 3.4 lacks.
 pub(crate) const WITH_BUMP: &str = since(5);

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Delay, Hairpin, HostSpec, Lab, PASSWORD, Site};
 
 use crate::configuration::{Configuration, quoted};
-use crate::etcd_version::CHOSEN;
+use crate::etcd_version::{CHOSEN, WITH_ANY_SOURCE};
 use crate::fingerprint::Fingerprint;
 use crate::outside::{dialled, etcd_configuration, eventually, heard_from, leftovers, one_cluster, status};
 use crate::prefix;
@@ -233,7 +233,7 @@ fn a_site_behind_a_bastion_and_an_outgoing_address_of_its_own() -> Result<()> {
     let hosts = ["i1", "b1", "c1"];
     let door = lab.host_key("door")?;
     let bastion = format!("{{ host = \"203.0.113.12\", host_key = {} }}", quoted(&door));
-    let configuration = Configuration::new(&lab, &hosts, CHOSEN)?.server(
+    let configuration = Configuration::new(&lab, &hosts, WITH_ANY_SOURCE)?.server(
         "i1",
         "ssh",
         format!(
@@ -259,7 +259,7 @@ fn a_site_behind_a_bastion_and_an_outgoing_address_of_its_own() -> Result<()> {
 fn sites_on_ipv6_and_one_on_ipv4() -> Result<()> {
     let lab = Builder::standard(&prefix("form-six")).dual_stack().up()?;
     lab.wan_everywhere(Delay::ms(25.0))?;
-    let mut configuration = Configuration::new(&lab, &FIVE, CHOSEN)?;
+    let mut configuration = Configuration::new(&lab, &FIVE, WITH_ANY_SOURCE)?;
     for host in &FIVE[..4] {
         let addresses = lab.ipv6(host)?.context("no IPv6 addresses")?;
         configuration = configuration

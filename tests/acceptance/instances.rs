@@ -124,7 +124,10 @@ fn a_replaced_instance_gets_its_member_in_the_same_apply() -> Result<()> {
     let protected = Configuration::new(&lab, &THREE, VERSION)?.cluster("deletion_protection", "true");
     let scene = found(&lab, &from_instances(&lab, protected))?;
     let applied = apply(&scene, HostKey::Kept, &[&replace("b1")])?.ok()?;
-    ensure!(applied.warnings.is_empty(), "{applied}");
+    ensure!(
+        applied.warnings.iter().all(|code| code == "version-vulnerable"),
+        "{applied}"
+    );
     is_whole(&scene)?;
 
     // Unknown addresses are no evidence.

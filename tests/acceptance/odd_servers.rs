@@ -84,11 +84,13 @@ fn the_clean_up_command_finds_a_members_own_data_dir() -> Result<()> {
                 .render(),
         )
     };
+    on(&lab, "a1", "mv /etc/hosts /srv/hosts; ln -s /srv/hosts /etc/hosts")?;
     Terraform::new(&lab, "1.15")?.converge(&with(&["a1"])?)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.converge(&with(&["b1"])?)?;
     terraform.write("main.tf", &with(&hosts)?)?;
     follow(&lab, &terraform.coded("apply", &[])?, "mv -T")?;
+    on(&lab, "a1", "test -L /etc/hosts && ! grep etcd /srv/hosts")?;
     ensure!(on(&lab, "a1", "ls /srv/etcd")?.starts_with("member.removed-"));
     terraform.apply().map(drop)
 }

@@ -49,7 +49,9 @@ fn the_readmes_cluster_is_reached_and_runs_five_years_later() -> Result<()> {
     let [begin, end] = ["provider \"etcd\"", "locals {"].map(|part| text.find(part).context(part));
     let text = format!("{}{}{}", &text[..begin?], provider(&lab)?, &text[end?..]);
     let member = format!("server   = each.key\nbinary = {{ host_path = \"/opt/etcd/{VERSION}\" }}\n");
-    let text = text.replace("server   = each.key\n", &member);
+    let text = text
+        .replace("server   = each.key\n", &member)
+        .replace(crate::etcd_version::USUAL, VERSION);
     terraform.configure(&(text.clone() + "output \"hosts\" { value = etcd_cluster.main.endpoints.hosts }\n"))?;
     terraform.apply()?;
 

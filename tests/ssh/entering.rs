@@ -167,6 +167,7 @@ async fn becoming_root() {
     let free = User::create("free", "USER ALL=(ALL) NOPASSWD: ALL\n");
     let asked = User::create("asked", "USER ALL=(ALL) ALL\nDefaults:USER timestamp_timeout=0\n");
     let none = User::create("none", "");
+    let noexec = User::create("noexec", "USER ALL=(ALL) NOPASSWD: NOEXEC: ALL\n");
     let some = User::create("some", "USER ALL=(ALL) NOPASSWD: /usr/bin/id\n");
     let tty = User::create("tty", "USER ALL=(ALL) NOPASSWD: ALL\nDefaults:USER requiretty\n");
     let with = |password: Option<&str>| Sudo::Yes {
@@ -181,6 +182,8 @@ async fn becoming_root() {
         (&asked, with(Some("wrong")), Some(RootError::SudoPasswordWrong)),
         (&none, with(None), Some(RootError::SudoPasswordNeeded)),
         (&some, with(None), Some(RootError::OnlySomeCommands)),
+        (&noexec, with(None), Some(RootError::NoExec)),
+        (&noexec, with(Some(PASSWORD)), Some(RootError::NoExec)),
         (&tty, with(None), Some(RootError::NeedsTerminal)),
     ];
     for (user, sudo, expected) in cases {

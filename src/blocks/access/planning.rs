@@ -54,7 +54,10 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     }
     if stays {
         diagnostics.append(before.refuse_twice(connections, &request.private, false));
-        private = private.with(Note::Planned);
+        // With its private state the object has lost its identity, so its update takes the thing again.
+        private = private
+            .with(Note::Planned)
+            .with_if(request.private.is_empty(), Note::OtherObject);
     } else if goes {
         // A replacement, whose delete gets this, is no deposed object.
         diagnostics.append(refuse_moved(

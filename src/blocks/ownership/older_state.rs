@@ -2,7 +2,7 @@
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::reconcile::session::Session;
-use crate::fleet::members::findings::NEWER_STATE;
+use crate::fleet::members::warnings::NEWER_STATE;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 

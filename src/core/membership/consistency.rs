@@ -7,7 +7,6 @@ mod messages;
 
 use std::collections::BTreeMap;
 
-use super::member_list::MemberList;
 use super::quorum;
 
 pub use messages::TRUSTED_MEMBER;
@@ -138,8 +137,8 @@ impl Disagreement {
     }
 
     /// Whether the member list still has members of two groups.
-    pub fn persists(&self, list: &MemberList) -> bool {
-        let is_listed = |group: &&Group| group.members.keys().any(|id| list.has(*id));
+    pub fn persists(&self, has: impl Fn(u64) -> bool) -> bool {
+        let is_listed = |group: &&Group| group.members.keys().any(|id| has(*id));
         self.groups.iter().filter(is_listed).count() > 1
     }
 
@@ -152,8 +151,8 @@ impl Disagreement {
     }
 
     /// The successor of a suspect may join while a member with the right data leads.
-    pub fn allows_join(&self, server: &str, list: &MemberList) -> bool {
-        let leads = |right: &Group| list.leader.is_some_and(|leader| right.members.contains_key(&leader));
+    pub fn allows_join(&self, server: &str, leader: Option<u64>) -> bool {
+        let leads = |right: &Group| leader.is_some_and(|leader| right.members.contains_key(&leader));
         self.right().is_some_and(leads) && self.suspects().contains(&server)
     }
 }

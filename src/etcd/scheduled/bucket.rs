@@ -61,7 +61,7 @@ impl Part {
         let (good, rule) = match self {
             Self::Endpoint => (
                 text.strip_prefix("https://").is_some_and(is_host),
-                "it has to be https:// with a name or an address and, if need be, a port. The bucket's name is not part of it",
+                "it has to be https:// with a name or an address and, if need be, a port. The bucket's name is not part of it, and it does not end in a slash",
             ),
             Self::Region | Self::Name => (name(text), "it can have letters, digits, dots, hyphens and underscores"),
             Self::Folder => (

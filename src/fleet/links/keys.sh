@@ -52,7 +52,8 @@ before=$(cat "$links/ssh-port" 2>/dev/null) || before=
 sockets=$(for socket in ssh.socket sshd.socket; do
   if service_runs $socket; then service_value Listen $socket; fi
 done 2>/dev/null | sed -n 's/.*:\([0-9][0-9]*\) (Stream)$/\1/p')
-configured=$(sshd -T 2>/dev/null | sed -n 's/^port //p')
+# ListenAddress may have a port of its own. The link leads to the private address, so a port at the loopback address comes last.
+configured=$(sshd -T 2>/dev/null | sed -n 's/^listenaddress 127\..*:/2 /p; s/^listenaddress \[::1\]:/2 /p; s/^listenaddress .*:/1 /p' | sort -s -k 1,1 | cut -d ' ' -f 2)
 ssh_port=
 for port in $before $sockets $configured; do
   if grep -qs ":$(printf %04X "$port") 0*:0000 0A " /proc/net/tcp /proc/net/tcp6; then ssh_port=$port; break; fi

@@ -36,15 +36,15 @@ pub(crate) fn resolve(connections: &Connections, server: &mut Value) {
         return;
     };
     let bastion = target.bastion.map(|bastion| bastion.host);
-    let ssh = [
-        (SERVER.ssh().host().as_str(), target.host.into()),
-        (SERVER.ssh().port().as_str(), i64::from(target.port).into()),
-        (
-            SERVER.ssh().bastion().as_str(),
-            Value::object([(SERVER.ssh().bastion().host().as_str(), bastion.into())]),
-        ),
-    ];
-    server.set(SERVER.ssh(), Value::object(ssh));
+    server.set(
+        SERVER.ssh(),
+        Value::of_fields([(SERVER.ssh().host(), target.host.into())]),
+    );
+    server.set(SERVER.ssh().port(), i64::from(target.port));
+    server.set(
+        SERVER.ssh().bastion(),
+        Value::of_fields([(SERVER.ssh().bastion().host(), bastion.into())]),
+    );
 }
 
 /// `host` is where SSH connects to.

@@ -124,7 +124,8 @@ impl Client {
         match (is_refused, self.flaw) {
             (false, _) => String::new(),
             (true, None) => {
-                ". Set `s3.ca_certificate` of the provider to the authority that signed the store's certificate"
+                ". Set `s3.ca_certificate` of the provider to the authority that signed the store's certificate. The store's own certificate \
+                 must not be a CA certificate: create a self-signed one with `-addext basicConstraints=CA:FALSE`"
                     .to_owned()
             }
             (true, Some(flaw)) => format!(". `s3.ca_certificate` of the provider can't be read: {flaw}"),

@@ -173,7 +173,7 @@ fn the_unit_lets_etcd_execute_nothing_of_its_own() -> Result<()> {
 #[test]
 fn traps_in_the_data_directory_catch_nothing() -> Result<()> {
     let lab = Builder::standard(&prefix("attack-traps")).only(&["a1"]).up()?;
-    let taken = Taken::new(&lab)?;
+    let taken = Taken::with(&lab, &Configuration::new(&lab, &["a1"], "3.6.16")?)?;
     taken.on(&format!(
         "cd {DATA}/member\nln -s /dev/zero wal/x.wal\nmkfifo wal/y.wal\nln -s /etc/shadow restored\nchown -h etcd-main: wal/* restored"
     ))?;

@@ -110,6 +110,12 @@ fn the_command_for_a_home_that_was_off_leaves_nothing() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_link_that_the_ssh_configuration_uses_is_not_taken_away() -> Result<()> {
     let lab = lab_of("way-in-file")?;
+    let listen = "1i Port 2299\\nListenAddress 127.0.0.1\\nListenAddress 10.0.0.11:22";
+    on(
+        &lab,
+        "b1",
+        &format!("sed -i '{listen}' /etc/ssh/sshd_config; systemctl restart ssh"),
+    )?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let of = |hosts: &[&str]| anyhow::Ok(cluster(&lab, hosts, &["b1"])?.ssh("config_file", quoted("ssh_config")));
     terraform.write("ssh_config", "")?;

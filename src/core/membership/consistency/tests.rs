@@ -1,5 +1,4 @@
 use super::*;
-use crate::core::membership::member_list::Entry;
 
 /// Each voter as `hash`, `hash@compaction`, `<revision` if it is behind, `?` without a hash, or `-` if it does not answer.
 fn compared(voters: &str, trusted: Option<&str>) -> Option<Disagreement> {
@@ -29,23 +28,6 @@ fn compared(voters: &str, trusted: Option<&str>) -> Option<Disagreement> {
     )
 }
 
-fn list(ids: &[u64], leader: u64) -> MemberList {
-    let entry = |id: &u64| Entry {
-        id: *id,
-        server: Some(format!("s{id}")),
-        known: true,
-        voter: true,
-        started: true,
-        healthy: true,
-        minor: None,
-    };
-    MemberList {
-        entries: ids.iter().map(entry).collect(),
-        own: None,
-        leader: Some(leader),
-    }
-}
-
 #[test]
 fn only_comparable_answers_differ() {
     for (voters, suspects) in [
@@ -68,10 +50,10 @@ fn only_comparable_answers_differ() {
 fn only_suspects_leave_and_join_again() {
     let two = compared("7 7 7 8 9", None).unwrap();
     assert!(two.allows_removal(3) && !two.allows_removal(0));
-    assert!(two.persists(&list(&[0, 1, 2, 4], 0)) && !two.persists(&list(&[0, 1, 2], 0)));
-    assert!(two.allows_join("s3", &list(&[0, 1, 2, 4], 0)));
-    assert!(!two.allows_join("s3", &list(&[0, 1, 2, 4], 4)), "a suspect leads");
-    assert!(!two.allows_join("s5", &list(&[0, 1, 2, 4], 0)), "it is no repair");
+    assert!(two.persists(|id| id != 3) && !two.persists(|id| id < 3));
+    assert!(two.allows_join("s3", Some(0)));
+    assert!(!two.allows_join("s3", Some(4)), "a suspect leads");
+    assert!(!two.allows_join("s5", Some(0)), "it is no repair");
 }
 
 #[test]

@@ -56,7 +56,10 @@ fn note(pair: &Pair) -> Option<Note> {
         Outcome::LinkUnusable { keeper, relay, why } => Note::new(
             "link-down",
             Severity::Error,
-            format!("{keeper}: its link to {relay} does not work: {why}."),
+            format!(
+                "{keeper}: its link to {relay} does not work: {}.",
+                why.trim_end_matches('.')
+            ),
         ),
         Outcome::Unresolved(name) => {
             let text = format!(

@@ -26,7 +26,8 @@ impl<B: Backend> Run<'_, B> {
         match compare_once(self.backend, self.session, survey).await {
             Compared::Same => Some(step),
             Compared::Different(found)
-                if effect == Effect::Join && found.allows_join(&self.desired.server, &self.backend.list(survey)) =>
+                if effect == Effect::Join
+                    && found.allows_join(&self.desired.server, self.backend.list(survey).leader) =>
             {
                 Some(step)
             }

@@ -87,6 +87,6 @@ pub async fn compare_once<A: Admin>(admin: &A, session: &Session, survey: &A::Su
     let found = session
         .seen
         .disagreement()
-        .filter(|found| found.persists(&admin.list(survey)));
+        .filter(|found| found.persists(|id| admin.list(survey).has(id)));
     found.map_or(Compared::Same, |found| Compared::Different(Box::new(found)))
 }
