@@ -63,7 +63,8 @@ pub fn root_command(sudo: &Sudo) -> String {
         Sudo::No => "echo tpe:not-root >&2; exit 96".to_owned(),
         // sudo asks for a password before it refuses a command. It lists the user's rules without one if any of them needs none.
         Sudo::Yes { password: None } => format!(
-            "{without_sudo}sudo -n sh -c {inner}; code=$?; [ $code = 1 ] && sudo -n -l >/dev/null 2>&1 && echo tpe:some-commands >&2; exit $code"
+            "{without_sudo}sudo -n sh -c {inner}; code=$?; [ $code = 1 ] && rules=$(sudo -n -l 2>/dev/null) && \
+             case $rules in *\") ALL\"* | *\" PASSWD: ALL\"*) ;; *) echo tpe:some-commands >&2 ;; esac; exit $code"
         ),
         // A first run of sudo is given the password and then the end of its input, so that a wrong one counts once: otherwise sudo would
         // take what follows for further attempts, and the account may be locked.

@@ -8,7 +8,7 @@ use etcd_lab::{Builder, Delay, Lab};
 use serde_json::Value;
 
 use crate::configuration::Configuration;
-use crate::etcd_version::CHOSEN;
+use crate::etcd_version::{CHOSEN, WITH_ANY_SOURCE};
 use crate::outside::{dialled, eventually, heard_from, leader, status};
 use crate::prefix;
 use crate::preflight::{far_and_poor, set_clock};
@@ -62,7 +62,7 @@ fn the_status_says_what_is_seen_from_outside() -> Result<()> {
     let mut lab = Builder::standard(&prefix("status")).only(&HOSTS).up()?;
     lab.wan_everywhere(Delay::ms(20.0))?;
     lab.egress("b1", Some([203, 0, 113, 29].into()))?;
-    let terraform = formed(&lab, CHOSEN, "1.11")?;
+    let terraform = formed(&lab, WITH_ANY_SOURCE, "1.11")?;
     let (seen, _) = look(&terraform)?;
     ensure!(seen["healthy"] == true && problems(&seen).is_empty(), "{seen:#}");
     assert_eq!(

@@ -13,7 +13,9 @@ fn option_in(line: &str) -> Option<(String, String)> {
     let plain = line.replace(['"', '\\', '`'], " ");
     let words: Vec<&str> = plain.split_whitespace().collect();
     let is_option = |key: &str| key.contains('-') && table::find(key).is_some_and(|option| option.owned.is_none());
-    let found = words.windows(3).find(|three| is_option(three[0]) && three[1] == "=")?;
+    let found = words
+        .windows(3)
+        .find(|three| is_option(three[0]) && three[1] == "=" && !three[2].contains('{'))?;
     Some((found[0].to_owned(), found[2].to_owned()))
 }
 
@@ -23,7 +25,11 @@ fn collect(path: &Path, found: &mut BTreeSet<Config>) {
         collect(&entry.path(), found);
     }
     let text = std::fs::read_to_string(path).unwrap_or_default().replace("\\n", "\n");
-    let options: Vec<_> = text.lines().map(option_in).collect();
+    let options: Vec<_> = text
+        .lines()
+        .take_while(|line| *line != "mod tests {")
+        .map(option_in)
+        .collect();
     found.extend(
         options
             .split(Option::is_none)
