@@ -334,7 +334,9 @@ impl<B: Backend> Departure<'_, B> {
             Leaving::Remove => {
                 // A destroy needs no data, and a member that is down outvotes no damage.
                 let running = list.own().filter(|own| own.voter && own.healthy);
-                if let Some(own) = running.filter(|_| self.desired.cluster != ClusterPlan::Goes) {
+                // The delete of a replacement is told nothing of the cluster's plan.
+                let is_destroyed = self.desired.cluster == ClusterPlan::Goes && self.may_go_together();
+                if let Some(own) = running.filter(|_| !is_destroyed) {
                     match compare_once(self.backend, self.session, survey).await {
                         Compared::Different(found) if !found.allows_removal(own.id) => {
                             return Ok(Some(Leaving::Refuse(LeavingRefusal::Disagree(found))));

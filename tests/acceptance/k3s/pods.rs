@@ -133,7 +133,8 @@ fn wireguard_is_tried_and_an_exit_after_ready_is_a_failure() -> Result<()> {
 fn no_server_leaves_vxlan_while_one_lacks_wireguard() -> Result<()> {
     let lab = lab("k3s-half", &["a1", "a2"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let k3s = K3s::new(&lab, &["a1", "a2"])?;
+    let k3s = K3s::new(&lab, &["a1", "a2"])?.server("config", "{}");
+    wireguard_fails_for(&lab, "a1", "nothing")?;
     terraform.converge(&k3s.render())?;
     on(
         &lab,
