@@ -82,6 +82,7 @@ mod ports;
 mod power_cuts;
 mod power_trials;
 mod preflight;
+mod production;
 mod query;
 mod reboots;
 mod refounding;

@@ -13,7 +13,7 @@ resource "terraform_data" "kernel" {
 
   lifecycle {
     action_trigger {
-      events  = [after_update]
+      events  = [before_update] # a reboot that is refused then stays in the next plan
       actions = [action.etcd_restart.main]
     }
   }

@@ -1,26 +1,39 @@
 resource "etcd_server" "this" {
-  for_each        = var.servers
-  name            = each.key
-  network         = each.value.network
-  private_address = each.value.private_address
-  public_address  = each.value.public_address
-  instance_id     = each.value.instance_id
-  outbound_only   = each.value.outbound_only
+  for_each         = var.servers
+  name             = each.key
+  network          = each.value.network
+  private_address  = each.value.private_address
+  public_address   = each.value.public_address
+  instance_id      = each.value.instance_id
+  outbound_only    = each.value.outbound_only
+  ssh_link         = each.value.ssh_link
+  egress_addresses = each.value.egress_addresses
+  peer_port        = each.value.peer_port
+  client_port      = each.value.client_port
+  ssh              = each.value.ssh
 }
 
 resource "etcd_cluster" "this" {
-  name    = var.name
-  servers = etcd_server.this
+  name                = var.name
+  servers             = etcd_server.this
+  deletion_protection = var.deletion_protection
+  restore             = var.restore
+  tls                 = var.tls
 }
 
 resource "etcd_member" "this" {
-  for_each  = var.servers
-  cluster   = etcd_cluster.this
-  server    = each.key
-  version   = var.etcd_version
-  binary    = var.etcd_binary
-  config    = var.etcd_config
-  snapshots = var.snapshots
+  for_each = var.servers
+  cluster  = etcd_cluster.this
+  server   = each.key
+  version  = var.etcd_version
+  binary   = var.etcd_binary
+  config   = var.etcd_config
+  metrics  = var.metrics
+
+  # An ephemeral value may only reach the write-only attribute itself, and no condition.
+  snapshots = var.snapshots == null ? null : merge(var.snapshots, {
+    for name, s3 in var.snapshots : name => merge({ secret_key_wo = var.s3_secret_key }, s3) if name == "s3" && s3 != null
+  })
 }
 
 resource "etcd_client_certificate" "this" {

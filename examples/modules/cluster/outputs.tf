@@ -8,6 +8,13 @@ output "client" {
   }
 }
 
+output "cluster" {
+  description = "The `cluster` argument for keys, users, actions and further certificates. It has the private keys of the CAs."
+  sensitive   = true
+  value       = etcd_cluster.this
+  depends_on  = [etcd_member.this]
+}
+
 output "endpoints" {
   description = "Where clients connect: `public` from outside, and `by_network` from inside a network."
   value       = etcd_cluster.this.endpoints

@@ -4,6 +4,12 @@ variable "client_name" {
   default     = "client"
 }
 
+variable "deletion_protection" {
+  description = "`deletion_protection` of `etcd_cluster`: refuses plans that would end the cluster."
+  type        = bool
+  default     = null
+}
+
 variable "etcd_binary" {
   description = "`binary` of `etcd_member`. By default the servers fetch the official release."
   type        = any
@@ -22,20 +28,56 @@ variable "etcd_version" {
   default     = "3.6.16"
 }
 
+variable "metrics" {
+  description = "`metrics` of `etcd_member`: where the members serve metrics for Prometheus."
+  type        = any
+  default     = null
+}
+
 variable "name" {
   description = "The name of the cluster."
   type        = string
   default     = "main"
 }
 
+variable "restore" {
+  description = "`restore` of `etcd_cluster`: the snapshot that a new cluster starts from."
+  type        = any
+  default     = null
+}
+
+variable "s3_secret_key" {
+  description = "The secret key of the bucket in `snapshots.s3`. It is in no plan and no state."
+  type        = string
+  sensitive   = true
+  ephemeral   = true
+  default     = null
+}
+
 variable "servers" {
   description = "The servers by name, with these arguments of `etcd_server`."
   type = map(object({
-    network         = string
-    private_address = string
-    public_address  = optional(string)
-    instance_id     = optional(string)
-    outbound_only   = optional(bool)
+    network          = string
+    private_address  = string
+    public_address   = optional(string)
+    instance_id      = optional(string)
+    outbound_only    = optional(bool)
+    ssh_link         = optional(bool)
+    egress_addresses = optional(list(string))
+    peer_port        = optional(number)
+    client_port      = optional(number)
+    ssh = optional(object({
+      host     = optional(string)
+      port     = optional(number)
+      user     = optional(string)
+      host_key = optional(string)
+      bastion = optional(object({
+        host     = optional(string)
+        port     = optional(number)
+        user     = optional(string)
+        host_key = optional(string)
+      }))
+    }))
   }))
 }
 
@@ -43,4 +85,10 @@ variable "snapshots" {
   description = "`snapshots` of `etcd_member`. By default each server keeps snapshots on its own disk."
   type        = any
   default     = { schedule = "hourly" }
+}
+
+variable "tls" {
+  description = "`tls` of `etcd_cluster`: your own CAs, CA rotation, lifetimes and further names."
+  type        = any
+  default     = null
 }

@@ -84,7 +84,7 @@ async fn disarm(
                 Alarm::NoSpace => room(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
                 Alarm::Corrupt if *id == UNKNOWN_MEMBER => Err(
-                    "the members' data differ, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint hashkv --cluster, on a server). Disarm the alarm with \
+                    "the members' data differ, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint hashkv, on each server). Disarm the alarm with \
                      `corrupt = true`. Then replace the others one by one"
                         .to_owned(),
                 ),

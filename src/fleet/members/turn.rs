@@ -31,7 +31,7 @@ pub enum TurnError {
     /// The same, and etcd can't tell which member is right.
     #[error(
         "the alarm CORRUPT is raised, for no member in particular. The members' data differ, no majority agrees, and etcd can't tell which member \
-         is right. Find that out (etcdctl-<cluster> endpoint hashkv --cluster, on a server). Then disarm the alarm (the action etcd_disarm_alarms with corrupt = true). Replace the \
+         is right. Find that out (etcdctl-<cluster> endpoint hashkv, on each server). Then disarm the alarm (the action etcd_disarm_alarms with corrupt = true). Replace the \
          others one by one (terraform apply -replace). Until then the provider changes no member"
     )]
     Undecided,
