@@ -350,7 +350,9 @@ fn the_data_directory_is_worked_in_as_its_owner() {
 /// Tests that cargo leaves out, with their modules. `tests/slow` finds rare cases by their mark, and `tests/upgrade` runs its own: both are left out.
 fn slow_trials() -> Vec<String> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/acceptance");
-    let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let entries = |folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let subjects = entries(folder).filter(|path| path.is_dir() && !path.ends_with("k3s"));
+    let files = subjects.flat_map(entries);
     let files = files.filter(|path| path.extension().is_some_and(|kind| kind == "rs"));
     let trials = files.flat_map(|path| {
         let module = path.file_stem().unwrap().to_str().unwrap().to_owned();

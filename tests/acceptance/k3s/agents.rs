@@ -1,8 +1,8 @@
 //! The token and the URL with which agents join.
 
 use super::*;
-use crate::firewalls::{allow_only, flows_with_agents};
-use crate::outside::on;
+use crate::harness::outside::on;
+use crate::networks::firewalls::{allow_only, flows_with_agents};
 
 const SERVERS: [&str; 3] = ["a1", "a2", "b1"];
 const SECRET: &str = "only-for-agents-0123456789";

@@ -1,8 +1,8 @@
 //! Certificates of k3s' etcd that have ended. k3s issues others when it starts.
 
 use super::*;
-use crate::certificates::aged;
-use crate::complaints::{has, said};
+use crate::harness::printed::{has, said};
+use crate::security::certificates::aged;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 

@@ -3,7 +3,7 @@
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::serving::Serving;
+use crate::harness::serving::Serving;
 
 const HOSTS: [&str; 2] = ["a1", "b1"];
 /// Of the web server's user.
@@ -84,7 +84,7 @@ fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
     );
     ensure!(!state.contains("is in no state"), "the password is in the state");
     // k3s' keys are in the cluster of the members.
-    let keys = crate::outside::ctl(&lab, "b1", "get --prefix --keys-only --limit 20 /")?;
+    let keys = crate::harness::outside::ctl(&lab, "b1", "get --prefix --keys-only --limit 20 /")?;
     ensure!(keys.contains("/bootstrap/") || keys.contains("/registry/"), "{keys}");
     // With another name of the block, and no `moved`, nothing is taken off a server.
     let before = processes(&lab, &HOSTS)?;
@@ -173,12 +173,12 @@ fn k3s_with_all_endpoints_needs_no_member_of_its_own() -> Result<()> {
     apply(&THREE[..2])?;
     apply(&THREE)?;
     // k3s reports that it is ready only after a write.
-    crate::outside::on(
+    crate::harness::outside::on(
         &lab,
         "a1",
         "systemctl stop etcd-main && systemctl restart k3s && systemctl start etcd-main",
     )?;
-    crate::outside::one_cluster(&lab, &THREE)?;
+    crate::harness::outside::one_cluster(&lab, &THREE)?;
     apply(&THREE[1..])?;
     terraform.destroy().map(drop)
 }

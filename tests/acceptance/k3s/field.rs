@@ -3,9 +3,9 @@
 use etcd_lab::{Site, Trait};
 
 use super::*;
-use crate::kubernetes::{self, CURL, FLAGS, MAPS};
-use crate::outbound::home;
-use crate::outside::{nothing_left, on, with_stand_in};
+use crate::harness::outside::{nothing_left, on, with_stand_in};
+use crate::networks::outbound::home;
+use crate::usage::kubernetes::{self, CURL, FLAGS, MAPS};
 
 const THREE: [&str; 3] = ["a1", "a2", "b1"];
 

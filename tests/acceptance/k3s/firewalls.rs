@@ -1,7 +1,7 @@
 //! k3s behind firewalls that are made of `k3s_flows`.
 
 use super::*;
-use crate::firewalls::{allow_only, flows};
+use crate::networks::firewalls::{allow_only, flows};
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]

@@ -2,8 +2,8 @@
 //! on the kernel's VXLAN and on wireguard-go. Like flannel, this deletes no interface.
 
 use super::*;
-use crate::outside::on;
-use crate::unpacked;
+use crate::harness::outside::on;
+use crate::harness::unpacked;
 
 /// flannel's masquerade, and a count of the pods' packets that leave for a public network without WireGuard.
 const RULES: &str = "table ip pods {

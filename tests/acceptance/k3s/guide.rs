@@ -1,9 +1,9 @@
 //! The guide on k3s, word by word: back from data that was set aside, and on from one server.
 
 use super::*;
-use crate::complaints::has;
-use crate::guide::Section;
-use crate::outside::on;
+use crate::harness::outside::on;
+use crate::harness::page::Section;
+use crate::harness::printed::has;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const PAGE: &str = "docs/guides/k3s.md";

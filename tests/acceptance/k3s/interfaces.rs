@@ -1,7 +1,7 @@
 //! Servers with a public and a private interface.
 
 use super::*;
-use crate::outside::on;
+use crate::harness::outside::on;
 
 #[test]
 fn k3s_forms_on_two_interfaces_grows_loses_a_server_and_is_destroyed() -> Result<()> {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use super::*;
-use crate::outside::on;
-use crate::upgrades::{keep_files, put_back};
+use crate::harness::outside::on;
+use crate::takeover::upgrades::{keep_files, put_back};
 
 const HOSTS: [&str; 2] = ["a1", "a2"];
 

@@ -2,9 +2,9 @@
 
 use super::flannel::{self, Node};
 use super::*;
-use crate::firewalls::{allow_only, flows_with_agents};
-use crate::kubernetes::{self, CURL, FLAGS};
-use crate::outside::on;
+use crate::harness::outside::on;
+use crate::networks::firewalls::{allow_only, flows_with_agents};
+use crate::usage::kubernetes::{self, CURL, FLAGS};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 

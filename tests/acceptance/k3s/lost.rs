@@ -3,10 +3,10 @@
 use anyhow::{Result, ensure};
 
 use super::{K3s, becomes_one_cluster, give_program, lab};
-use crate::instances::{from_instances, replace, with_cloud, write_instances};
-use crate::outside::on;
-use crate::reinstall::{HostKey, reinstall};
-use crate::terraform::Terraform;
+use crate::changes::instances::{from_instances, replace, with_cloud, write_instances};
+use crate::harness::outside::on;
+use crate::harness::reinstall::{HostKey, reinstall};
+use crate::harness::terraform::Terraform;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]

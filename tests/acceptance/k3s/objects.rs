@@ -1,7 +1,7 @@
 //! Servers that are created before they are destroyed, a cluster at another address in the configuration, and one that is protected.
 
 use super::*;
-use crate::deposed::{DEPENDS, apply_with, killed_in_between};
+use crate::changes::deposed::{DEPENDS, apply_with, killed_in_between};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
@@ -26,7 +26,7 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
     // By identity too. The servers of Terraform are in the new state by now.
     let mut imports = format!(
         "locals {{\n  servers = {}\n}}\nimport {{\n  to = etcd_k3s_cluster.main\n  id = jsonencode({{ name = \"main\", servers = local.servers }})\n}}\n",
-        crate::adoption::servers(&lab, &HOSTS)?
+        crate::takeover::adoption::servers(&lab, &HOSTS)?
     );
     for host in HOSTS {
         let _ = writeln!(
@@ -41,7 +41,7 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
     // The blocks are taken as they are said.
     terraform.write(
         "main.tf",
-        &(text.clone() + &crate::advice::import_blocks(&refused.stderr)?),
+        &(text.clone() + &crate::messages::advice::import_blocks(&refused.stderr)?),
     )?;
     let applied = terraform.apply()?;
     // `on_destroy` is on no server.

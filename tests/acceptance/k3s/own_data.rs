@@ -1,9 +1,9 @@
 //! The data of a k3s server outlives its machine.
 
 use super::*;
-use crate::mounts::own_data::{add_disk, attach, copy_of_disk};
-use crate::outside::on;
-use crate::reinstall::{HostKey, reinstall};
+use crate::data::mounts::own_data::{add_disk, attach, copy_of_disk};
+use crate::harness::outside::on;
+use crate::harness::reinstall::{HostKey, reinstall};
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 const DISK: &str = "/var/lib/rancher";

@@ -1,7 +1,7 @@
 //! What pods and flannel need of a server.
 
 use super::*;
-use crate::outside::on;
+use crate::harness::outside::on;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]

@@ -3,8 +3,8 @@
 use etcd_lab::FileSystem;
 
 use super::*;
-use crate::outside::on;
-use crate::power_cuts::{cut, settle};
+use crate::failures::power_cuts::{cut, settle};
+use crate::harness::outside::on;
 
 const HOSTS: [&str; 2] = ["a1", "b1"];
 

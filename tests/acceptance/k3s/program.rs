@@ -1,9 +1,9 @@
 //! The program of k3s is replaced on a server by other means.
 
 use super::*;
-use crate::complaints::{has, said};
-use crate::extent::Extent;
-use crate::outside::on;
+use crate::harness::extent::Extent;
+use crate::harness::outside::on;
+use crate::harness::printed::{has, said};
 
 /// Puts another file in the place of a program, which still is k3s.
 fn replace(lab: &Lab, program: &str) -> Result<()> {

@@ -1,11 +1,11 @@
 //! The refusals to found a k3s cluster on a server. Following their advice must work.
 
 use super::*;
-use crate::clocks::CODE;
-use crate::complaints::{has, said};
-use crate::names::{by_count, moved_from_count};
-use crate::outside::on;
-use crate::preflight::set_clock;
+use crate::bootstrap::preflight::set_clock;
+use crate::changes::names::{by_count, moved_from_count};
+use crate::harness::outside::on;
+use crate::harness::printed::{has, said};
+use crate::systems::clocks::CODE;
 
 const APPLY: [&str; 2] = ["apply", "-auto-approve"];
 

@@ -1,8 +1,8 @@
 //! A member is taken out by other means than ours: by `etcdctl member remove`, or by `kubectl delete node`, which does the same.
 
 use super::*;
-use crate::complaints::{has, said};
-use crate::extent::Extent;
+use crate::harness::extent::Extent;
+use crate::harness::printed::{has, said};
 
 const ETCD_DATA: &str = "/var/lib/rancher/k3s/server/db/etcd";
 

@@ -1,10 +1,10 @@
 //! Servers come, go, are lost and replaced, and restarted one at a time.
 
 use super::*;
-use crate::complaint::Complaint;
-use crate::complaints::{has, said};
-use crate::dead_server::command;
-use crate::extent::Extent;
+use crate::failures::dead_server::command;
+use crate::harness::complaint::Complaint;
+use crate::harness::extent::Extent;
+use crate::harness::printed::{has, said};
 use crate::scripts::flows::{K3S, Recording};
 
 const HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];

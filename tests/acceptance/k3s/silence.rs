@@ -1,8 +1,8 @@
-//! The tests of [`crate::half_open`], for k3s.
+//! The tests of [`crate::failures::half_open`], for k3s.
 
 use super::*;
-use crate::half_open::HANG_UP;
-use crate::half_open::believed_lost::Pair;
+use crate::failures::half_open::HANG_UP;
+use crate::failures::half_open::believed_lost::Pair;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 

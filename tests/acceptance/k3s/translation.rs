@@ -1,7 +1,7 @@
 //! Three servers at three sites, two of them with the same private address: reboot, flush, a changed address, and no trace at the end.
 
 use super::*;
-use crate::complaint::Complaint;
+use crate::harness::complaint::Complaint;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 

@@ -6,7 +6,7 @@ use etcd_lab::Lab;
 use tempfile::TempDir;
 
 use super::{Sent, parts, sent, without_chance};
-use crate::terraform::Terraform;
+use crate::harness::terraform::Terraform;
 
 /// The name of a golden file, and its scripts.
 pub(crate) struct Flow(&'static str, &'static [Step]);
@@ -184,7 +184,7 @@ impl Recording {
         }
         super::every_variable_is_set(self.0.path())?;
         // The golden files have the paths and options of one version.
-        if crate::etcd_version::CHOSEN != crate::etcd_version::USUAL {
+        if crate::harness::etcd_version::CHOSEN != crate::harness::etcd_version::USUAL {
             return Ok(());
         }
         let (all, parts) = (sent(self.0.path())?, parts()?);

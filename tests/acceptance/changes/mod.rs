@@ -1,0 +1,18 @@
+//! Changes of a running cluster and of its Terraform state.
+
+mod changed_keys;
+pub(crate) mod deposed;
+mod drift;
+pub(crate) mod instances;
+mod moves;
+pub(crate) mod names;
+mod older_state;
+mod plans;
+mod ports;
+mod rolling;
+mod scaling;
+mod several_changes;
+mod twice;
+pub(crate) mod two_applies;
+mod untouched;
+mod versions;

@@ -1,0 +1,8 @@
+//! Keys, and the disks and databases that hold them.
+
+mod copies;
+mod differing_data;
+mod keys;
+pub(crate) mod mounts;
+pub(crate) mod nospace;
+mod scarcity;

@@ -1,0 +1,13 @@
+//! Snapshots, restores, and recovery from quorum loss.
+
+pub(crate) mod bucket;
+mod disaster_trials;
+mod guide;
+mod lost_cluster;
+pub(crate) mod lost_quorum;
+pub(crate) mod off_site;
+pub(crate) mod restore;
+mod scheduled_snapshots;
+pub(crate) mod snapshots;
+mod split;
+mod successors;

@@ -1,0 +1,112 @@
+//! The faults of a random life. Each of them heals, and takes nothing that was on a disk.
+
+use anyhow::Result;
+use etcd_lab::{CONTROLLER, Lab};
+
+use super::change::Change;
+use super::wanted::Hosts;
+use crate::harness::chance::Chance;
+use crate::harness::outside::on;
+use crate::harness::running::Running;
+
+const SITES: [&str; 3] = ["A", "B", "C"];
+
+/// A volume for the members' data. While `/detached` exists, the host boots without it.
+const VOLUME: &str = "[Unit]\nAssertPathExists=!/detached\n[Mount]\nWhat=/volume\nWhere=/var/lib/etcd\nOptions=bind\n\
+    [Install]\nWantedBy=multi-user.target\n";
+
+/// Takes every block, also those that are reserved for root.
+const FILL: &str = "mkdir /filler; for size in 1G 64M 4M 256K 16K 4K; do \
+    while fallocate -l $size /filler/$((count += 1)) 2>/dev/null; do :; done; done";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    ProviderKilled,
+    PowerCut(&'static str),
+    PowerCutOfAll,
+    /// The site reaches neither the other sites nor Terraform.
+    SiteCut(&'static str),
+    NatForgets(&'static str),
+    FullDisk(&'static str),
+    DiskNotMounted(&'static str),
+    Frozen(&'static str),
+}
+
+pub(super) fn give_volume(lab: &Lab, host: &str) -> Result<()> {
+    lab.write_file(host, "/etc/systemd/system/var-lib-etcd.mount", VOLUME.as_bytes())?;
+    on(
+        lab,
+        host,
+        "mkdir /volume && systemctl enable --now var-lib-etcd.mount && sync -f /",
+    )
+    .map(drop)
+}
+
+impl Fault {
+    /// One step in nine has none.
+    pub(super) fn draw(chance: &mut Chance, members: &Hosts, changes: &[Change]) -> Option<Self> {
+        let mut hosts: Vec<&'static str> = members.iter().copied().collect();
+        for change in changes {
+            if let Change::Grow(host) = change {
+                hosts.push(host);
+            }
+        }
+        let (host, site) = (chance.one_of(&hosts)?, chance.one_of(&SITES)?);
+        chance.one_of(&[
+            None,
+            Some(Self::ProviderKilled),
+            Some(Self::PowerCut(host)),
+            Some(Self::PowerCutOfAll),
+            Some(Self::SiteCut(site)),
+            Some(Self::NatForgets(site)),
+            Some(Self::FullDisk(host)),
+            Some(Self::DiskNotMounted(host)),
+            Some(Self::Frozen(host)),
+        ])?
+    }
+
+    pub(super) fn strike(self, lab: &Lab, apply: &mut Running) -> Result<()> {
+        // The test's own handle would put an address back that has moved.
+        let lab = &Lab::attach(lab.prefix())?;
+        match self {
+            // The apply may have ended before this moment.
+            Self::ProviderKilled => apply.kill_provider().or_else(|error| match apply.ended()? {
+                true => Ok(()),
+                false => Err(error),
+            }),
+            Self::PowerCut(host) => lab.power_off(host),
+            Self::PowerCutOfAll => lab.power_off_together(&lab.hosts()),
+            Self::SiteCut(site) => beyond(site).try_for_each(|other| lab.cut(site, other)),
+            Self::NatForgets(site) => lab.forget_connections(site),
+            Self::FullDisk(host) => on(lab, host, FILL).map(drop),
+            Self::DiskNotMounted(host) => {
+                on(lab, host, "touch /detached && sync /detached /")?;
+                lab.reset(host)
+            }
+            Self::Frozen(host) => lab.freeze(host),
+        }
+    }
+
+    pub(super) fn heal(self, lab: &Lab) -> Result<()> {
+        let lab = &Lab::attach(lab.prefix())?;
+        match self {
+            Self::ProviderKilled | Self::NatForgets(_) => Ok(()),
+            Self::PowerCut(host) => lab.power_on(host),
+            Self::PowerCutOfAll => lab.power_on_together(&lab.hosts()),
+            Self::SiteCut(site) => beyond(site).try_for_each(|other| lab.heal(site, other)),
+            Self::FullDisk(host) => on(lab, host, "rm -r /filler && sync -f /").map(drop),
+            Self::DiskNotMounted(host) => {
+                on(lab, host, "rm /detached && sync /")?;
+                lab.reset(host)
+            }
+            Self::Frozen(host) => lab.thaw(host),
+        }
+    }
+}
+
+fn beyond(site: &str) -> impl Iterator<Item = &'static str> {
+    SITES
+        .into_iter()
+        .filter(move |other| *other != site)
+        .chain([CONTROLLER])
+}

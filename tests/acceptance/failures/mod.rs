@@ -1,0 +1,13 @@
+//! Servers, networks and applies that fail.
+
+mod blind;
+pub(crate) mod dead_server;
+mod faults;
+pub(crate) mod half_open;
+mod interruption;
+mod life;
+mod partitions;
+pub(crate) mod power_cuts;
+mod power_trials;
+mod stability;
+mod trials;

@@ -1,0 +1,80 @@
+//! Checks the address by which each server reaches each of its peers.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::Lab;
+
+use crate::harness::outside::{dialled, etcd_configuration, eventually, heard_from};
+
+/// The address by which `viewer` is to dial `other`: private inside a site, public across.
+pub(crate) fn dials(lab: &Lab, viewer: &str, other: &str) -> Result<IpAddr> {
+    let private = lab.private_address(other)?;
+    if lab.spec().site_of(viewer)? == lab.spec().site_of(other)? {
+        return Ok(private.into());
+    }
+    Ok(lab.public_address(other)?.unwrap_or(private).into())
+}
+
+/// Checks who talks to whom by which address, in both directions, and what each server's file says.
+pub(crate) fn every_view_is_its_own(lab: &Lab, hosts: &[&str]) -> Result<()> {
+    // A peer is heard from at the address by which it would be dialled: in this lab hosts go out as they are reached.
+    let by = |viewer: &str, other: &str| dials(lab, viewer, other);
+    views_are(lab, hosts, by, by)
+}
+
+/// The same where `dials` says by which address a host dials another, and `hears` from which one it hears it.
+pub(crate) fn views_are(
+    lab: &Lab,
+    hosts: &[&str],
+    dials: impl Fn(&str, &str) -> Result<IpAddr>,
+    hears: impl Fn(&str, &str) -> Result<IpAddr>,
+) -> Result<()> {
+    for viewer in hosts {
+        let others = hosts.iter().filter(|other| *other != viewer);
+        let to: BTreeSet<IpAddr> = others
+            .clone()
+            .map(|other| dials(viewer, other))
+            .collect::<Result<_>>()?;
+        let from: BTreeSet<IpAddr> = others.map(|other| hears(viewer, other)).collect::<Result<_>>()?;
+        eventually(&format!("{viewer} dials {to:?}"), || Ok(dialled(lab, viewer)? == to))
+            .with_context(|| format!("it dials {:?}", dialled(lab, viewer)))?;
+        eventually(&format!("{viewer} hears from {from:?}"), || {
+            Ok(heard_from(lab, viewer)? == from)
+        })
+        .with_context(|| format!("it hears from {:?}", heard_from(lab, viewer)))?;
+        let (_, configuration) = etcd_configuration(lab, viewer)?;
+        let said: BTreeSet<&str> = configuration["initial-cluster"]
+            .as_str()
+            .unwrap_or_default()
+            .split(',')
+            .collect();
+        let expected = hosts.iter().map(|other| {
+            Ok(format!(
+                "{other}=https://{}",
+                SocketAddr::new(dials(viewer, other)?, peer_port(lab, other)?)
+            ))
+        });
+        let expected = expected.collect::<Result<BTreeSet<String>>>()?;
+        ensure!(
+            said == expected.iter().map(String::as_str).collect(),
+            "{viewer} has {said:?} and not {expected:?}"
+        );
+        ensure!(
+            configuration["initial-cluster-state"] == "existing",
+            "{viewer} is not on its final configuration"
+        );
+    }
+    Ok(())
+}
+
+/// The port that the host's member listens at for peers.
+fn peer_port(lab: &Lab, host: &str) -> Result<u16> {
+    let (_, configuration) = etcd_configuration(lab, host)?;
+    let url = configuration["listen-peer-urls"]
+        .as_str()
+        .context("no listen-peer-urls")?;
+    let port = url.rsplit_once(':').context("no port")?.1;
+    Ok(port.parse()?)
+}

@@ -1,0 +1,411 @@
+//! More refusals whose advice is followed to the letter: on recoveries, snapshots, and members.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Builder, Lab};
+
+use crate::disasters::restore::restore;
+use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::outside::{ctl, eventually, member_list, on, one_cluster};
+use crate::harness::printed::has;
+use crate::harness::terraform::Terraform;
+use crate::messages::advice::{ETCD, Night, THREE, between, command, usual};
+use crate::prefix;
+use crate::security::authorities::make_authorities;
+use crate::takeover::plain::{Kind, configuration, imports, make};
+use crate::takeover::plain_faults::import_ids;
+
+/// The same with `recovery`, in the words that it takes.
+fn recovering(configuration: &Configuration, survivor: &str, lost: &[&str]) -> Configuration {
+    let whose = if lost.is_empty() {
+        "others".to_owned()
+    } else {
+        lost.join(", ")
+    };
+    let words = format!("main goes on from {survivor}, and what only {whose} had is lost");
+    let recovery = format!(
+        "{{ survivor = {survivor:?}, lost = {lost:?}, accept_data_loss = {} }}",
+        quoted(&words)
+    );
+    configuration.clone().cluster("recovery", recovery)
+}
+
+/// Takes the data away from these members for good.
+fn lose(lab: &Lab, hosts: &[&str]) -> Result<()> {
+    for host in hosts {
+        on(lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn of_refusals_to_recover_a_cluster() -> Result<()> {
+    let lab = Builder::standard(&prefix("advice-recovery")).only(&THREE).up()?;
+    let night = Night::new(&lab)?;
+    let usual = usual(&lab, &THREE)?;
+    let out = "Take `recovery` out of the configuration, and apply";
+
+    // There is nothing to recover: the members run, or they are only stopped.
+    let from_a1 = recovering(&usual, "a1", &[]);
+    night.refused(&from_a1, &["there is nothing to recover", out])?;
+    night.leads_out(&usual, &THREE).context("it has a quorum")?;
+    for host in THREE {
+        on(&lab, host, "systemctl stop etcd-main")?;
+    }
+    night.refused(&from_a1, &["Nothing is lost", out, "that starts their members"])?;
+    night.leads_out(&usual, &THREE).context("all were stopped")?;
+
+    // The survivor has no data.
+    lose(&lab, &["a1", "b1"])?;
+    night.refused(
+        &from_a1,
+        &["Server a1 holds no data of a member", "Name another survivor"],
+    )?;
+    let from_c1 = recovering(&usual, "c1", &[]);
+    night.leads_out(&from_c1, &THREE).context("another survivor")?;
+
+    // The same once more, where `recovery` was left in the configuration; and b1 has what another cluster left there.
+    lose(&lab, &["a1", "b1"])?;
+    on(
+        &lab,
+        "b1",
+        "mkdir -p /var/lib/etcd/main/member/wal; echo other >/etc/etcd/main/token",
+    )?;
+    night.refused(
+        &from_c1,
+        &["\"Go on from a survivor\" in the guide on disaster recovery"],
+    )?;
+    night.terraform.write("main.tf", &usual.render())?;
+    night.terraform.apply_fails()?;
+    let (said, _) = night.refused(
+        &from_c1,
+        &[
+            "Server b1 belongs to a cluster of the same name",
+            "If the data on b1 is not needed",
+        ],
+    )?;
+    on(&lab, "b1", command(&said, "systemctl disable --now etcd-main")?)?;
+
+    // It is cut off before the state is written, and then b1 is lost too.
+    let state = night.terraform.work().join("terraform.tfstate");
+    let before = fs::read(&state)?;
+    night.terraform.write("main.tf", &from_c1.render())?;
+    let cluster = ["apply", "-auto-approve", "-input=false", "-target=etcd_cluster.main"];
+    night.terraform.run(&cluster)?.ok()?;
+    fs::write(&state, before)?;
+    lab.power_off("b1")?;
+    night.refused(&from_c1, &["If it is gone for good, name it in `lost`"])?;
+    let two = self::usual(&lab, &["a1", "c1"])?;
+    night
+        .leads_out(&recovering(&two, "c1", &["b1"]), &["a1", "c1"])
+        .context("one more is lost")?;
+    night.leads_out(&two, &["a1", "c1"]).context("without `recovery`")
+}
+
+/// Invokes an action that must fail with these words.
+fn invoked(night: &Night<'_>, action: &str, words: &[&str]) -> Result<()> {
+    let invoked = format!("-invoke=action.{action}");
+    let output = night
+        .terraform
+        .run(&["apply", "-auto-approve", "-input=false", "-no-color", &invoked])?;
+    ensure!(!output.success(), "{words:?} was to be refused: {}", output.stdout);
+    eprintln!("{}", output.stderr);
+    has(&output.stderr.split_whitespace().collect::<Vec<_>>().join(" "), words)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn of_refusals_about_snapshots() -> Result<()> {
+    let lab = Builder::standard(&prefix("advice-snapshots")).only(&THREE).up()?;
+    let night = Night::new(&lab)?;
+    let usual = usual(&lab, &THREE)?;
+    let folder = night.terraform.work();
+    let file = |name: &str| quoted(&folder.join(name).display().to_string());
+    let action = |more: &str| {
+        let path = file("action.db");
+        format!(
+            "action \"etcd_snapshot\" \"now\" {{\n  config {{\n    cluster = etcd_cluster.main\n    path = {path}\n    {more}\n  }}\n}}\n"
+        )
+    };
+    let resource = |more: &str| {
+        let path = file("main.db");
+        format!(
+            "resource \"etcd_snapshot\" \"main\" {{\n  cluster = etcd_cluster.main\n  path = {path}\n  {more}\n}}\n"
+        )
+    };
+    let taken = |more: &str, arguments: &[&str]| -> Result<()> {
+        night
+            .terraform
+            .write("snapshot.tf", &(action(more) + &resource(more)))?;
+        let mut all = vec!["apply", "-auto-approve", "-input=false", "-no-color"];
+        all.extend(arguments);
+        let output = night.terraform.run(&all)?;
+        eprintln!("{}", output.stderr);
+        output.ok().map(drop)
+    };
+
+    // The folder for a server's own snapshots is another user's.
+    let own = "{ schedule = \"hourly\", directory = \"/srv/snapshots\" }";
+    let scheduled = usual.clone().member("snapshots", own);
+    on(&lab, "b1", "install -d -o admin /srv/snapshots")?;
+    night.refused(
+        &scheduled,
+        &["server b1 can't take snapshots by itself", "`chown root`, `chmod go-w`"],
+    )?;
+    on(&lab, "b1", "chown root /srv/snapshots; chmod go-w /srv/snapshots")?;
+    night.leads_out(&scheduled, &THREE).context("the folder is root's")?;
+    night.leads_out(&usual, &THREE)?;
+
+    // No member answers, and then one that has lost the others.
+    for host in THREE {
+        on(&lab, host, "systemctl stop etcd-main")?;
+    }
+    night.terraform.write("snapshot.tf", &action(""))?;
+    invoked(&night, "etcd_snapshot.now", &["Start them, and try again"])?;
+    for host in THREE {
+        on(&lab, host, "systemctl start --no-block etcd-main")?;
+    }
+    eventually("a1 answers", || Ok(ctl(&lab, "a1", "endpoint health").is_ok()))?;
+    taken("", &["-invoke=action.etcd_snapshot.now"]).context("they are started")?;
+    fs::remove_file(folder.join("action.db"))?;
+    lab.power_off("b1")?;
+    lab.power_off("c1")?;
+    let name_it = "name it with `member`";
+    invoked(&night, "etcd_snapshot.now", &["a1", "knows a leader", name_it])?;
+    taken("member = \"a1\"", &["-invoke=action.etcd_snapshot.now"]).context("the action")?;
+    night.terraform.write("snapshot.tf", &resource(""))?;
+    let only = "-target=etcd_snapshot.main";
+    let output = night
+        .terraform
+        .run(&["apply", "-auto-approve", "-input=false", "-no-color", only])?;
+    eprintln!("{}", output.stderr);
+    ensure!(!output.success(), "a snapshot of a member without a leader");
+    has(
+        &output.stderr.split_whitespace().collect::<Vec<_>>().join(" "),
+        &[name_it],
+    )?;
+    taken("member = \"a1\"", &[only]).context("the resource")?;
+    lab.power_on("b1")?;
+    lab.power_on("c1")?;
+    night.leads_out(&usual, &THREE).context("the others are back")?;
+    fs::remove_file(folder.join("snapshot.tf"))?;
+    night.leads_out(&usual, &THREE)?;
+
+    // All data is lost, and there is a snapshot.
+    lose(&lab, &THREE)?;
+    night.refused(
+        &recovering(&usual, "a1", &[]),
+        &[
+            "Server a1 holds no data",
+            "see \"Found a cluster from a snapshot\" in the guide",
+        ],
+    )?;
+    night.terraform.write("main.tf", &usual.render())?;
+    night.terraform.destroy().context("the guide's second step")?;
+
+    // An older etcd is to start with it.
+    let from = |name: &str, version: &str| -> Result<Configuration> {
+        let binary = format!("{{ host_path = {} }}", quoted(&format!("/opt/etcd/{version}")));
+        let usual = usual
+            .clone()
+            .member("version", quoted(version))
+            .member("binary", binary);
+        Ok(usual.cluster("restore", restore(&folder.join(name), "")))
+    };
+    fs::copy(folder.join("action.db"), folder.join("kept.db"))?;
+    night.refused(&from("kept.db", "3.5.30")?, &["Set `version` to a release of 3.6"])?;
+    night
+        .leads_out(&from("kept.db", ETCD)?, &THREE)
+        .context("a release of 3.6")?;
+    night.leads_out(&usual, &THREE).context("without `restore`")
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn of_refusals_about_members() -> Result<()> {
+    let four = ["a1", "a2", "b1", "c1"];
+    let lab = Builder::standard(&prefix("advice-members")).only(&four).up()?;
+    let night = Night::new(&lab)?;
+    let usual = usual(&lab, &four)?;
+
+    // An older etcd.
+    let older = self::usual(&lab, &THREE)?
+        .member("version", quoted("3.5.30"))
+        .member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }");
+    let (_, said) = night.refused(&older, &["allow_downgrade = true"])?;
+    ensure!(
+        between(&said, "Set `version` to ", " again, and apply")? == ETCD,
+        "{said}"
+    );
+
+    // One of three is down when another one is to join.
+    lab.power_off("c1")?;
+    night.refused(
+        &usual,
+        &["must be a quorum of all with the new one", "Bring the others back"],
+    )?;
+    lab.power_on("c1")?;
+    night.leads_out(&usual, &four).context("there was no room")?;
+
+    // One was removed, and does not know it.
+    let id = member_list(&lab, "a1")?.into_iter().find(|one| one.name == "c1");
+    let id = id.context("c1 is not listed")?.id;
+    on(&lab, "c1", "systemctl kill --signal=STOP etcd-main")?;
+    ctl(&lab, "a1", &format!("member remove {id:x}"))?;
+    let changed = usual.clone().member("config", "{ \"snapshot-count\" = \"20001\" }");
+    let (said, _) = night.refused(&changed, &["it was removed and has not ended yet", "Stop its service"])?;
+    on(&lab, "c1", command(&said, "systemctl stop")?)?;
+    night.leads_out(&changed, &four).context("it was removed")?;
+    night.leads_out(&usual, &four)?;
+
+    // A server has the leftovers of another cluster with this name.
+    on(&lab, "b1", "systemctl stop etcd-main; echo other >/etc/etcd/main/token")?;
+    let (said, _) = night.refused(
+        &usual,
+        &["belongs to another cluster of the same name", "set its data aside"],
+    )?;
+    on(&lab, "b1", command(&said, "systemctl disable --now etcd-main")?)?;
+    night.leads_out(&usual, &four).context("the data of another cluster")?;
+
+    // A second cluster beside it.
+    let two = ["a1", "b1"];
+    let second = Night {
+        lab: &lab,
+        terraform: Terraform::new(&lab, "1.15")?,
+    };
+    let beside = self::usual(&lab, &two)?;
+    second.terraform.configure(&beside.render())?;
+    second.refused(
+        &beside,
+        &[
+            "belongs to a cluster of the same name",
+            "choose another name for this one",
+        ],
+    )?;
+    let mut beside = beside.cluster("name", quoted("other"));
+    second.refused(&beside, &["port 2380 is in use by", "Choose another port"])?;
+    for host in two {
+        beside = beside
+            .server(host, "peer_port", "2390")
+            .server(host, "client_port", "2389");
+    }
+    second.terraform.write("main.tf", &beside.render())?;
+    second.terraform.apply().context("another name, and other ports")?;
+    second.terraform.nothing_to_do()?;
+    night.is_whole(&four).context("beside another cluster")?;
+    second.terraform.destroy()?;
+    night.is_whole(&four).context("the other cluster is gone")?;
+
+    // The state is older than the member's data directory.
+    let state = night.terraform.work().join("terraform.tfstate");
+    let before = fs::read(&state)?;
+    let moved = usual
+        .clone()
+        .member("data_dir", "each.key == \"b1\" ? \"/var/lib/etcd/other\" : null");
+    night
+        .terraform
+        .write("main.tf", &moved.clone().members_on(&["a1", "a2", "c1"]).render())?;
+    night.terraform.apply()?;
+    night.leads_out(&moved, &four)?;
+    fs::write(&state, before)?;
+    night.refused(
+        &usual,
+        &[
+            "Set `data_dir` to \"/var/lib/etcd/other\"",
+            "Before that, remove this member from the state (`terraform state rm`)",
+        ],
+    )?;
+    night
+        .terraform
+        .run(&["state", "rm", "etcd_member.this[\"b1\"]"])?
+        .ok()?;
+    night.leads_out(&moved, &four).context("the state was older")
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn of_refusals_to_take_a_cluster_over() -> Result<()> {
+    let lab = Builder::standard(&prefix("advice-plain")).only(&THREE).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    make_authorities(&terraform.work())?;
+    make(&lab, &THREE, ETCD, Kind::Debian, &terraform.work())?;
+    ctl(&lab, "a1", "put kept yes")?;
+    let usual =
+        configuration(&lab, &THREE, ETCD, Kind::Debian)?.member("timeouts", "{ create = \"60s\", update = \"60s\" }");
+    terraform.configure(&usual.render())?;
+    let night = Night { lab: &lab, terraform };
+    let imports = imports(&lab, &THREE, Kind::Debian, true)?;
+
+    // Its log is in a folder of its own.
+    let aside = "systemctl stop etcd; mv /var/lib/etcd/default/member/wal /var/lib/etcd/log; \
+                 echo ETCD_WAL_DIR=/var/lib/etcd/log >>/etc/default/etcd; systemctl start etcd";
+    on(&lab, "c1", aside)?;
+    night.terraform.write("import.tf", &imports)?;
+    let (_, said) = night.refused(
+        &usual,
+        &["Server c1: it is started with wal-dir", "start it without this option"],
+    )?;
+    let log = between(&said, "Stop the member, move ", " to `member/wal`")?;
+    let back = format!(
+        "systemctl stop etcd; mv {log} /var/lib/etcd/default/member/wal; sed -i /WAL_DIR/d /etc/default/etcd; systemctl start etcd"
+    );
+    on(&lab, "c1", &back)?;
+    fs::remove_file(night.terraform.work().join("import.tf"))?;
+
+    // Imported, and not adopted: it is forgotten.
+    let import = |which: fn(&str) -> bool| -> Result<()> {
+        for (address, id) in import_ids(&lab)?.iter().filter(|(address, _)| which(address)) {
+            night
+                .terraform
+                .run(&["import", "-input=false", "-no-color", address, id])?
+                .ok()?;
+        }
+        Ok(())
+    };
+    night.terraform.write("main.tf", &usual.render())?;
+    import(|_| true)?;
+    let destroyed = night
+        .terraform
+        .run(&["destroy", "-auto-approve", "-input=false", "-no-color"])?;
+    eprintln!("{}", destroyed.stderr);
+    let said = destroyed.stderr.replace('│', " ");
+    let lines = said.lines().map(str::trim).skip_while(|line| *line != "removed {");
+    let block = lines.take(6).fold(String::new(), |text, line| text + line + "\n");
+    let mut provider = usual.clone().only_servers();
+    provider.servers.clear();
+    let blocks = [
+        "etcd_member.this",
+        "etcd_cluster.main",
+        "etcd_server.a1",
+        "etcd_server.b1",
+        "etcd_server.c1",
+    ];
+    let removed = blocks.map(|one| block.replace("etcd_member.<label>", one));
+    night
+        .terraform
+        .write("main.tf", &(provider.render() + &removed.concat()))?;
+    night.terraform.apply()?;
+    ensure!(
+        night.terraform.state()?["values"].is_null(),
+        "something is left in the state"
+    );
+    one_cluster(&lab, &THREE)?;
+
+    // One of the members was not imported.
+    night.terraform.write("main.tf", &usual.render())?;
+    import(|address| !address.contains("this[\"c1\"]"))?;
+    let newer = configuration(&lab, &THREE, "3.7.3", Kind::Debian)?;
+    night.refused(&newer, &["Adopt it with a version of 3.6", "in a later apply"])?;
+    night.refused(
+        &usual,
+        &[
+            "this member was not imported",
+            "Import it with adopted_from, as the others",
+        ],
+    )?;
+    import(|address| address.contains("this[\"c1\"]"))?;
+    night.leads_out(&usual, &THREE).context("all are imported")?;
+    night.leads_out(&newer, &THREE).context("a newer version afterwards")
+}

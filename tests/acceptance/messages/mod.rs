@@ -1,0 +1,8 @@
+//! Errors and warnings, whose advice is followed to the letter.
+
+pub(crate) mod advice;
+mod advice_authorities;
+mod advice_more;
+mod advice_ports;
+mod advice_servers;
+mod complaints;

@@ -1,0 +1,174 @@
+//! Firewalls that are made of the provider's flows alone, and drop everything else.
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Builder, Lab};
+use serde_json::{Map, Value, json};
+
+use crate::harness::configuration::{Configuration, STATUS};
+use crate::harness::etcd_version::CHOSEN;
+use crate::harness::outside::{on, one_cluster, with_stand_in};
+use crate::harness::terraform::Terraform;
+use crate::prefix;
+
+/// An address that another resource makes is not known in the first plan; `for_each` needs the keys all the same.
+const RULES: &str = r#"
+terraform {
+  required_providers {
+    etcd = { source = "crossnet/etcd" }
+  }
+}
+resource "terraform_data" "address" { input = "203.0.113.21" }
+resource "terraform_data" "rule" {
+  for_each = provider::etcd::peer_flows({
+    a1 = { network = "A", private_address = "10.0.0.11", public_address = "203.0.113.11" }
+    b1 = { network = "B", private_address = "10.0.0.11", public_address = terraform_data.address.output }
+  })
+  input = each.value.source_cidr
+}
+"#;
+
+type Flows = Map<String, Value>;
+
+/// The flows of this function between these hosts, and those of SSH.
+pub(crate) fn flows(lab: &Lab, function: &str, hosts: &[&str]) -> Result<Flows> {
+    flows_with_agents(lab, function, hosts, &[], "")
+}
+
+/// The same with agents of k3s. `more` is the text of further arguments.
+pub(crate) fn flows_with_agents(
+    lab: &Lab,
+    function: &str,
+    hosts: &[&str],
+    agents: &[&str],
+    more: &str,
+) -> Result<Flows> {
+    let mut servers = json!({});
+    for host in hosts.iter().chain(agents) {
+        servers[host] = json!({
+            "network": lab.spec().site_of(host)?,
+            "private_address": lab.private_address(host)?,
+            "public_address": lab.public_address(host)?,
+        });
+        if agents.contains(host) {
+            servers[host]["agent"] = true.into();
+        }
+    }
+    let access = json!({ "ssh": { "terraform": format!("{}/32", lab.controller_address()) } });
+    let terraform = Terraform::new(lab, "1.11")?;
+    terraform.configure(&format!(
+        "{}output \"flows\" {{ value = merge(provider::etcd::{function}({servers}{more}), provider::etcd::access_flows({servers}, {access})) }}\n",
+        Configuration::new(lab, &[], CHOSEN)?.only_servers().render()
+    ))?;
+    terraform.apply()?;
+    Ok(serde_json::from_value(terraform.output("flows")?)?)
+}
+
+/// Replaces the firewall of every host.
+pub(crate) fn allow_only(lab: &Lab, flows: &Flows) -> Result<()> {
+    for host in lab.hosts() {
+        let rule = |flow: &Value| {
+            format!(
+                "ip saddr {} {} dport {} accept\n",
+                flow["source_cidr"], flow["protocol"], flow["port"]
+            )
+            .replace('"', "")
+        };
+        let rules: String = flows.values().filter(|flow| flow["to"] == host).map(rule).collect();
+        let script = format!(
+            "nft -f - <<'RULES'\ntable inet flows\ndelete table inet flows\ntable inet flows {{\nchain input {{\n\
+             type filter hook input priority 0; policy drop;\niif lo accept\nct state established,related accept\n{rules}}}\n}}\nRULES"
+        );
+        on(lab, host, &script)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Result<()> {
+    const FOUR: [&str; 4] = ["a1", "a2", "b1", "c1"];
+    let mut lab = Builder::standard(&prefix("flows")).only(&FOUR).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.configure(RULES)?;
+    terraform.apply()?;
+    let rule = terraform.attributes("terraform_data.rule[\"a1 peer from b1\"]")?;
+    assert_eq!(rule["input"], "203.0.113.21/32");
+
+    // The preflight names the flow that is missing.
+    let mut fewer = flows(&lab, "peer_flows", &FOUR[..3])?;
+    let missing = fewer.remove("b1 peer from a2").context("no such flow")?;
+    allow_only(&lab, &fewer)?;
+    terraform.configure(&Configuration::new(&lab, &FOUR[..3], CHOSEN)?.render())?;
+    let said = terraform
+        .apply_fails()?
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
+    let row = format!(
+        "{} {} {}:{}",
+        missing["from"], missing["to"], missing["address"], missing["port"]
+    )
+    .replace('"', "");
+    ensure!(
+        said.contains(&row) && said.matches("TCP from").count() == 1,
+        "{row}: {said}"
+    );
+
+    let change = |lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]| {
+        let mut flows = flows(lab, "peer_flows", hosts)?;
+        allow_only(lab, &flows)?;
+        terraform.configure(&(Configuration::new(lab, hosts, CHOSEN)?.render() + STATUS))?;
+        terraform.apply()?;
+        flows.retain(|_, flow| flow["purpose"] != "ssh");
+        assert_eq!(terraform.output("status")?["peer_flows"], Value::Object(flows));
+        one_cluster(lab, hosts)
+    };
+    let cluster = change(&lab, &terraform, &FOUR[..3])?;
+    assert_eq!(change(&lab, &terraform, &FOUR)?, cluster);
+    let state = std::fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
+    drop(terraform);
+    lab.set_public("b1", [203, 0, 113, 29].into())?;
+    lab.trust("b1")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.write("terraform.tfstate", &state)?;
+    assert_eq!(change(&lab, &terraform, &FOUR)?, cluster);
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
+    const TWO: [&str; 2] = ["a1", "b1"];
+    let lab = Builder::standard(&prefix("opens")).only(&TWO).up()?;
+    let mut fewer = flows(&lab, "peer_flows", &TWO)?;
+    fewer.remove("b1 peer from a1");
+    allow_only(&lab, &fewer)?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    terraform.configure(&Configuration::new(&lab, &TWO, CHOSEN)?.render())?;
+    for (program, answer, words) in [
+        ("firewall-cmd", "running", "source address=203.0.113.11 port port=2380"),
+        (
+            "ufw",
+            "Status: active",
+            "ufw allow proto tcp from 203.0.113.11 to any port 2380",
+        ),
+        (
+            "iptables",
+            "-A INPUT -j REJECT --reject-with icmp-host-prohibited",
+            "iptables -I INPUT -s 203.0.113.11",
+        ),
+    ] {
+        let said = with_stand_in(&lab, "b1", program, answer, || terraform.apply_fails())?;
+        ensure!(said.contains(words) && !said.contains("Server a1"), "{said}");
+    }
+    let said = terraform.complaints()?.remove(0).text;
+    on(
+        &lab,
+        "b1",
+        said.lines()
+            .find(|line| line.starts_with("  nft "))
+            .context(said.clone())?,
+    )?;
+    terraform.apply()?;
+    one_cluster(&lab, &TWO).map(drop)
+}

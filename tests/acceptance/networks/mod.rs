@@ -1,0 +1,6 @@
+//! Firewalls, names, and servers that accept no connections.
+
+mod dynamic_dns;
+pub(crate) mod firewalls;
+mod hosts_file;
+pub(crate) mod outbound;

@@ -1,0 +1,280 @@
+//! Members that accept no connections, as behind carrier-grade NAT: they keep links to servers that can be reached.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Builder, Delay, HostSpec, Lab, Site};
+
+use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::etcd_version::WITH_ANY_SOURCE;
+use crate::harness::extent::Extent;
+use crate::harness::outside::{ctl, eventually, leftovers, on, one_cluster, to_lead, within};
+use crate::harness::terraform::Terraform;
+use crate::harness::writer::Writer;
+use crate::prefix;
+
+mod trials;
+mod way_in;
+
+const ETCD: &str = WITH_ANY_SOURCE;
+/// How long a link may take to come back, and the members behind it to find each other again.
+const BACK: Duration = Duration::from_secs(15);
+
+/// A host of which only SSH can be reached.
+pub(crate) fn home(name: &str, site: &str, number: u8) -> HostSpec {
+    HostSpec::new(name, site, [10, 0, 0, number]).forwarded(&[(22, 22)])
+}
+
+/// One that takes links too.
+fn office() -> HostSpec {
+    HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&[(22, 22), (2379, 2379), (2380, 2380), (2382, 2382)])
+}
+
+/// The cluster of these hosts. Those of `homes` that are among them have ports for peers of their own.
+fn cluster(lab: &Lab, hosts: &[&str], homes: &[&str]) -> Result<Configuration> {
+    let configuration = Configuration::new(lab, hosts, ETCD)?;
+    Ok(
+        { homes.iter().zip(2390..).filter(|(home, _)| hosts.contains(home)) }.fold(
+            configuration,
+            |all, (home, port)| {
+                all.server(home, "outbound_only", "true")
+                    .server(home, "peer_port", port.to_string())
+            },
+        ),
+    )
+}
+
+/// Whether the etcd of one host has a connection to the near end of a link, and something behind it answers.
+fn is_linked(lab: &Lab, host: &str, port: u16) -> Result<bool> {
+    let script = format!("ss -Htn state established 'dst 127.0.0.1 and dport = :{port}' | grep -c .");
+    Ok(lab.exec(host, &script)?.stdout.trim() != "0")
+}
+
+/// The `ssh` that leads to b1 through its link to a1.
+fn by_link(lab: &Lab) -> Result<String> {
+    Ok(format!(
+        "{{ host = \"127.0.0.1\", port = 12390, host_key = {}, bastion = {{ host = {} }} }}",
+        quoted(&lab.host_key("b1")?),
+        quoted(&lab.public_address("a1")?.context("no address")?.to_string())
+    ))
+}
+
+/// A stranger on c1 holds idle connections to a1's port for links. b1 still gets an answer there.
+fn idle_connections_keep_no_member_out(lab: &Lab) -> Result<()> {
+    let port = format!("/dev/tcp/{}/2382", lab.public_address("a1")?.context("no address")?);
+    let hold = format!("for _ in `seq 200`; do exec {{held}}<>{port}; done; touch /run/held; exec sleep 600");
+    on(lab, "c1", &format!("systemd-run --unit stranger bash -c '{hold}'"))?;
+    eventually("the stranger is connected", || {
+        on(lab, "c1", "rm /run/held").map(|_| true)
+    })?;
+    let greetings = format!("for _ in `seq 5`; do bash -c 'head -n 1 <{port}' || true; done");
+    let greetings = on(lab, "b1", &greetings)?;
+    ensure!(greetings.matches("SSH-2.0").count() == 5, "{greetings}");
+    on(lab, "c1", "systemctl stop stranger").map(drop)
+}
+
+#[test]
+fn a_member_that_nobody_reaches_is_one_like_any_other() -> Result<()> {
+    outbound_only("outbound", Extent::Core)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_that_nobody_reaches_is_cut_off_changed_and_replaced() -> Result<()> {
+    outbound_only("outbound-whole", Extent::Full)
+}
+
+/// The leader restarts last. Until then the others have its new address, and its previous port.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_goes_behind_links_while_all_restart() -> Result<()> {
+    let hosts = ["a1", "b1", "b2"];
+    let lab = Builder::standard(&prefix("outbound-roll")).only(&hosts).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.configure(&cluster(&lab, &hosts, &[])?.render())?;
+    terraform.apply()?;
+    for (homes, count) in [(&["a1"][..], 200), (&[], 300)] {
+        to_lead(&lab, &hosts, "a1")?;
+        let changed = cluster(&lab, &hosts, homes)?.member("config", format!("{{ snapshot-count = {count} }}"));
+        terraform.write("main.tf", &changed.render())?;
+        terraform.apply()?;
+    }
+    terraform.nothing_to_do()
+}
+
+fn outbound_only(name: &str, extent: Extent) -> Result<()> {
+    let hosts = ["a1", "b1", "c1"];
+    let lab = Builder::standard(&prefix(name));
+    let lab = lab.only(&["a1"]).host(home("b1", "B", 11)).host(office()).up()?;
+    lab.wan_everywhere(Delay::ms(10.0))?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let three = cluster(&lab, &hosts, &["b1"])?;
+
+    // A firewall that lets no links in is named, and nothing is left of the attempt.
+    lab.close_port("b1", "a1", 2382)?;
+    terraform.configure(&three.render())?;
+    let refused = terraform.apply_fails()?;
+    ensure!(refused.contains("TCP from b1 to a1 port 2382"), "{refused}");
+    for host in hosts {
+        let left = leftovers(&lab, host)?;
+        ensure!(left.is_empty(), "{host} has {left}");
+    }
+    lab.open_ports("a1")?;
+
+    terraform.apply()?;
+    terraform.untouched()?;
+    terraform.nothing_to_do()?;
+    let id = one_cluster(&lab, &hosts)?;
+    for host in ["a1", "c1"] {
+        eventually("a link to b1", || is_linked(&lab, host, 2390))?;
+    }
+    idle_connections_keep_no_member_out(&lab)?;
+    let whole = || -> Result<bool> {
+        let read = ctl(&lab, "b1", "get /none").is_ok();
+        Ok(read && is_linked(&lab, "a1", 2390)? && is_linked(&lab, "c1", 2390)?)
+    };
+    let mends_a_stopped_link = || -> Result<()> {
+        lab.exec("b1", "systemctl disable --now etcd-link-c1@main")?.ok()?;
+        let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
+        ensure!(planned.contains("Services of server b1 are stopped"), "{planned}");
+        terraform.apply()?;
+        within("b1 is linked again", BACK, whole)
+    };
+    let destroys = || -> Result<()> {
+        terraform.destroy()?;
+        // A link that Terraform came by ends a moment later.
+        for host in hosts {
+            eventually("nothing is left", || Ok(leftovers(&lab, host)?.is_empty()))?;
+        }
+        Ok(())
+    };
+    if extent == Extent::Core {
+        mends_a_stopped_link()?;
+        return destroys();
+    }
+
+    // The home loses its line, and later its machine.
+    let writer = Writer::start(&lab, &["a1", "c1"])?;
+    lab.cut("A", "B")?;
+    lab.cut("C", "B")?;
+    std::thread::sleep(Duration::from_secs(12));
+    lab.heal("A", "B")?;
+    lab.heal("C", "B")?;
+    within("b1 is back after a cut", BACK, whole)?;
+    lab.reboot("b1")?;
+    within("b1 is back after a reboot", 2 * BACK, whole)?;
+
+    // From elsewhere Terraform comes by a link too.
+    let three = three.server("b1", "ssh_link", "true");
+    terraform.write("main.tf", &three.render())?;
+    terraform.apply()?;
+    let three = three.server("b1", "ssh", by_link(&lab)?);
+    terraform.write("main.tf", &three.render())?;
+    terraform.apply()?;
+    terraform.nothing_to_do()?;
+    terraform.write("main.tf", &three.clone().server("b1", "ssh_link", "false").render())?;
+    terraform.refuses(&["would lock itself out"])?;
+    terraform.write("main.tf", &three.render())?;
+
+    mends_a_stopped_link()?;
+
+    // Changed, and replaced: its data comes by the link.
+    let other = three.clone().member("config", "{ \"snapshot-count\" = \"20000\" }");
+    terraform.write("main.tf", &other.render())?;
+    terraform.apply()?;
+    let replace = [
+        "apply",
+        "-auto-approve",
+        "-input=false",
+        "-no-color",
+        "-replace=etcd_member.this[\"b1\"]",
+    ];
+    terraform.run(&replace)?.ok()?;
+    terraform.nothing_to_do()?;
+    writer.stop()?.nothing_lost()?;
+    ensure!(one_cluster(&lab, &hosts)? == id, "it is another cluster");
+
+    destroys()
+}
+
+#[test]
+fn a_second_home_meets_the_first_at_a_relay_and_leaves() -> Result<()> {
+    two_homes("homes", Extent::Core)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn two_homes_meet_at_a_relay_and_at_another_one_if_that_dies() -> Result<()> {
+    two_homes("homes-whole", Extent::Full)
+}
+
+fn two_homes(name: &str, extent: Extent) -> Result<()> {
+    let five = ["a1", "b1", "c1", "d1", "d2"];
+    let hosts = extent.pick(&five[..4], &five[..]);
+    let lab = Builder::standard(&prefix(name)).only(&["a1"]);
+    let lab = lab.site(Site::new("D", [10, 0, 0, 1], 24, [203, 0, 113, 40]));
+    let lab = lab.host(home("b1", "B", 11)).host(office()).host(home("d1", "D", 11));
+    let lab = lab
+        .host(HostSpec::new("d2", "D", [10, 0, 0, 12]).forwarded(&[(2222, 22)]))
+        .only(hosts)
+        .up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let of = |hosts: &[&str]| -> Result<String> {
+        let all = cluster(&lab, hosts, &["b1", "d1", "d2"])?;
+        let all = match hosts.contains(&"d2") {
+            true => all.server("d2", "ssh", "{ port = 2222 }"),
+            false => all,
+        };
+        Ok(all.render())
+    };
+    terraform.configure(&of(&hosts[..3])?)?;
+    terraform.apply()?;
+    // Another home joins.
+    terraform.write("main.tf", &of(hosts)?)?;
+    terraform.apply()?;
+    terraform.nothing_to_do()?;
+    one_cluster(&lab, hosts)?;
+    eventually("b1 reaches d1", || is_linked(&lab, "b1", 2391))?;
+    if extent == Extent::Full {
+        eventually("d2 reaches b1", || is_linked(&lab, "d2", 2390))?;
+
+        lab.power_off("a1")?;
+        within("b1 reaches d1 through c1", BACK, || {
+            Ok(is_linked(&lab, "b1", 2391)?
+                && ctl(&lab, "b1", "get /none").is_ok()
+                && ctl(&lab, "d1", "get /none").is_ok())
+        })?;
+        lab.power_on("a1")?;
+        eventually("a1 is back", || Ok(ctl(&lab, "a1", "get /none").is_ok()))?;
+    }
+
+    // It leaves again, and its keys with it. A copy of its key has a connection of its own, and loses that.
+    let relay = lab.public_address("a1")?.context("no address")?;
+    let copied = format!(
+        "cp -r /etc/etcd-links/main /root/copy && systemd-run --quiet --unit=copy ssh -N -F none -i /root/copy/key -p 2382 -o BatchMode=yes \
+         -o UserKnownHostsFile=/root/copy/known_hosts -o HostKeyAlias=a1 etcd-link@{relay}"
+    );
+    on(&lab, "d1", &copied)?;
+    let connected =
+        "ss -Htnp state established 'dport = :2382' | grep -c \"pid=$(systemctl show -p MainPID --value copy),\"";
+    eventually("the copy is connected", || Ok(lab.exec("d1", connected)?.success()))?;
+    terraform.write("main.tf", &of(&hosts[..3])?)?;
+    terraform.apply()?;
+    eventually("the copy is cut off", || {
+        Ok(!lab.exec("d1", "systemctl is-active copy")?.success())
+    })?;
+    terraform.nothing_to_do()?;
+    one_cluster(&lab, &hosts[..3])?;
+    for host in ["a1", "c1"] {
+        let let_in = lab.read_file(host, "/etc/etcd-links/main/authorized_keys")?;
+        ensure!(
+            let_in.trim_end().ends_with(" b1") && let_in.lines().count() == 1,
+            "{host} lets in {let_in}"
+        );
+    }
+    for host in &hosts[3..] {
+        let left = leftovers(&lab, host)?;
+        ensure!(left.is_empty(), "{host} has {left}");
+    }
+    Ok(())
+}

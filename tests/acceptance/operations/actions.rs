@@ -1,0 +1,203 @@
+//! Actions on a running cluster, while a client writes: their output, and their effects as seen from outside.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Builder, Lab};
+use serde_json::Value;
+
+use crate::changes::two_applies::LOCK;
+use crate::harness::configuration::Configuration;
+use crate::harness::etcd_version::CHOSEN;
+use crate::harness::extent::Extent;
+use crate::harness::outside::{ctl, eventually, leader, one_cluster, started};
+use crate::harness::terraform::Terraform;
+use crate::harness::writer::Writer;
+use crate::prefix;
+
+const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+
+const ACTIONS: &str = r#"
+variable "leader" { default = "a1" }
+variable "revision" { default = null }
+variable "timeout" { default = null }
+action "etcd_defragment" "all" {
+  config { cluster = etcd_cluster.main }
+}
+action "etcd_move_leader" "to" {
+  config {
+    cluster = etcd_cluster.main
+    server  = var.leader
+  }
+}
+action "etcd_compact" "history" {
+  config {
+    cluster  = etcd_cluster.main
+    keep     = var.revision == null ? 10 : null
+    revision = var.revision
+    timeout  = var.timeout
+  }
+}
+action "etcd_disarm_alarms" "all" {
+  config { cluster = etcd_cluster.main }
+}
+action "etcd_restart" "all" {
+  config {
+    cluster = etcd_cluster.main
+    timeout = "3m"
+  }
+}
+"#;
+
+/// Invokes an action, and returns its output.
+pub(crate) fn invoke(terraform: &Terraform<'_>, action: &str, more: &[&str]) -> Result<String> {
+    let invoked = format!("-invoke=action.{action}");
+    let mut arguments = vec!["apply", "-auto-approve", "-input=false", "-no-color", &invoked];
+    arguments.extend(more);
+    let said = terraform.run(&arguments)?.ok().with_context(|| action.to_owned())?;
+    eprintln!("{said}");
+    Ok(said)
+}
+
+/// The error of an action, on one line.
+fn refused(terraform: &Terraform<'_>, action: &str, more: &[&str]) -> Result<String> {
+    let invoked = format!("-invoke=action.{action}");
+    let mut arguments = vec!["apply", "-auto-approve", "-input=false", "-no-color", &invoked];
+    arguments.extend(more);
+    let output = terraform.run(&arguments)?;
+    ensure!(!output.success(), "{action} succeeded:\n{}", output.stdout);
+    let words = output.stderr.replace(['│', '╷', '╵'], " ");
+    Ok(words.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// The size of a member's database, in bytes.
+fn size(lab: &Lab, host: &str) -> Result<u64> {
+    let text = ctl(lab, host, "endpoint status -w json")?;
+    let value: Value = serde_json::from_str(&text)?;
+    value[0]["Status"]["dbSize"].as_u64().context("no size")
+}
+
+#[test]
+fn actions_keep_a_cluster_well_while_it_is_written_to() -> Result<()> {
+    keep_it_well("actions", Extent::Core)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn actions_spare_the_quorum_while_a_member_is_down() -> Result<()> {
+    keep_it_well("actions-whole", Extent::Full)
+}
+
+fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&HOSTS).up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let configuration = Configuration::new(&lab, &HOSTS, CHOSEN)?;
+    terraform.configure(&(configuration.render() + ACTIONS))?;
+    terraform.apply()?;
+    // Values that supersede each other: the space of all but the last can be won.
+    let junk = "head -c 900000 /dev/urandom | base64 -w 0 | etcdctl put junk >/dev/null";
+    for _ in 0..12 {
+        ctl(&lab, "b1", &format!("version >/dev/null; {junk}"))?;
+    }
+    let before: Vec<u64> = HOSTS.iter().map(|host| size(&lab, host)).collect::<Result<_>>()?;
+    let writer = Writer::start(&lab, &HOSTS)?;
+
+    ctl(&lab, "a1", &format!("put {LOCK} 'a colleague'"))?;
+    let locked = refused(&terraform, "etcd_compact.history", &["-var=timeout=15s"])?;
+    ensure!(locked.contains("a colleague is changing this cluster"), "{locked}");
+    ctl(&lab, "a1", &format!("del {LOCK}"))?;
+    let future = refused(&terraform, "etcd_compact.history", &["-var=revision=900000"])?;
+    ensure!(future.contains("revision 900000 does not exist yet"), "{future}");
+    let said = invoke(&terraform, "etcd_compact.history", &[])?;
+    ensure!(said.contains("are removed. The cluster is at"), "{said}");
+
+    let said = invoke(&terraform, "etcd_defragment.all", &[])?;
+    for (host, before) in HOSTS.iter().zip(before) {
+        ensure!(said.contains(&format!("{host}: ")), "{said}");
+        let after = size(&lab, host)?;
+        ensure!(after < before / 2, "{host} had {before} bytes and has {after}");
+    }
+    ensure!(said.contains("MiB freed on 3 members"), "{said}");
+
+    for &next in extent.pick(&["b1", "a1"][..], &["b1", "c1", "a1"][..]) {
+        let said = invoke(&terraform, "etcd_move_leader.to", &[&format!("-var=leader={next}")])?;
+        ensure!(said.contains(&format!("{next} leads")), "{said}");
+        ensure!(leader(&lab, &HOSTS)? == next, "{next} does not lead");
+    }
+
+    let before = started(&lab, &HOSTS)?;
+    let said = invoke(&terraform, "etcd_restart.all", &[])?;
+    ensure!(said.matches(" is back after ").count() == 3, "{said}");
+    let after = started(&lab, &HOSTS)?;
+    for host in HOSTS {
+        ensure!(before[host] != after[host], "{host} was not restarted");
+    }
+    let last = after
+        .iter()
+        .max_by_key(|(_, time)| **time)
+        .map(|(host, _)| host.as_str());
+    ensure!(last == Some("a1"), "{last:?} was restarted last, and a1 led");
+
+    let said = invoke(&terraform, "etcd_disarm_alarms.all", &[])?;
+    ensure!(said.contains("no alarm is raised"), "{said}");
+
+    let written = writer.stop()?;
+    eprintln!("{written}");
+    written.nothing_lost()?;
+    one_cluster(&lab, &HOSTS)?;
+    terraform.nothing_to_do()?;
+    if extent == Extent::Core {
+        return Ok(());
+    }
+
+    // With one down the others are all that the quorum has.
+    lab.exec("c1", "systemctl stop etcd-main.service")?.ok()?;
+    eventually("a leader is left", || {
+        Ok(["a1", "b1"].contains(&leader(&lab, &["a1", "b1"])?))
+    })?;
+    let before = started(&lab, &["a1", "b1"])?;
+    for (action, more) in [
+        ("etcd_defragment.all", "-var=leader=a1"),
+        ("etcd_restart.all", "-var=leader=a1"),
+    ] {
+        let why = refused(&terraform, action, &[more])?;
+        ensure!(
+            why.contains("would leave 1 of 3 voting members healthy"),
+            "{action}: {why}"
+        );
+    }
+    ensure!(
+        started(&lab, &["a1", "b1"])? == before,
+        "a member was restarted all the same"
+    );
+    // It waits for the others to come back, and no longer when it is told to stop.
+    let words = [
+        "apply",
+        "-auto-approve",
+        "-input=false",
+        "-no-color",
+        "-invoke=action.etcd_restart.all",
+    ];
+    let running = terraform.start(&words)?;
+    eventually("it has its turn", || {
+        Ok(ctl(&lab, "a1", "get --prefix --keys-only terraform-provider-etcd/")?.contains("lock"))
+    })?;
+    let begun = Instant::now();
+    running.interrupt()?;
+    let output = running.wait()?;
+    ensure!(
+        output.stderr.contains("Stopped on request"),
+        "{}{}",
+        output.stdout,
+        output.stderr
+    );
+    ensure!(
+        begun.elapsed() < Duration::from_secs(30),
+        "it took {:?} to stop",
+        begun.elapsed()
+    );
+
+    let why = refused(&terraform, "etcd_move_leader.to", &["-var=leader=c1"])?;
+    ensure!(why.contains("the member on c1 does not answer"), "{why}");
+    Ok(())
+}

@@ -1,0 +1,9 @@
+//! RBAC, certificates, secrets and attackers.
+
+pub(crate) mod access;
+mod attackers;
+pub(crate) mod authorities;
+pub(crate) mod certificates;
+mod ephemeral;
+mod secrets;
+mod stolen;

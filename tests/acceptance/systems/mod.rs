@@ -1,0 +1,10 @@
+//! Servers of other kinds than the usual host of the lab.
+
+pub(crate) mod clocks;
+mod distributions;
+mod machines;
+mod odd_servers;
+mod openrc;
+mod own_machines;
+mod slow_machines;
+mod vms;

@@ -1,0 +1,8 @@
+//! Clusters that another state, an older provider or another tool has made.
+
+mod adopted_options;
+pub(crate) mod adoption;
+pub(crate) mod plain;
+pub(crate) mod plain_faults;
+mod query;
+pub(crate) mod upgrades;

@@ -1,0 +1,179 @@
+//! A release as `.release/build` makes it, and the answers of a registry that has it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::{Value, json};
+
+use crate::harness::terraform::PROVIDER;
+use crate::harness::user::output;
+
+/// The platforms of a release that the tests make. The program of this machine's is real, the others are a line of text.
+const PLATFORMS: [&str; 5] = [
+    "darwin_amd64",
+    "darwin_arm64",
+    "linux_amd64",
+    "linux_arm64",
+    "windows_amd64",
+];
+/// The version that is released.
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+const NAME: &str = "terraform-provider-etcd";
+
+/// This machine, as releases name it.
+pub(super) fn here() -> &'static str {
+    match std::env::consts::ARCH {
+        "aarch64" => "linux_arm64",
+        _ => "linux_amd64",
+    }
+}
+
+/// A key that signs releases, in a keyring of its own.
+pub(super) struct Signer {
+    home: PathBuf,
+    fingerprint: String,
+}
+
+impl Signer {
+    /// A new key.
+    pub(super) fn new(home: PathBuf) -> Result<Self> {
+        fs::create_dir_all(&home)?;
+        output(Command::new("chmod").arg("700").arg(&home))?;
+        let mut signer = Self {
+            home,
+            fingerprint: String::new(),
+        };
+        // The public registry takes RSA keys only.
+        signer.gpg(&[
+            "--passphrase",
+            "",
+            "--quick-gen-key",
+            "Releases of the tests",
+            "rsa2048",
+            "sign",
+            "never",
+        ])?;
+        let listed = signer.gpg(&["--list-keys", "--with-colons"])?;
+        let fingerprint = listed.lines().find_map(|line| line.strip_prefix("fpr:"));
+        signer.fingerprint = fingerprint.context("gpg lists no key")?.trim_matches(':').to_owned();
+        Ok(signer)
+    }
+
+    /// The end of its fingerprint, as Terraform shows it.
+    pub(super) fn key_id(&self) -> &str {
+        &self.fingerprint[24..]
+    }
+
+    fn gpg(&self, arguments: &[&str]) -> Result<String> {
+        output(
+            Command::new("gpg")
+                .arg("--homedir")
+                .arg(&self.home)
+                .args(["--batch", "--yes"])
+                .args(arguments),
+        )
+    }
+
+    fn public_key(&self) -> Result<String> {
+        self.gpg(&["--armor", "--export", &self.fingerprint])
+    }
+}
+
+impl Drop for Signer {
+    /// gpg has started an agent for the keyring.
+    fn drop(&mut self) {
+        let mut end = Command::new("gpgconf");
+        end.arg("--homedir")
+            .arg(&self.home)
+            .args(["--kill", "gpg-agent"])
+            .status()
+            .ok();
+    }
+}
+
+/// Makes a release of the provider that the tests were built with. `RELEASE` names one that is there, which is signed by this key then.
+pub(super) fn make(out: &Path, signer: &Signer) -> Result<()> {
+    if let Some(release) = std::env::var_os("RELEASE") {
+        fs::create_dir_all(out)?;
+        for file in fs::read_dir(release)? {
+            let file = file?;
+            fs::copy(file.path(), out.join(file.file_name()))?;
+        }
+        let sums = out.join(format!("{NAME}_{VERSION}_SHA256SUMS")).display().to_string();
+        return signer
+            .gpg(&["--output", &format!("{sums}.sig"), "--detach-sign", &sums])
+            .map(drop);
+    }
+    let programs = tempfile::tempdir()?;
+    for platform in PLATFORMS {
+        fs::write(
+            programs.path().join(platform),
+            format!("stands for the program of {platform}\n"),
+        )?;
+    }
+    // Of its 100 MB most is for debuggers.
+    output(
+        Command::new("strip")
+            .arg("-o")
+            .arg(programs.path().join(here()))
+            .arg(PROVIDER),
+    )?;
+    let mut build = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(".release/build"));
+    build.arg("--targets").arg(PLATFORMS.join(","));
+    build.arg("--programs").arg(programs.path()).arg(out);
+    build
+        .env("GNUPGHOME", &signer.home)
+        .env("GPG_FINGERPRINT", &signer.fingerprint);
+    output(&mut build).map(drop)
+}
+
+/// The sums of a release's archives by their platforms.
+pub(super) fn archives(release: &Path) -> Result<BTreeMap<String, String>> {
+    let text = fs::read_to_string(release.join(format!("{NAME}_{VERSION}_SHA256SUMS")))?;
+    let lines = text.lines().filter_map(|line| {
+        let (sum, file) = line.split_once("  ")?;
+        let platform = file.strip_prefix(&format!("{NAME}_{VERSION}_"))?.strip_suffix(".zip")?;
+        Some((platform.to_owned(), sum.to_owned()))
+    });
+    Ok(lines.collect())
+}
+
+/// Writes what a registry answers about the release in `root/files`, as files below `root/v1/providers`. `url` is where `root` is served.
+pub(super) fn publish(root: &Path, url: &str, signer: &Signer) -> Result<()> {
+    let files = root.join("files");
+    let manifest = fs::read_to_string(files.join(format!("{NAME}_{VERSION}_manifest.json")))?;
+    let protocols = serde_json::from_str::<Value>(&manifest)?["metadata"]["protocol_versions"].take();
+    let key = signer.public_key()?;
+    let provider = root.join("v1/providers/crossnet/etcd");
+    let mut platforms = Vec::new();
+    for (platform, sum) in archives(&files)? {
+        let (os, arch) = platform.split_once('_').context("a platform without architecture")?;
+        platforms.push(json!({"os": os, "arch": arch}));
+        let of = |end: &str| format!("{url}files/{NAME}_{VERSION}_{end}");
+        let package = json!({
+            "protocols": protocols,
+            "os": os,
+            "arch": arch,
+            "filename": format!("{NAME}_{VERSION}_{platform}.zip"),
+            "download_url": of(&format!("{platform}.zip")),
+            "shasum": sum,
+            "shasums_url": of("SHA256SUMS"),
+            "shasums_signature_url": of("SHA256SUMS.sig"),
+            "signing_keys": {"gpg_public_keys": [{
+                "key_id": signer.key_id(),
+                "ascii_armor": key,
+                "trust_signature": "",
+                "source": "",
+                "source_url": null,
+            }]},
+        });
+        let answer = provider.join(format!("{VERSION}/download/{os}"));
+        fs::create_dir_all(&answer)?;
+        fs::write(answer.join(arch), package.to_string())?;
+    }
+    let versions = json!({"versions": [{"version": VERSION, "protocols": protocols, "platforms": platforms}]});
+    Ok(fs::write(provider.join("versions"), versions.to_string())?)
+}

@@ -1,0 +1,11 @@
+//! Installation, examples, modules, and the programs that use a cluster.
+
+mod examples;
+mod functions;
+mod installing;
+pub(crate) mod kubernetes;
+mod mocks;
+mod modules;
+mod patroni;
+mod production;
+mod test_runs;

@@ -1,0 +1,150 @@
+//! Real Patroni and PostgreSQL on a cluster that is changed, with `examples/patroni`.
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Builder, Delay, Lab};
+use serde_json::json;
+
+use crate::harness::configuration::Configuration;
+use crate::harness::outside::{eventually, on, one_cluster};
+use crate::harness::terraform::Terraform;
+use crate::harness::unpacked;
+use crate::prefix;
+
+const MEMBERS: [&str; 3] = ["a1", "b1", "c1"];
+const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
+
+fn sql(lab: &Lab, host: &str, query: &str) -> Result<String> {
+    Ok(on(
+        lab,
+        host,
+        &format!("timeout 60 {PROGRAMS}/psql -h 127.0.0.1 -U postgres -Atc \"{query}\""),
+    )?
+    .trim()
+    .to_owned())
+}
+
+fn until(lab: &Lab, host: &str, query: &str, answer: &str) -> Result<()> {
+    eventually(query, || Ok(sql(lab, host, query)? == answer)).with_context(|| journal(lab, host))
+}
+
+fn journal(lab: &Lab, host: &str) -> String {
+    on(lab, host, "journalctl -u patroni -n 60 -o cat").unwrap_or_default()
+}
+
+fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str, logs_in: bool) -> Result<()> {
+    unpacked::install(lab, host, "patroni")?;
+    for (path, text) in terraform.output("files")?.as_object().context("no files")? {
+        lab.write_file(host, path, text.as_str().context("no text")?.as_bytes())?;
+    }
+    let address = lab.public_address(host)?.context("no public address")?;
+    let mut etcd3 = terraform.output("etcd3")?[lab.spec().site_of(host)?].clone();
+    if logs_in {
+        (etcd3["username"], etcd3["password"]) = ("patroni".into(), "its-password".into());
+    }
+    let configuration = json!({
+        "scope": "db",
+        "name": host,
+        "etcd3": etcd3,
+        "restapi": { "listen": "0.0.0.0:8008", "connect_address": format!("{address}:8008") },
+        "bootstrap": { "dcs": { "synchronous_mode": true } },
+        "postgresql": {
+            "listen": "0.0.0.0:5432",
+            "connect_address": format!("{address}:5432"),
+            "data_dir": "/home/postgres/data",
+            "bin_dir": PROGRAMS,
+            "parameters": { "unix_socket_directories": "/tmp" },
+            "pg_hba": ["host all all all trust", "host replication all all trust"],
+            "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replica" } },
+        },
+    });
+    lab.write_file(host, "/etc/patroni/patroni.yml", configuration.to_string().as_bytes())?;
+    on(
+        lab,
+        host,
+        "useradd -m postgres && systemd-run --unit patroni --uid postgres patroni /etc/patroni/patroni.yml",
+    )
+    .map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn patroni_fails_over_while_members_roll() -> Result<()> {
+    fails_over("patroni", ["3.5.30", "3.6.16"], false)
+}
+
+/// Debian's Patroni does not understand how etcd 3.6 says that a token has ended.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn patroni_logs_in_and_fails_over_with_access_control() -> Result<()> {
+    fails_over("patroni-auth", ["3.5.16", "3.5.30"], true)
+}
+
+fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).up()?;
+    lab.wan_everywhere(Delay::ms(25.0))?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let with = |version: &str, round: u32| -> Result<String> {
+        let options = format!("{{ enable-grpc-gateway = true, snapshot-count = {} }}", 5000 + round);
+        Ok(Configuration::new(&lab, &MEMBERS, version)?
+            .member("config", options)
+            .render())
+    };
+    terraform.write("patroni.tf", include_str!("../../../examples/patroni/patroni.tf"))?;
+    let guide = include_str!("../../../docs/guides/patroni.md")
+        .split("## With access control")
+        .nth(1);
+    let access = guide
+        .and_then(|text| text.split("```").nth(1)?.strip_prefix("terraform"))
+        .context("no example")?;
+    let rest = "variable \"patroni_password\" { default = \"its-password\" }\n\
+                resource \"etcd_auth\" \"main\" {\ncluster = etcd_cluster.main\ndepends_on = [etcd_user.patroni]\n}\n";
+    if logs_in {
+        terraform.write("access.tf", &format!("{access}{rest}"))?;
+    }
+    terraform.configure(&with(old, 0)?)?;
+    terraform.apply()?;
+    start(&lab, &terraform, "a2", logs_in)?;
+    until(&lab, "a2", "select pg_is_in_recovery()", "f")?;
+    start(&lab, &terraform, "b2", logs_in)?;
+    until(&lab, "a2", "select sync_state from pg_stat_replication", "sync")?;
+    sql(&lab, "a2", "create table written (number int)")?;
+
+    // An upgrade of etcd causes no failover, and no write fails.
+    terraform.write("main.tf", &with(new, 0)?)?;
+    let (mut upgrade, mut written) = (terraform.start(&["apply", "-auto-approve"])?, 0);
+    while !upgrade.ended()? {
+        sql(&lab, "a2", "insert into written values (1)").with_context(|| journal(&lab, "a2"))?;
+        written += 1;
+    }
+    upgrade.wait()?.ok()?;
+    ensure!(written > 0 && sql(&lab, "b2", "select pg_is_in_recovery()")? == "t");
+
+    // The primary dies after the first member of the next change has restarted.
+    let processes = || MEMBERS.map(|host| on(&lab, host, "systemctl show -p MainPID etcd-main").ok());
+    let before = processes();
+    terraform.write("main.tf", &with(new, 1)?)?;
+    let mut roll = terraform.start(&["apply", "-auto-approve"])?;
+    eventually("a member restarts", || Ok(processes() != before))?;
+    ensure!(!roll.ended()?);
+    lab.power_off("a2")?;
+    let died = std::time::Instant::now();
+    // One change follows the other until the failover, which takes longer than each.
+    let mut round = 1;
+    while sql(&lab, "b2", "select pg_is_in_recovery()")? != "f" {
+        ensure!(died.elapsed().as_secs() < 300, "no failover");
+        if roll.ended()? {
+            roll.wait()?.ok()?;
+            round += 1;
+            terraform.write("main.tf", &with(new, round)?)?;
+            roll = terraform.start(&["apply", "-auto-approve"])?;
+        }
+    }
+    eprintln!(
+        "{written} writes during the upgrade; the failover took {:?}, during {round} changes",
+        died.elapsed()
+    );
+    roll.wait()?.ok()?;
+    assert_eq!(sql(&lab, "b2", "select count(*) from written")?, written.to_string());
+    sql(&lab, "b2", "insert into written values (2)")?;
+    one_cluster(&lab, &MEMBERS).map(drop)
+}
