@@ -131,8 +131,8 @@ pub fn diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
         // An error that is left out is one still: without any Terraform would go on.
         let left: Vec<Diagnostic> = all.drain(MOST - 1..).collect();
         let errors = left.iter().filter(|one| one.severity == Severity::Error).count();
-        let summary = format!("{} more messages are left out, {errors} errors among them", left.len());
-        let more = Diagnostic::error(summary, "Correct the first errors, and run it again.");
+        let summary = format!("{} more messages are not shown, of which {errors} are errors", left.len());
+        let more = Diagnostic::error(summary, "Correct the errors that are shown, and run Terraform again to see the remaining messages.");
         let severity = if errors > 0 { Severity::Error } else { Severity::Warning };
         let code = Some(ProtocolCode::MessagesLeftOut.into());
         all.push(Diagnostic { severity, code, ..more });
@@ -161,15 +161,24 @@ fn diagnostic(one: Diagnostic) -> pb::Diagnostic {
         let shown = full_path.shown();
         if *full_path != shown && !full_path.is_named_in(&one.summary) && !full_path.is_named_in(&detail) {
             let gap = if detail.is_empty() { "" } else { "\n\n" };
-            detail.push_str(&format!("{gap}This is about {full_path}."));
+            detail.push_str(&format!("{gap}This message is about the attribute {full_path}."));
         }
         attribute = Some(path(&shown));
     }
     pb::Diagnostic {
         severity: severity.into(),
         summary: text::line(&one.summary),
-        detail: text::lines(&detail),
+        detail: with_code(text::lines(&detail), one.code),
         attribute,
+    }
+}
+
+/// The code is added to the bounded text, so that no truncation removes it.
+fn with_code(detail: String, code: Option<&str>) -> String {
+    match (detail.trim_end(), code) {
+        (_, None) => detail,
+        ("", Some(code)) => format!("Code: {code}"),
+        (text, Some(code)) => format!("{text}\n\nCode: {code}"),
     }
 }
 
@@ -180,6 +189,16 @@ mod tests {
 
     fn texts() -> impl Strategy<Value = String> {
         prop::collection::vec(any::<char>(), 0..60).prop_map(|all| all.into_iter().collect())
+    }
+
+    #[test]
+    fn a_message_ends_with_its_code() {
+        let detail = |one: Diagnostic| diagnostic(one).detail;
+        assert_eq!(detail(Diagnostic::error("Summary", "Text.\n")), "Text.\n");
+        assert_eq!(detail(Diagnostic::warning("slow", "Summary", "Text.\n")), "Text.\n\nCode: slow");
+        assert_eq!(detail(Diagnostic::warning("slow", "Summary", "")), "Code: slow");
+        let long = detail(Diagnostic::warning("slow", "Summary", "a".repeat(100_000)));
+        assert!(long.ends_with("are left out.)\n\nCode: slow") && long.len() < 40_000);
     }
 
     proptest! {

@@ -84,6 +84,13 @@ async fn configurations_are_checked() {
     };
     let answer = client.validate_action_config(request).await.unwrap().into_inner();
     assert_eq!(summaries(&answer.diagnostics), ["Shake what?"]);
+    let request = plan_action::Request {
+        action_type: ACTION.into(),
+        config: shake(""),
+        ..Default::default()
+    };
+    let answer = client.plan_action(request).await.unwrap().into_inner();
+    assert_eq!(summaries(&answer.diagnostics), ["Shake what?"]);
     let request = validate_ephemeral_resource_config::Request {
         type_name: EPHEMERAL.into(),
         config: config(&pass_schema(), [("holder", "".into())]),

@@ -38,7 +38,7 @@ attributes! {
     struct Own as RESTART {
         /// Reboots each machine, and waits for a new boot ID and a healthy member before the next one. `timeout` then defaults to `1h`.
         reboot: bool,
-        /// Also reboots machines that run k3s, a member of another cluster, or this Terraform. Their quorum and workloads are not guarded.
+        /// Also reboots machines that run k3s, a member of another cluster, or this Terraform. The action does not protect the quorum or the workloads of those services.
         allow_shared_machines: bool,
     }
 }
@@ -77,7 +77,12 @@ impl Restart {
 }
 
 fn failed(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnostic {
-    invocation.trouble("has a member that does not come back", format!("{name}: {why}."))
+    invocation.trouble("has a member that did not come back after its restart",
+        format!(
+            "Server {name}: {why}. No further member was restarted. Run `terraform plan` to see the member's state, repair the member, and invoke \
+             this action again with the remaining `servers`."
+        ),
+    )
 }
 
 /// The members, with the way in which they are restarted.
@@ -160,7 +165,7 @@ impl Backend for Restarting<'_> {
             .map_err(|error| error.to_string())?;
         let committed = before.healthy.values().map(|status| status.raft_index).max();
         if !status.has_leader() || status.raft_applied_index < committed.unwrap_or_default() {
-            return Err("it has not caught up".to_owned());
+            return Err("the member has not caught up with the raft log".to_owned());
         }
         if !status.is_learner {
             api.confirm_quorum(QUESTION).await.map_err(|error| error.to_string())?;
@@ -186,7 +191,7 @@ impl Backend for Restarting<'_> {
         failed(
             self.members.invocation,
             name,
-            &format!("it was restarted, and did not become healthy: {last}"),
+            &format!("the member was restarted, and did not become healthy: {last}"),
         )
     }
 }
@@ -203,7 +208,7 @@ impl Action for Restart {
             .input("The servers whose members are restarted. Default: all.");
         Schema {
             version: 0,
-            description: "Restarts the members, or reboots their machines, one at a time, the leader last, and only if a quorum stays.",
+            description: "Performs a rolling restart of the members, or a rolling reboot of their machines: one at a time, the leader last, and only if the cluster keeps its quorum.",
             attributes: invocation::attributes_with([vec![servers], RESTART.attributes()].concat()),
         }
     }

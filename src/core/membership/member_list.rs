@@ -80,6 +80,12 @@ impl MemberList {
         healthy.filter_map(|one| one.server.clone()).collect()
     }
 
+    /// The servers whose members are listed and not healthy.
+    pub fn unhealthy(&self) -> Vec<String> {
+        let unhealthy = self.entries.iter().filter(|one| !one.healthy);
+        unhealthy.filter_map(|one| one.server.clone()).collect()
+    }
+
     /// The oldest and the newest minor version among the other members that answer.
     pub fn minors(&self) -> Option<(u64, u64)> {
         let minors = || self.others().filter(|one| one.healthy).filter_map(|one| one.minor);

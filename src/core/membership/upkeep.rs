@@ -49,6 +49,8 @@ pub enum Unsafe {
         voters: usize,
         /// How many of the others are healthy.
         healthy: usize,
+        /// The voters that are not healthy.
+        down: Vec<String>,
     },
     /// A member may be receiving a snapshot, and its version may lose data when it is defragmented then.
     Behind {
@@ -62,12 +64,13 @@ pub enum Unsafe {
 impl fmt::Display for Unsafe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unresponsive(name) => write!(f, "the member on {name} does not answer, or knows no leader"),
-            Self::Quorum { name, voters, healthy } => write!(
+            Self::Unresponsive(name) => write!(f, "the member on {name} does not answer, or has no leader. Bring that member back, and run this action again"),
+            Self::Quorum { name, voters, healthy, down } => write!(
                 f,
-                "defragmenting the member on {name} would leave {healthy} of {voters} voting members healthy, and {} are needed. Bring the others \
-                 back first",
-                quorum(*voters)
+                "defragmenting the member on {name} would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. \
+                 Bring back the members that are down ({}), and run this action again",
+                quorum(*voters),
+                down.join(", ")
             ),
             Self::Behind {
                 name,
@@ -76,7 +79,7 @@ impl fmt::Display for Unsafe {
             } => write!(
                 f,
                 "the member on {name} is {by} entries behind, so it may be receiving a snapshot. If etcd {major}.{minor}.{patch} is defragmented \
-                 meanwhile, it may damage its data (repaired in 3.5.23 and 3.6.5). Wait until it has caught up"
+                 meanwhile, it may damage its data (fixed in 3.5.23 and 3.6.5). Wait until the member has caught up, and run this action again"
             ),
         }
     }
@@ -115,6 +118,7 @@ pub fn defragment(
             name: next.name.clone(),
             voters: others().count() + 1,
             healthy,
+            down: others().filter(|one| one.says.is_none()).map(|one| one.name.clone()).collect(),
         });
     }
     let committed = members
@@ -147,7 +151,7 @@ pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Resul
         return match one {
             one if one.id == leader => Ok(None),
             one if !one.voter => Err(format!(
-                "the member on {name} is a learner: it has no vote, so it can't lead"
+                "the member on {name} is a learner: it has no vote, so it cannot become the leader"
             )),
             one if one.says.is_none() => Err(Unsafe::Unresponsive(name.to_owned()).to_string()),
             one => Ok(Some(one.id)),
@@ -157,7 +161,7 @@ pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Resul
     let fit = fit.filter_map(|one| Some((one.says.as_ref()?.applied, one.id)));
     match fit.max() {
         Some((_, id)) => Ok(Some(id)),
-        None => Err("no other voting member answers".to_owned()),
+        None => Err("no voting member other than the leader answers".to_owned()),
     }
 }
 
@@ -177,7 +181,7 @@ pub enum History {
 pub fn compaction(current: i64, history: History) -> Result<Option<i64>, String> {
     match history {
         History::From(revision) if revision > current => Err(format!(
-            "revision {revision} does not exist yet: the cluster is at {current}"
+            "revision {revision} does not exist yet: the cluster is at revision {current}"
         )),
         History::From(revision) => Ok((revision > 0).then_some(revision)),
         History::Keep(revisions) => Ok(Some(current.saturating_sub(revisions)).filter(|revision| *revision > 0)),
@@ -191,7 +195,7 @@ pub fn compaction(current: i64, history: History) -> Result<Option<i64>, String>
 pub fn has_room(name: &str, size: u64, quota: u64) -> Result<(), String> {
     if quota > 0 && size >= quota {
         return Err(format!(
-            "the database on {name} has {size} bytes, and its quota is {quota}. The next write would raise the alarm again. Free space first with \
+            "the database on {name} has {size} bytes, and its quota is {quota}. The next write would raise the NOSPACE alarm again. Free space first with \
              etcd_compact and then etcd_defragment. Or raise quota-backend-bytes in the members' config"
         ));
     }
@@ -278,10 +282,7 @@ mod tests {
         let Next::Refuse(why @ Unsafe::Quorum { .. }) = refused else {
             panic!("{refused:?}")
         };
-        assert!(
-            why.to_string()
-                .contains("would leave 1 of 3 voting members healthy, and 2 are needed")
-        );
+        assert!(why.to_string().contains("(s3)"), "{why}");
     }
 
     #[test]

@@ -28,7 +28,12 @@ pub enum Obstacle<E> {
     #[strum(serialize = "interrupted")]
     Stopped,
     /// A rule forbids the restart of this server's member.
-    Refused(String, MemberRefusal),
+    Refused {
+        server: String,
+        refusal: MemberRefusal,
+        /// The servers whose members are not healthy.
+        down: Vec<String>,
+    },
     /// An apply has to finish a change of the member list before this server's member restarts.
     #[strum(serialize = "change-unfinished")]
     Unfinished(String),
@@ -46,7 +51,7 @@ impl<E> Obstacle<E> {
     /// A refusal has the more exact code.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::Refused(_, refusal) => refusal.into(),
+            Self::Refused { refusal, .. } => refusal.into(),
             other => other.into(),
         }
     }

@@ -30,7 +30,7 @@ pub(crate) const FORGET: &str = "systemctl disable --now etcd-main etcd-hosts@ma
 pub(crate) fn recovery(survivor: &str, lost: &[&str]) -> String {
     let names: Vec<String> = lost.iter().map(|name| quoted(name)).collect();
     let words = format!(
-        "main goes on from {survivor}, and what only {} had is lost",
+        "Recover main from {survivor}, and lose the writes that only {} had",
         lost.join(", ")
     );
     format!(
@@ -130,7 +130,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
         );
         terraform.write("main.tf", &(careless.render() + also))?;
         let complaints = terraform.complaints()?;
-        complains(&complaints, "main goes on from a1, and what only b1, c1 had is lost")?;
+        complains(&complaints, "Recover main from a1, and lose the writes that only b1, c1 had")?;
     }
 
     terraform.write("main.tf", &(wanted.render() + also))?;

@@ -1,4 +1,4 @@
-//! The codes of the provider's errors and warnings. Terraform prints only their texts, so the codes come from the provider's log.
+//! The codes of the provider's errors and warnings. They are read from the provider's log, which also says whether each is an error.
 
 use std::collections::BTreeSet;
 

@@ -26,7 +26,7 @@ pub(crate) fn home(name: &str, site: &str, number: u8) -> HostSpec {
 }
 
 /// One that takes links too.
-fn office() -> HostSpec {
+pub(crate) fn office() -> HostSpec {
     HostSpec::new("c1", "C", [192, 168, 7, 31]).forwarded(&[(22, 22), (2379, 2379), (2380, 2380), (2382, 2382)])
 }
 

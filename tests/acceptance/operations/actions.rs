@@ -162,7 +162,7 @@ fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
     ] {
         let why = refused(&terraform, action, &[more])?;
         ensure!(
-            why.contains("would leave 1 of 3 voting members healthy"),
+            why.contains("1 of 3") && why.contains("c1") && why.contains("Code: "),
             "{action}: {why}"
         );
     }

@@ -25,6 +25,7 @@ fn machines_reboot_one_at_a_time() -> Result<()> {
     let lab = Builder::standard(&prefix("reboots")).only(&THREE).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let cluster = Configuration::new(&lab, &THREE, VERSION)?.render();
+    let cluster = cluster + &action("misspelt", "servers = [\"A1\"]");
     terraform.converge(&(cluster + &action("plain", "") + &action("shared", "allow_shared_machines = true")))?;
     let boots = || {
         THREE
@@ -33,6 +34,9 @@ fn machines_reboot_one_at_a_time() -> Result<()> {
             .collect::<Result<Vec<_>>>()
     };
     let (before, led) = (boots()?, leader(&lab, &THREE)?);
+
+    let misspelt = terraform.coded("plan", &["-invoke=action.etcd_restart.misspelt"])?;
+    misspelt.refused("none", &["\"A1\"", "a1, b1, c1"])?;
 
     on(&lab, "c1", "touch /etc/systemd/system/k3s.service")?;
     let refused = terraform.coded("apply", &["-invoke=action.etcd_restart.plain"])?;

@@ -2,6 +2,7 @@
 
 mod examples;
 mod functions;
+mod installed_files;
 mod installing;
 pub(crate) mod kubernetes;
 mod mocks;

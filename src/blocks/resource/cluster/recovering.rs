@@ -11,7 +11,7 @@ use super::warnings::Warning;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::config::model::founding::FOUNDED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
-use crate::core::membership::recovery::{RecoveryRefusal, Wanted, acknowledgement};
+use crate::core::membership::recovery::{RecoveryRefusal, Wanted, acknowledgement, is_acknowledged};
 use crate::core::reconcile::recover::{Obstacle, recover};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
@@ -37,8 +37,8 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     if config.known(lost).is_some_and(|names| names.iter().any(Value::is_null)) {
         return Some(
             Diagnostic::error(
-                "This can't be recovered",
-                "`lost` has a null. List only names of servers.",
+                "Invalid `recovery` block",
+                "`lost` contains a null. List only the names of the lost servers.",
             )
             .at(lost),
         );
@@ -55,7 +55,8 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
         }
     }
     let phrase = &acknowledgement(cluster, &model.survivor, &model.lost);
-    (model.accept_data_loss != *phrase).then(|| ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase }.into())
+    let accepted = is_acknowledged(&model.accept_data_loss, cluster, survivor, &model.lost);
+    (!accepted).then(|| ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase }.into())
 }
 
 pub(super) struct Planned {
@@ -88,10 +89,12 @@ pub(super) fn is_made(cluster: &str, recovery: &Planned) -> Diagnostic {
 
 /// The recovery to plan or apply, if any. A recovery that is already in the state is done.
 pub(super) fn of(prior: &Value, planned: &Value) -> Option<Planned> {
-    if prior.is_null() || prior.get(CLUSTER.recovery()) == planned.get(CLUSTER.recovery()) {
+    let model = model_of(planned)?;
+    // Another wording of `accept_data_loss` confirms the same recovery.
+    let is_done = |done: RecoveryModel| done.survivor == model.survivor && done.lost == model.lost;
+    if prior.is_null() || model_of(prior).is_some_and(is_done) {
         return None;
     }
-    let model = model_of(planned)?;
     let before = prior.known(CLUSTER.token())?.to_owned();
     let after = match planned.known(CLUSTER.token()) {
         // The user's own, or that of the plan.
@@ -185,8 +188,8 @@ pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned) -> Diagn
 /// The error for a step that failed on the survivor.
 fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) -> Diagnostics {
     let (cluster, name) = (&recovering.before.name, &wanted.survivor);
-    let text = format!("{why}. Its data was not deleted, and the next apply continues from here.");
-    let summary = format!("The cluster {cluster} is not recovered from server {name} yet");
+    let text = format!("{why}. The survivor's data was not deleted. Correct the cause and run `terraform apply` again: the recovery continues from this step.");
+    let summary = format!("The recovery of cluster {cluster} from server {name} did not finish");
     Diagnostic::error(summary, text)
         .at(CLUSTER.recovery().survivor())
         .into()
@@ -194,9 +197,10 @@ fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) -> Diagnostic
 
 fn not_ready(name: &str, why: &str) -> Diagnostic {
     let text = format!(
-        "Its member could not be stopped: {why}. The survivor was not touched. The next apply continues from here."
+        "A recovery first stops all other members of the old cluster. The member on {name} could not be stopped: {why}. The survivor was not \
+         changed. Correct the cause and run `terraform apply` again."
     );
-    Diagnostic::error(format!("Server {name} is not ready"), text).at(CLUSTER.servers().entry(name))
+    Diagnostic::error(format!("Cannot stop the member on server {name} for the recovery"), text).at(CLUSTER.servers().entry(name))
 }
 
 fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> Diagnostics {
@@ -213,7 +217,7 @@ fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> 
             Some(RecoveryRefusal::Answers | RecoveryRefusal::Unreached(_)) => RECOVERY.lost().any(),
             _ => RECOVERY.survivor().any(),
         };
-        Diagnostic::error(format!("Cluster {cluster} can't be recovered"), text)
+        Diagnostic::error(format!("The recovery of cluster {cluster} was not started"), text)
             .at(at().join(attribute))
             .coded(reasons.first().map(Into::into))
     });
@@ -231,13 +235,13 @@ fn of_another(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<S
     let ours = match token {
         Some(_) => String::new(),
         None => format!(
-            "If the data is this cluster's, write the cluster's `token` into /etc/etcd/{cluster}/token there, and apply. `terraform state show` \
-             of the etcd_cluster prints it. "
+            "If the data belongs to this cluster, write the cluster's `token` into /etc/etcd/{cluster}/token on {server}, and apply again. \
+             `terraform state show` of the etcd_cluster prints the token. "
         ),
     };
     Some(format!(
-        "\n\n{ours}If the data on {server} is not needed, run there as root:\n\n  {}\n\nThen apply again. The data is set aside there, and not \
-         deleted.",
+        "\n\n{ours}If the data on {server} is not needed, run as root on {server}:\n\n  {}\n\nThen apply again. The command moves the data aside, and does not \
+         delete it.",
         put_away::command(&layout)
     ))
 }
@@ -269,7 +273,16 @@ mod tests {
         ])
     }
 
-    const PHRASE: &str = "main goes on from a, and what only b, c had is lost";
+    const PHRASE: &str = "Recover main from a, and lose the writes that only b, c had";
+
+    #[test]
+    fn both_wordings_confirm_one_recovery() {
+        let released = block("a", &["b", "c"], "main goes on from a, and what only b, c had is lost", &["a"]);
+        let plain = block("a", &["c", "b"], PHRASE, &["a"]);
+        assert_eq!((validate(&released), validate(&plain)), (None, None));
+        assert!(of(&released, &plain).is_none() && of(&plain, &released).is_none());
+        assert!(of(&plain, &block("a", &["d"], "", &["a"])).is_some());
+    }
 
     #[test]
     fn it_is_done_only_with_the_right_phrase() {

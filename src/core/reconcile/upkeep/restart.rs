@@ -83,10 +83,16 @@ async fn restart_one<B: Backend>(
     };
     loop {
         let (turn, survey) = take_turn(backend, session, Some(server), limits).await?;
-        let outcome = match decide(&backend.list(&survey), backend.servers(), &mut memory) {
+        let list = backend.list(&survey);
+        let refused = |refusal| Obstacle::Refused {
+            server: server.to_owned(),
+            refusal,
+            down: list.unhealthy(),
+        };
+        let outcome = match decide(&list, backend.servers(), &mut memory) {
             Step::Install(Start::Restart) => match compare_once(backend, session, &survey).await {
                 Compared::Same => perform(backend, server, &survey, limits).await.map(|()| Some(true)),
-                Compared::Different(found) => Err(Obstacle::Refused(server.to_owned(), MemberRefusal::Disagree(found))),
+                Compared::Different(found) => Err(refused(MemberRefusal::Disagree(found))),
                 Compared::LookAgain => Ok(None),
             },
             Step::LetOthersFirst => Ok(Some(false)),
@@ -96,7 +102,7 @@ async fn restart_one<B: Backend>(
                 Ok(None)
             }
             Step::Refuse(refusal) if refusal.may_pass() && Instant::now() < patience => Ok(None),
-            Step::Refuse(refusal) => Err(Obstacle::Refused(server.to_owned(), refusal)),
+            Step::Refuse(refusal) => Err(refused(refusal)),
             _ => Err(Obstacle::Unfinished(server.to_owned())),
         };
         turn.end().await;
