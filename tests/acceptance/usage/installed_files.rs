@@ -1,0 +1,94 @@
+//! The page "What is installed on a server" names all that members with every feature install.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use etcd_lab::{Builder, Lab, Site};
+
+use crate::harness::configuration::{Configuration, quoted};
+use crate::harness::etcd_version::WITH_ANY_SOURCE;
+use crate::harness::outside::on;
+use crate::harness::store::{KEY, Store, with_key};
+use crate::harness::terraform::Terraform;
+use crate::networks::outbound::{home, office};
+use crate::prefix;
+
+const PAGE: &str = include_str!("../../../docs/guides/installed-files.md");
+const HOSTS: [&str; 4] = ["a1", "b1", "c1", "d1"];
+
+/// The users, units and paths of a host. The system's own files and the links that enable units are left out.
+const INSTALLED: &str = r"
+cut -d: -f1 /etc/passwd
+find /etc /usr /opt /var/lib /var/log -xdev \( -path /var/lib/systemd -o -path /var/lib/private -o -path /var/log/journal \
+  -o -name '*.wants' -o -path '/etc/*-' -o -path /etc/.pwd.lock \) -prune -o -print | sed 's|^/etc/systemd/system/||'
+";
+
+fn installed(lab: &Lab) -> Result<BTreeSet<String>> {
+    let all = HOSTS.iter().map(|host| on(lab, host, INSTALLED));
+    let all = all.collect::<Result<Vec<_>>>()?;
+    Ok(all.iter().flat_map(|text| text.lines()).map(str::to_owned).collect())
+}
+
+/// The names in the page's code spans, with `*` for a placeholder. A lone `.service` means the service of the unit before it.
+fn documented() -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    for span in PAGE.split('`').skip(1).step_by(2) {
+        let parts: Vec<&str> = span.split(['<', '>']).step_by(2).collect();
+        let unit = names.last().and_then(|last| last.rsplit_once('.'));
+        let name = match unit {
+            Some((stem, _)) if span == ".service" => format!("{stem}.service"),
+            _ => parts.join("*"),
+        };
+        names.push(name);
+    }
+    names
+}
+
+/// A directory of the page covers the directories above it and all below it. A unit's instance covers its template.
+fn covers(name: &str, found: &str) -> bool {
+    let name = name.replace("@main.", "@.");
+    let (start, end) = name.split_once('*').unwrap_or((&name, ""));
+    let found = found.replace("@main.", "@.");
+    name == found
+        || name.starts_with(&format!("{found}/"))
+        || name.ends_with('/') && found.starts_with(start)
+        || name.contains('*') && found.starts_with(start) && found.ends_with(end)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_page_names_all_that_members_install() -> Result<()> {
+    let lab = Builder::standard(&prefix("installed"))
+        .only(&["a1"])
+        .site(Site::new("D", [10, 0, 0, 1], 24, [203, 0, 113, 40]))
+        .host(home("b1", "B", 11))
+        .host(office())
+        .host(home("d1", "D", 11))
+        .up()?;
+    let store = Store::start(&lab)?;
+    let address = lab.public_address("a1")?.context("no address")?;
+    for host in HOSTS {
+        on(&lab, host, &format!("echo {address} a1.example.net >>/etc/hosts"))?;
+    }
+    let before = installed(&lab)?;
+    let mut configuration = Configuration::new(&lab, &HOSTS, WITH_ANY_SOURCE)?
+        .server("a1", "public_address", quoted("a1.example.net"))
+        .server("a1", "ssh", format!("{{ host = \"{address}\" }}"))
+        .member("snapshots", store.snapshots(&with_key(KEY)))
+        .member("metrics", "{}")
+        .member("tcp_retries2", "5");
+    for (host, port) in [("b1", "2390"), ("d1", "2391")] {
+        configuration = configuration.server(host, "outbound_only", "true").server(host, "peer_port", port);
+    }
+    Terraform::new(&lab, "1.15")?.converge(&configuration.render())?;
+
+    let (after, names) = (installed(&lab)?, documented());
+    let new: Vec<&String> = after.difference(&before).collect();
+    for unit in ["etcd-reach-", "etcd-look-up@", "etcd-snapshot-copy@"] {
+        ensure!(new.iter().any(|found| found.starts_with(unit)), "no {unit}: {new:#?}");
+    }
+    let is_missing = |found: &&String| !names.iter().any(|name| covers(name, found));
+    let missing: Vec<&String> = new.into_iter().filter(is_missing).collect();
+    ensure!(missing.is_empty(), "installed-files.md lacks {missing:#?}");
+    Ok(())
+}
