@@ -44,11 +44,9 @@ pub enum CertificateError {
     /// The text isn't a certificate in PEM form.
     #[error("this is not a certificate in PEM form: {0}")]
     NotACertificate(String),
-    #[error("the certificate of {subject} is no certificate authority: its basic constraints don't say so")]
+    #[error("the certificate of {subject} is not a CA certificate: its basic constraints lack CA:TRUE")]
     NotACa { subject: String },
-    #[error(
-        "the private key of the certificate authority {subject} can't be read. It must be an unencrypted key in PEM form ({why})"
-    )]
+    #[error("the private key of the CA {subject} can't be read. It must be an unencrypted key in PEM form ({why})")]
     UnreadableKey {
         /// The authority's subject.
         subject: String,
@@ -56,16 +54,16 @@ pub enum CertificateError {
         why: String,
     },
     /// The key belongs to another certificate.
-    #[error("the private key is not that of the certificate authority {subject}")]
+    #[error("the private key does not match the certificate of the CA {subject}")]
     OtherKey {
         /// The authority's subject.
         subject: String,
     },
     #[error(
-        "the certificate authority {subject} expired at {not_after}: no member and no client would trust what it signs"
+        "the CA {subject} expired at {not_after}: no member and no client would trust the certificates that it signs"
     )]
     ExpiredCa { subject: String, not_after: OffsetDateTime },
-    #[error("the certificate of {subject} can't be made: {why}")]
+    #[error("the certificate of {subject} can't be issued: {why}")]
     Generate {
         /// Its common name.
         subject: String,
@@ -368,10 +366,12 @@ pub enum RenewalReason {
 impl fmt::Display for RenewalReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Expired { not_after } => write!(f, "it expired at {not_after}"),
-            Self::Expiring { not_after } => write!(f, "it expires at {not_after}"),
-            Self::OtherCa { issuer } => write!(f, "it was signed by another certificate authority, {issuer}"),
-            Self::OtherContent => f.write_str("its names or uses are no longer the right ones"),
+            Self::Expired { not_after } => write!(f, "the certificate expired at {not_after}"),
+            Self::Expiring { not_after } => write!(f, "the certificate expires at {not_after}"),
+            Self::OtherCa { issuer } => write!(f, "the certificate was signed by a different CA, {issuer}"),
+            Self::OtherContent => {
+                f.write_str("the certificate's names or key usages no longer match the configuration")
+            }
         }
     }
 }

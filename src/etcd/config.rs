@@ -97,7 +97,7 @@ impl InitialClusterState {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// etcd refuses to listen on names.
-    #[error("{option} has {url:?}: etcd listens on IP addresses only")]
+    #[error("{option} has {url:?}: etcd can listen only on IP addresses")]
     ListenUrl {
         /// etcd's name of the option.
         option: &'static str,

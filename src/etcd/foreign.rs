@@ -89,7 +89,7 @@ pub enum Obstacle {
     Urls { option: &'static str, value: String },
     /// One with TLS, the other one without.
     #[error(
-        "{} are served with TLS and {} without. This provider secures both or none. Change them to the same first, member by member",
+        "{} are served with TLS and {} without. This provider uses TLS for both or for neither. First enable or disable TLS for both, one member at a time",
         .with, .without
     )]
     #[strum(serialize = "partial-tls")]
@@ -101,8 +101,8 @@ pub enum Obstacle {
     },
     /// TLS that is not mutual, or not by files.
     #[error(
-        "{option} {problem}: only TLS with certificates from files and with client certificates can be adopted. That needs client-cert-auth, \
-         peer-client-cert-auth, and the trusted-ca-file of each. Change the members to that first, one by one"
+        "{option} {problem}: a cluster with TLS can only be adopted if it uses mTLS with certificates from files. That needs client-cert-auth, \
+         peer-client-cert-auth, and the trusted-ca-file for both clients and peers. First configure the members that way, one at a time"
     )]
     #[strum(serialize = "unsupported-tls")]
     Tls {
@@ -114,7 +114,7 @@ pub enum Obstacle {
     #[strum(serialize = "invalid-timing")]
     Milliseconds { option: &'static str, value: String },
     /// An option of which nothing could be adopted.
-    #[error("it is started with {option}={value}, which can't be adopted: {why}{}", first(.option, .value))]
+    #[error("the member is started with {option}={value}, which can't be adopted: {why}{}", first(.option, .value))]
     #[strum(serialize = "unsupported-option")]
     Option { option: String, value: String, why: String },
 }
@@ -256,8 +256,8 @@ fn first(option: &str, value: &str) -> String {
     match option {
         // Without its log it would not start.
         "wal-dir" => format!(
-            ". Stop the member, move {value} to `member/wal` in its data directory, and start it without this option. Do that one member after the \
-             other"
+            ". Stop the member, move {value} to `member/wal` in its data directory, and start the member without this option. Do that one member after \
+             the other"
         ),
         // The error about its certificates names the step.
         "auto-tls" | "peer-auto-tls" => String::new(),

@@ -55,7 +55,7 @@ impl ServerPath {
             return Err(bad("it is the root directory"));
         }
         if path.split('/').skip(1).any(|part| matches!(part, "" | "." | "..")) {
-            return Err(bad("it has an empty part, . or .. in it"));
+            return Err(bad("one of its components is empty, . or .."));
         }
         Ok(Self(path.to_owned()))
     }
@@ -161,7 +161,7 @@ impl Layout {
                 if path.is_shared() {
                     return Err(PathError {
                         path: text.to_owned(),
-                        why: "the system uses this folder; etcd needs one of its own",
+                        why: "the system uses this directory; etcd needs a directory of its own",
                     });
                 }
                 path
@@ -376,7 +376,7 @@ fn visible(path: &ServerPath) -> Result<(), PathError> {
     if HIDDEN.iter().any(|hidden| path.is_within(hidden)) {
         return Err(PathError {
             path: path.to_string(),
-            why: "the member's sandbox hides home folders and temporary folders",
+            why: "the member's sandbox hides home directories and temporary directories",
         });
     }
     Ok(())
@@ -429,7 +429,7 @@ mod tests {
             assert!(Layout::new(&main, Some(bad)).is_err(), "{bad}");
         }
         let why = Layout::new(&main, Some("/home/admin/etcd")).unwrap_err().to_string();
-        assert!(why.contains("hides home folders"), "{why}");
+        assert!(why.contains("hides home directories"), "{why}");
     }
 
     #[test]

@@ -74,16 +74,21 @@ pub fn directory(layout: &Layout, chosen: &str) -> Result<ServerPath, PathError>
     };
     path.usable_by_service()?;
     if path.is_shared() {
-        return Err(bad("the system uses this folder; snapshots need one of their own"));
+        return Err(bad(
+            "the system uses this directory; snapshots need a directory of their own",
+        ));
     }
     let (own, data) = (path.as_str(), layout.data_dir());
     if path.is_within(data.as_str()) || data.is_within(own) {
         return Err(bad(
-            "the data directory is renamed as a whole when the member leaves, and snapshots have to stay. Choose a folder next to it",
+            "the data directory is renamed as a whole when the member leaves, but snapshots have to stay in place. Choose a directory next to the data \
+             directory",
         ));
     }
     if OURS.iter().any(|ours| path.is_within(ours)) {
-        return Err(bad("its files are deleted with the member, and snapshots have to stay"));
+        return Err(bad(
+            "the files in this directory are deleted with the member, but snapshots have to be kept",
+        ));
     }
     Ok(path)
 }

@@ -52,13 +52,13 @@ pub enum SnapshotError {
     Foreign { path: String, why: &'static str },
     /// It is a database without the checksum, or not all of it.
     #[error(
-        "{path} is incomplete: its {size} bytes are not a database followed by a checksum. Perhaps it was cut off while it was copied. Or it is a \
-         copy of a member's `member/snap/db` and not a snapshot. Nothing shows whether such a copy is damaged"
+        "{path} is incomplete: its {size} bytes are not a database followed by a checksum. The file may have been truncated while it was copied. Or the \
+         file is a copy of a member's `member/snap/db` and not a snapshot. Without a checksum, the provider can't tell whether such a copy is damaged"
     )]
     Cut { path: String, size: u64 },
     /// It was changed since it was taken.
     #[error(
-        "{path} is damaged: its checksum is {found}, and it was taken with {wanted}. Copy it again from its source"
+        "{path} is damaged: its checksum is {found}, but the checksum stored in the file is {wanted}. Copy the file again from its source"
     )]
     Damaged {
         path: String,

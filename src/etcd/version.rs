@@ -66,7 +66,7 @@ impl fmt::Display for VersionWarning {
         match self {
             Self::NewerThanKnown { version } => write!(
                 f,
-                "etcd {version} is newer than what this provider knows; its configuration is written as for {}",
+                "etcd {version} is newer than the versions that this provider knows, so its configuration is written as for {}",
                 Minor::NEWEST
             ),
             Self::BelowFloor { version, floor } => {
@@ -102,26 +102,28 @@ pub enum VersionChange {
 #[strum(serialize_all = "kebab-case", prefix = "version-")]
 pub enum VersionRefusal {
     #[error(
-        "the cluster has converted its data for etcd {}, or can't be asked about that. etcd {to} does not start on such data. Set `version` to {from} \
-         again, and apply. {}",
+        "the cluster has converted its data for etcd {}, or the provider could not check whether it has. etcd {to} does not start on such data. Set \
+         `version` to {from} again, and apply. {}",
         .from.minor(),
         match (.from.number().1.abs_diff(.to.number().1), .from.minor()) {
             (_, Minor::V3_4 | Minor::V3_5) => "etcd can't downgrade a cluster to 3.4",
             (1, _) => "To have etcd downgrade the cluster, set the older `version` and `allow_downgrade = true` on all members",
-            _ => "A downgrade takes one minor version at a time",
+            _ => "etcd must be downgraded one minor version at a time",
         }
     )]
     Downgrade { from: Version, to: Version },
     /// The cluster has data of etcd's second API. `curl` is a command that reaches the member on its server, and `url` is its URL there.
     #[error(
         "the cluster has keys or users of etcd's v2 API, and etcd 3.6 does not start with them. Keep `version` at 3.5, with `enable-v2 = true` in \
-         `config`. Move the clients of that API to v3. Then list its keys on a server, as root, and delete each one:\n\n  {curl} {url}/v2/keys/\n  \
-         {curl} -X DELETE '{url}/v2/keys/KEY?recursive=true'\n\nThen take `enable-v2` out, set the new `version`, and apply"
+         `config`. Move the clients of that API to v3. Then list the v2 keys on a server, as root, and delete each one:\n\n  {curl} {url}/v2/keys/\n  \
+         {curl} -X DELETE '{url}/v2/keys/KEY?recursive=true'\n\nThen remove `enable-v2`, set the new `version`, and apply"
     )]
     #[strum(serialize = "has-v2-data")]
     OldApi { curl: String, url: String },
     /// More than one minor version at once.
-    #[error("etcd upgrades one minor version at a time: go from {from} to the latest {next} first, then on to {to}")]
+    #[error(
+        "etcd upgrades one minor version at a time: upgrade from {from} to the latest {next} first, and then to {to}"
+    )]
     SkipsMinor {
         from: Version,
         to: Version,
@@ -130,7 +132,7 @@ pub enum VersionRefusal {
     },
     /// The running patch level is too old for the next minor version.
     #[error(
-        "etcd {from} is too old to be upgraded to {to}. Set `version` to {floor} or a later patch level first, and apply. Then go on to {to}"
+        "etcd {from} is too old to be upgraded to {to}. Set `version` to {floor} or a later patch level first, and apply. Then upgrade to {to}"
     )]
     SourceTooOld {
         from: Version,
@@ -139,8 +141,8 @@ pub enum VersionRefusal {
         floor: Version,
     },
     #[error(
-        "etcd {to} is too old to run in one cluster with {from}, and the cluster could not be upgraded from it again. Set `version` to {floor} or a \
-         later patch level of that minor version"
+        "etcd {to} is too old to run in one cluster with {from}, and the cluster could not be upgraded from that version afterwards. Set `version` to \
+         {floor} or a later patch level of that minor version"
     )]
     TargetTooOld { from: Version, to: Version, floor: Version },
 }

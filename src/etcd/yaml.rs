@@ -29,19 +29,19 @@ pub enum YamlError {
     #[error("its lists and sections nest deeper than {DEEPEST} levels")]
     TooDeep,
     /// Its aliases expand to too much data.
-    #[error("its aliases repeat too much of it")]
+    #[error("its YAML aliases expand to too much text")]
     Repeats,
     /// It has two values for one option.
-    #[error("the option {0:?} is in it twice")]
+    #[error("the option {0:?} appears twice")]
     Twice(String),
     /// It merges one section into another.
     #[error("it merges sections with \"<<\", which is not supported: write the options out")]
     Merges,
     /// An option's name is a list or a section.
-    #[error("the name of an option in it is a list or a section")]
+    #[error("an option's name is a list or a section instead of a string")]
     NoName,
     /// A value has a type of its own.
-    #[error("a value in it has the tag {0:?}, which is not supported")]
+    #[error("a value has the tag {0:?}, which is not supported")]
     Tag(String),
     #[error("it has more than one document")]
     Documents,

@@ -28,7 +28,7 @@ pub enum AnswerFault {
     #[error("the value of {0} is not base64")]
     Encoding(String),
     /// A key that has one value is there twice.
-    #[error("{0} is there twice")]
+    #[error("{0} appears twice")]
     Twice(String),
     /// There are more keys than any script has.
     #[error("there are more than {MOST_KEYS} different answers")]

@@ -63,14 +63,14 @@ pub(super) fn establish(
     };
     let session = Session::shake_hands(socket, time, &host_key_preference(&known)).map_err(|fault| LoginFailure {
         disagrees: matches!(fault, Fault::NoAgreement(_)),
-        error: broken("shaking hands", fault),
+        error: broken("performing the SSH handshake", fault),
     })?;
     let certificate = session.host_key().and_then(HostCertificate::parse);
     let certified = certificate.as_ref().map(|certificate| certificate.key.clone());
     let Some(key) = certified.or_else(|| HostKey::from_blob(session.host_key()?)) else {
         return Err(broken(
-            "shaking hands",
-            Fault::Broken("the host key can't be understood".to_owned()),
+            "performing the SSH handshake",
+            Fault::Broken("the host key can't be parsed".to_owned()),
         )
         .into());
     };
@@ -207,16 +207,16 @@ fn judge_with_authorities(
     let (host, _) = target.known_place();
     let now = clock::since_1970().as_secs();
     let why = match certificate {
-        None => "it showed no certificate".to_owned(),
+        None => "the server presented no host certificate".to_owned(),
         Some(shown) if known.authorities().iter().all(|(key, _)| *key != shown.authority) => {
             format!(
-                "its certificate is from another authority, {}",
+                "the server's host certificate is from a different CA, {}",
                 shown.authority.fingerprint()
             )
         }
         Some(shown) => match shown.check(host, now) {
             Ok(()) => return Ok(()),
-            Err(flaw) => format!("its certificate {flaw}"),
+            Err(flaw) => format!("the server's host certificate {flaw}"),
         },
     };
     let lines: Vec<&str> = known.authorities().iter().map(|(_, origin)| origin.as_str()).collect();
@@ -255,14 +255,14 @@ fn authenticate(
             Attempt::Refused(why) | Attempt::Unusable(why) => tried.push(why),
             Attempt::Unanswered(key) => {
                 tried.push(format!(
-                    "{key}: the server ended the connection, so no further key was offered"
+                    "{key}: the server closed the connection, so no further key was offered"
                 ));
                 asked += 1;
                 break;
             }
             // sshd ends a connection after `MaxAuthTries` refusals. fail2ban counts that as a refused login too.
             Attempt::Broken(Fault::Broken(why)) if asked > 1 => {
-                tried.push(format!("then the connection ended ({why})"));
+                tried.push(format!("then the connection was closed ({why})"));
                 break;
             }
             Attempt::Broken(fault) => return Err(broken(fault)),
@@ -282,7 +282,7 @@ fn authenticate(
         Methods::Named(names) if names.is_empty() => "nothing".to_owned(),
         Methods::Named(names) => one_line(&names),
         Methods::Closed => {
-            "(it closed the connection before saying so. If an agent has many keys, name one and set `identities_only`)"
+            "(unknown: the server closed the connection first. If an agent has many keys, name one and set `identities_only`)"
                 .to_owned()
         }
     };

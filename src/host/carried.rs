@@ -50,9 +50,9 @@ pub(super) async fn has_no_shell(ssh: &Ssh) -> bool {
 /// Why a connection is not carried.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotCarried {
-    #[error("it allows no further session (MaxSessions)")]
+    #[error("the server allows no further SSH session (MaxSessions)")]
     NoSession,
-    #[error("a shell there said: {0}")]
+    #[error("a shell on the server reported: {0}")]
     Shell(String),
     #[error("a further SSH connection failed: {0}")]
     Further(#[from] ConnectError),
@@ -118,7 +118,7 @@ async fn start(ssh: &Ssh, command: String) -> Result<Near, NotCarried> {
     let connecting = async {
         while !said.ends_with(CONNECTED) {
             if said.len() > MOST {
-                return Err("it wrote too much".to_owned());
+                return Err("too much output".to_owned());
             }
             match running.stdio.read_u8().await {
                 Ok(byte) => said.push(byte),
@@ -139,7 +139,9 @@ async fn start(ssh: &Ssh, command: String) -> Result<Near, NotCarried> {
             let _ = timeout(Duration::from_secs(2), stderr.read_to_end(&mut reason)).await;
             let _ = running.stdio.shutdown().await;
             let text = String::from_utf8_lossy(&reason).trim().to_owned();
-            Err(NotCarried::Shell(text.lines().last().unwrap_or("it ended").to_owned()))
+            Err(NotCarried::Shell(
+                text.lines().last().unwrap_or("(nothing; the shell exited)").to_owned(),
+            ))
         }
         Err(why) => Err(NotCarried::Shell(why)),
     }

@@ -213,7 +213,7 @@ pub(super) async fn log_in(
     let thread = tokio::task::spawn_blocking(move || establish(&owned, wire.socket, time, seen_before.as_ref()));
     let timed_out = || ConnectError::TimedOut {
         server: server.clone(),
-        step: "shaking hands and authenticating",
+        step: "performing the SSH handshake and authenticating",
         waited: time,
     };
     let (session, shown) = timeout_at(until, thread)
@@ -221,18 +221,18 @@ pub(super) async fn log_in(
         .map_err(|_| timed_out())?
         .map_err(|error| ConnectError::Broken {
             server: server.clone(),
-            step: "shaking hands",
+            step: "performing the SSH handshake",
             detail: error.to_string(),
         })?
         // If we ended the connection, our reason says more than libssh2's error.
         .map_err(|error| match fate.ended() {
             Some(reason) if fate.is_final() => LoginFailure::from(ConnectError::Misconfigured {
                 server: server.clone(),
-                detail: format!("{reason}. Install that program here, or correct the SSH configuration"),
+                detail: format!("{reason}. Install that program on the machine that runs Terraform, or correct the SSH configuration"),
             }),
             Some(reason) => LoginFailure::from(ConnectError::Broken {
                 server: server.clone(),
-                step: "shaking hands and authenticating",
+                step: "performing the SSH handshake and authenticating",
                 detail: reason.to_owned(),
             }),
             None => error,

@@ -46,7 +46,10 @@ pub enum ConnectError {
     },
     /// A machine of which no key is known.
     #[error(
-        "{server}: its host key is not known: it showed {} ({}). Compare that with what `ssh-keygen -lf /etc/ssh/ssh_host_*_key.pub` prints on the machine. If they are equal, write this into its `ssh`:\n  host_key = \"{}\"\nor this line into a known_hosts file:\n  {name} {}\nWith `ssh.host_key_checking = \"accept_new\"` the first key of a server is accepted and pinned{}",
+        "{server}: its host key is not known: the server presented {} ({}). Compare that fingerprint with what `ssh-keygen -lf \
+         /etc/ssh/ssh_host_*_key.pub` prints on the machine. If the fingerprints are equal, write this into the server's `ssh`:\n  host_key = \
+         \"{}\"\nor this line into a known_hosts file:\n  {name} {}\nWith `ssh.host_key_checking = \"accept_new\"` the first key of a server is \
+         accepted and pinned{}",
         .seen.fingerprint(), .seen.algorithm(), .seen.line(), .seen.line(), not_used(.unused)
     )]
     HostKeyUnknown {
@@ -61,8 +64,8 @@ pub enum ConnectError {
     },
     /// A known_hosts file has an authority for the machine, and that does not vouch for it.
     #[error(
-        "{server}: {known_from} names a certificate authority for it, but {why}. Nothing was sent. Sign its host key for this name. Or compare {} on \
-         the machine, and write this into its `ssh`:\n  host_key = \"{}\"",
+        "{server}: {known_from} names an SSH CA for this server, but {why}. Nothing was sent. Sign the server's host key for this name. Or check the \
+         fingerprint {} on the machine, and write this into the server's `ssh`:\n  host_key = \"{}\"",
         .seen.fingerprint(), .seen.line()
     )]
     NotCertified {
@@ -77,9 +80,9 @@ pub enum ConnectError {
     },
     /// Another key than the known one. Never retried.
     #[error(
-        "{server}: ITS HOST KEY HAS CHANGED: expected {}, but it showed {}. Either the machine was installed again, or another \
-            machine intercepts the connection. Nothing was sent. Compare the new fingerprint with what \
-            `for key in /etc/ssh/ssh_host_*_key.pub; do ssh-keygen -lf $key; done` prints at the machine's console. {advice}",
+        "{server}: ITS HOST KEY HAS CHANGED: expected {}, but the server presented {}. Either the machine was reinstalled, or another machine intercepts \
+         the connection. Nothing was sent. Compare the new fingerprint with what `for key in /etc/ssh/ssh_host_*_key.pub; do ssh-keygen -lf $key; done` \
+         prints at the machine's console. {advice}",
         .expected.join(" or "), .seen.fingerprint()
     )]
     HostKeyChanged {
@@ -94,7 +97,7 @@ pub enum ConnectError {
     },
     /// A key that a known_hosts file marks `@revoked`.
     #[error(
-        "{server}: its host key {} is marked as revoked ({known_from}). Nothing was sent. Give the machine another host key and pin that one",
+        "{server}: its host key {} is marked as revoked ({known_from}). Nothing was sent. Give the machine a new host key, and pin the new key",
         .seen.fingerprint()
     )]
     HostKeyRevoked {
@@ -114,7 +117,7 @@ pub enum ConnectError {
         detail: String,
     },
     /// Both sides have no method in common. Nothing was sent.
-    #[error("{server}: {}. Enable one of these in its sshd_config", .gaps.iter().map(describe).collect::<Vec<_>>().join("; "))]
+    #[error("{server}: {}. Enable one of these in the server's sshd_config", .gaps.iter().map(describe).collect::<Vec<_>>().join("; "))]
     NothingInCommon {
         /// `user@host:port`.
         server: String,
@@ -133,7 +136,7 @@ pub enum ConnectError {
     },
     /// None of the credentials could be tried. The fault is local, so a retry won't help.
     #[error(
-        "{server}: nothing to log in with: {}. The server accepts: {offered}. Nothing was sent. Set the credentials right in `ssh`",
+        "{server}: no usable credentials: {}. The server accepts: {offered}. Nothing was sent. Correct the credentials in `ssh`",
         if .tried.is_empty() { "no credentials were given".to_owned() } else { .tried.join("; ") }
     )]
     Unusable {
@@ -154,7 +157,7 @@ pub enum ConnectError {
         source: Box<ConnectError>,
     },
     /// The bastion refused to open a connection to the machine.
-    #[error("{server}: the bastion {bastion} could not reach it: {detail}")]
+    #[error("{server}: the bastion {bastion} could not reach the server: {detail}")]
     BastionRefused {
         /// `user@host:port`.
         server: String,
@@ -163,7 +166,8 @@ pub enum ConnectError {
     },
     /// The bastion forwards no connection to the machine, and has no shell that could carry one.
     #[error(
-        "{server}: the bastion {bastion} does not lead there: {detail}. Allow it in the bastion's sshd_config (`AllowTcpForwarding local`, `PermitOpen`)"
+        "{server}: the bastion {bastion} does not forward connections to the server: {detail}. Allow forwarding in the bastion's sshd_config \
+         (`AllowTcpForwarding local`, `PermitOpen`)"
     )]
     BastionProhibits {
         /// `user@host:port`.
@@ -249,12 +253,12 @@ impl ConnectError {
 pub enum RootError {
     /// Not root, and sudo is not to be used.
     #[error(
-        "the user isn't root and sudo is switched off. Set `ssh.user` to root, or take `ssh.sudo.enabled = false` out"
+        "the SSH user isn't root, and sudo is disabled. Set `ssh.user` to root, or remove `ssh.sudo.enabled = false`"
     )]
     NotRoot,
     /// There is neither `sudo` nor `doas` on the machine.
     #[error(
-        "the user isn't root and the machine has neither sudo nor doas. Install one of them there, or set `ssh.user` to root"
+        "the SSH user isn't root and the machine has neither sudo nor doas. Install one of them on the machine, or set `ssh.user` to root"
     )]
     NoSudo,
     /// doas has no rule that lets this user become root without a password.
@@ -269,7 +273,8 @@ pub enum RootError {
     )]
     OnlySomeCommands,
     #[error(
-        "the root shell may run no programs, as with `noexec` in the sudoers file. Add `Defaults:USER !noexec` there, and remove any NOEXEC tag of this user"
+        "the root shell is not allowed to run programs, which happens with `noexec` in the sudoers file. Add `Defaults:USER !noexec` to that file, and \
+         remove any NOEXEC tag of this user"
     )]
     NoExec,
     /// sudo wants a password and none was given.
@@ -278,7 +283,7 @@ pub enum RootError {
     )]
     SudoPasswordNeeded,
     #[error(
-        "sudo did not accept the password. Set the right one in `ssh.sudo.password` of the provider, or in ETCD_SSH_SUDO_PASSWORD"
+        "sudo did not accept the password. Set the right password in `ssh.sudo.password` of the provider, or in ETCD_SSH_SUDO_PASSWORD"
     )]
     SudoPasswordWrong,
     /// `Defaults requiretty`.
@@ -314,8 +319,8 @@ pub enum RunError {
     },
     /// The answer was longer than any of the provider's scripts gives. The connection is not used again.
     #[error(
-        "{server}: \"{title}\" was answered with {excess}. The connection was closed, and what was sent may have run there all the same. No script of \
-         the provider's prints so much: look at that server's login scripts and at its sshd"
+        "{server}: \"{title}\" returned {excess}. The connection was closed, but the step may have run on the server anyway. None of the provider's \
+         scripts prints that much: check that server's login scripts and its sshd"
     )]
     TooMuch {
         /// `user@host:port`.
@@ -325,7 +330,8 @@ pub enum RunError {
         excess: String,
     },
     /// No result within the script's time. It may still be running over there.
-    #[error("{server}: \"{title}\" did not end within {}s (it may still be running there). If the server is only slow, raise `timeouts`, and apply again", waited.as_secs())]
+    #[error("{server}: \"{title}\" did not finish within {}s (it may still be running on the server). If the server is only slow, raise \
+        `timeouts`, and apply again", waited.as_secs())]
     TimedOut {
         /// `user@host:port`.
         server: String,
@@ -333,7 +339,7 @@ pub enum RunError {
         waited: Duration,
     },
     /// The script was not sent.
-    #[error("{server}: \"{title}\" did not begin within {}s, since an earlier step still runs there", waited.as_secs())]
+    #[error("{server}: \"{title}\" did not begin within {}s, since an earlier step is still running on the server", waited.as_secs())]
     Busy {
         /// `user@host:port`.
         server: String,
@@ -352,7 +358,7 @@ pub enum RunError {
     },
     /// The script ran, but its answer can't be used.
     #[error(
-        "{server}: the answer of \"{title}\" can't be used: {fault}. Either the server is damaged, or it is not the server that you think"
+        "{server}: the output of \"{title}\" can't be used: {fault}. Either the server is damaged, or it is not the server that you expect"
     )]
     Answer {
         /// `user@host:port`.
@@ -384,7 +390,7 @@ pub enum TunnelError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// The machine refused to open it, or no process listens there.
-    #[error("{server}: no tunnel to {address} there: {detail}")]
+    #[error("{server}: no SSH tunnel to {address} could be opened on the server: {detail}")]
     Refused {
         /// `user@host:port`.
         server: String,
@@ -423,7 +429,7 @@ pub enum UploadError {
         seen: String,
     },
     /// The connection ended, or the user asked to stop, in the middle; nothing was put in place.
-    #[error("{server}: the upload of {path} broke off: {detail}")]
+    #[error("{server}: the upload of {path} was interrupted: {detail}")]
     Broken {
         /// `user@host:port`.
         server: String,
@@ -444,7 +450,7 @@ fn describe(gap: &Gap) -> String {
     let offered: String = gap.offered.join(", ").chars().take(400).collect();
     let offered = if offered.is_empty() { "nothing" } else { &offered };
     format!(
-        "no {} in common: it offers {offered}, and the provider takes {}",
+        "no {} in common: the server offers {offered}, and the provider supports {}",
         gap.kind,
         gap.taken.join(", ")
     )

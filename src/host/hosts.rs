@@ -171,7 +171,7 @@ impl Hosts {
             .await
             .map_err(|_| ConnectError::TimedOut {
                 server: target.to_string(),
-                step: "waiting for another call's connection",
+                step: "waiting for a connection that another operation is opening",
                 waited: waiting.elapsed(),
             })?;
         if let Some(connection) = cached
@@ -284,7 +284,7 @@ impl Host {
             let opened = connection
                 .carriers
                 .open(&connection.ssh, || self.further_ssh(), address, port);
-            let refused = |why| refusal(format!("its SSH server forwards no connections, and {why}"), true);
+            let refused = |why| refusal(format!("its SSH server does not allow TCP forwarding, and {why}"), true);
             opened.boxed().await.map_err(refused)
         };
         if connection.ssh.forwards_none() {
@@ -300,7 +300,7 @@ impl Host {
                     .ssh
                     .fate()
                     .reason()
-                    .unwrap_or("the connection has ended")
+                    .unwrap_or("the connection was closed")
                     .to_owned(),
             )
         };

@@ -121,20 +121,22 @@ impl InitSystem {
             } => Some((
                 format!("The systemd of server {server} is too old"),
                 format!(
-                    "It has version {version}, and the provider needs {OLDEST_SYSTEMD} or later. Nothing was changed. Use a newer system, such as \
-                     RHEL 8, Amazon Linux 2023 or Debian 12."
+                    "The server has systemd {version}, and the provider needs {OLDEST_SYSTEMD} or later. Nothing was changed. Use a newer system, such \
+                     as RHEL 8, Amazon Linux 2023 or Debian 12."
                 ),
             )),
             Self::OpenRc { lacks } if !lacks.is_empty() => Some((
                 format!("Server {server} lacks programs"),
                 format!(
-                    "Nothing was changed. Install these packages there, and apply again. On Alpine, run: apk add {}",
+                    "Nothing was changed. Install these packages on the server, and apply again. On Alpine, run: apk add {}",
                     lacks.join(" ")
                 ),
             )),
             Self::Other(name) => Some((
                 format!("Server {server} runs neither systemd nor OpenRC"),
-                format!("Its first process is {name}. Members run as services, so a server needs systemd or OpenRC."),
+                format!(
+                    "The server's init process (PID 1) is {name}. Members run as services, so a server needs systemd or OpenRC."
+                ),
             )),
             Self::Systemd { .. } | Self::OpenRc { .. } => None,
         }
@@ -144,7 +146,7 @@ impl InitSystem {
     pub fn why_it_omits(&self, omits: &[String]) -> String {
         match self {
             Self::Systemd { .. } => format!(
-                "This container forbids: {}. To get them, allow nesting for the container.",
+                "This container does not allow these sandbox settings: {}. To enable them, allow nesting for the container.",
                 omits.join(", ")
             ),
             Self::OpenRc { .. } | Self::Other(_) => "OpenRC has no sandbox for files and system calls.".to_owned(),

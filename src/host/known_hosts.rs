@@ -120,11 +120,11 @@ impl Entry {
         let unreadable = matches!(names, Names::Unreadable);
         let says = match (marker, HostKey::from_line(key)) {
             (Some("@cert-authority"), Some(key)) if !unreadable => Says::Authority(key),
-            (Some("@cert-authority"), _) => Says::Unused("its authority or its names can't be read"),
+            (Some("@cert-authority"), _) => Says::Unused("its CA key or its host names can't be read"),
             (Some("@revoked"), Some(key)) => Says::Revoked(key),
             (Some("@revoked"), None) => Says::MayRevoke("its key can't be read"),
             (Some(_), _) => Says::MayRevoke("its marker is neither @revoked nor @cert-authority"),
-            (None, _) if unreadable => Says::Unused("its names can't be read"),
+            (None, _) if unreadable => Says::Unused("its host names can't be read"),
             (None, Some(key)) => Says::Right(key),
             (None, None) => Says::Unused("its key can't be read"),
         };
@@ -235,8 +235,8 @@ pub enum Verdict {
 /// A line that may revoke a key, and can't be read. Passing over it could accept the key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{origin} may revoke a host key and can't be read: {problem}. A server could show that key, so the provider connects to no server. \
-     Correct the line or remove it"
+    "{origin} may revoke a host key and can't be read: {problem}. A server could present the revoked key, so the provider does not connect to any \
+     server. Correct the line or remove it"
 )]
 pub struct UnreadableRevocation {
     origin: String,

@@ -74,7 +74,7 @@ impl Proxy {
         let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
         let said = last_lines(&String::from_utf8_lossy(&errors), 3);
         let said = if said.is_empty() { "it wrote no error" } else { &said };
-        let why = format!("its ProxyCommand ended: {said}");
+        let why = format!("its ProxyCommand exited: {said}");
         self.fate.end(&why);
         io::Error::other(why)
     }
@@ -151,7 +151,7 @@ mod tests {
         proxy.read_exact(&mut answer).await.expect("read");
         assert_eq!(&answer, b"got this\n");
         let error = proxy.read(&mut answer).await.expect_err("it ended").to_string();
-        assert_eq!(error, "its ProxyCommand ended: no route to there");
+        assert_eq!(error, "its ProxyCommand exited: no route to there");
     }
 
     #[tokio::test]

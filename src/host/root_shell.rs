@@ -75,7 +75,7 @@ impl RootShell {
         let (reply, mut answer) = oneshot::channel();
         let gone = || ShellError::Lost {
             sent: false,
-            detail: "the connection has ended".to_owned(),
+            detail: "the connection was closed".to_owned(),
         };
         let taken = Arc::new(AtomicBool::new(false));
         let job = Job {
@@ -292,7 +292,7 @@ impl Open {
             },
             (None, None) if ran => ShellError::Lost {
                 sent,
-                detail: format!("the root shell ended. {}", last_lines(&said, 3)),
+                detail: format!("the root shell exited. {}", last_lines(&said, 3)),
             },
             // A forced command writes its message to standard output.
             (None, None) if said.trim().is_empty() => ShellError::Root(root_error(&text(answer.stdout.so_far()))),

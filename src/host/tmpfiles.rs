@@ -50,8 +50,8 @@ impl fmt::Display for Reset {
         };
         write!(
             f,
-            "line {line} of {file} resets {folder} at each boot, so the member may not start after a reboot. A `chown` alone does not last. If no \
-             other program needs that rule, turn it off. Run there as root:\n\n  {copy}sed -i '{line}s/^/#/' {own}"
+            "line {line} of {file} resets {folder} at each boot, so the member may not start after a reboot. A `chown` alone does not last. If no other \
+             program needs that rule, disable the rule by running this on the server as root:\n\n  {copy}sed -i '{line}s/^/#/' {own}"
         )
     }
 }

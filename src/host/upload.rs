@@ -91,7 +91,7 @@ impl Host {
             shell = start(&ssh)?;
         }
         let stall = STALL.max(self.remaining());
-        let stalled = || broken(format!("the server took nothing for {} s", stall.as_secs()));
+        let stalled = || broken(format!("the server accepted no data for {} s", stall.as_secs()));
         let script = receiving_script(upload);
         let shell = tokio::time::timeout(stall, shell.feed(&frame, &script)).await;
         let mut shell = shell
@@ -128,7 +128,7 @@ impl Host {
             shell.finish(&frame, &ssh),
         )
         .await
-        .map_err(|_| broken("no answer after all of it was sent".to_owned()))?
+        .map_err(|_| broken("no answer after the whole file was sent".to_owned()))?
         .map_err(|error| UploadError::Run(self.explain("receiving a file", error)))?;
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::debug!(server = %self.target(), path = upload.to, bytes, millis, exit_code = output.exit_code, "upload");

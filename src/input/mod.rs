@@ -16,10 +16,10 @@ pub enum Flaw {
     #[error("it has the two characters \\n in place of its line breaks. Give it with real line breaks")]
     EscapedLineBreaks,
     /// It has passed through a form with one line.
-    #[error("it has lost its line breaks. Give it with the lines of its file")]
+    #[error("it has lost its line breaks. Give it with the line breaks that its file has")]
     OneLine,
     /// The name of its file is given in its place.
-    #[error("it is the path of a file, and the contents are needed. Write file(\"…\") around the path")]
+    #[error("it is the path of a file, but the file's contents are needed. Write file(\"…\") around the path")]
     Path,
     /// It is blank.
     #[error("it is empty")]

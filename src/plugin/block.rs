@@ -202,7 +202,7 @@ pub trait Resource: Send + Sync {
             private: Vec::new(),
             diagnostics: Diagnostic::error(
                 format!("{} cannot be imported", self.name()),
-                "This version of the provider has no import for it. Create it with `terraform apply` instead.",
+                "This version of the provider has no import for this resource type. Create the resource with `terraform apply` instead.",
             )
             .into(),
         }

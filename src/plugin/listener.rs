@@ -27,7 +27,7 @@ const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
 pub enum ListenError {
     /// No socket file could be made.
     #[error(
-        "listening on the unix socket {path} (a short PLUGIN_UNIX_SOCKET_DIR or TMPDIR that can be written to helps)"
+        "listening on the unix socket {path} (try setting PLUGIN_UNIX_SOCKET_DIR or TMPDIR to a short, writable path)"
     )]
     Unix {
         path: PathBuf,

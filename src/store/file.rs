@@ -116,7 +116,7 @@ mod tests {
         fs::write(&target, "precious").unwrap();
         symlink(&target, &partial).unwrap();
         let said = Draft::begin(&place, "main").map(drop).unwrap_err().to_string();
-        assert!(said.contains("this user has not made it"), "{said}");
+        assert!(said.contains("was not created by this user"), "{said}");
         assert_eq!(fs::read(&target).unwrap(), b"precious");
         fs::remove_file(&partial).unwrap();
         fs::hard_link(&target, &partial).unwrap();

@@ -188,7 +188,8 @@ pub(crate) async fn look(
         return look;
     }
     let Some(etcd_client) = EtcdClient::borrow(connections, cluster, topology, look.server.lent.take()) else {
-        look.status_error = Some("its certificate for clients is not on the server, so it can't be asked".to_owned());
+        look.status_error =
+            Some("its client certificate is missing on the server, so the provider can't query the member".to_owned());
         return look;
     };
     let dialling = dial_peers(connections, cluster, topology, name, look.server.addresses.clone());

@@ -110,12 +110,12 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
 fn lacking(what: &str) -> String {
     match what.split_once(' ') {
         Some(("kernel", why)) => format!(
-            "has a kernel that does not take rules for translating addresses (nft said: {why}). Load \
-             the modules nf_tables, nft_nat, nft_masq and nft_fib_ipv4, or use another kernel"
+            "has a kernel that rejects the address translation rules (nft said: {why}). Load the modules nf_tables, nft_nat, nft_masq and nft_fib_ipv4, \
+             or use a different kernel"
         ),
         None if what == "systemd" => "does not run systemd. The provider runs k3s only with systemd".to_owned(),
         _ => format!(
-            "has no program {what}, which translating addresses needs. Install it (packages nftables and iproute2)"
+            "lacks the command {what}, which address translation needs. Install it (packages nftables and iproute2)"
         ),
     }
 }

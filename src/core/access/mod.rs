@@ -73,25 +73,27 @@ pub enum Call {
 pub enum AccessRefusal {
     /// The user or role exists, and this configuration did not make it.
     #[error(
-        "the {0} {1:?} exists already, and was made by other means. Import it to change it, or give this one another name. If this run replaces the {0} \
-         and changes it too, change it first, and replace it in another apply"
+        "the {0} {1:?} already exists, and was created by other means. Import the existing {0} to manage it, or choose a different name. If this run \
+         both replaces and changes the {0}, apply the change first, and replace the {0} in a second apply"
     )]
     #[strum(serialize = "already-exists")]
     AlreadyExists(&'static str, String),
     /// The last way in.
     #[error(
-        "access control is on, and {0}: no user could administer the cluster any more. Switch it off first, or keep this one. If an etcd_auth is \
-         removed in the same run, it must depend on this one (depends_on)"
+        "authentication (RBAC) is enabled, and {0}. After this change no user could administer the cluster. Disable authentication first, or keep this \
+         resource as it is. If an etcd_auth is removed in the same run, the etcd_auth must depend on this resource (depends_on)"
     )]
     #[strum(serialize = "lockout")]
     LocksOut(&'static str),
     /// The name is etcd's own.
-    #[error("the role \"root\" allows everything, whatever its permissions are. Give it none, or another name")]
+    #[error(
+        "the role \"root\" allows everything, whatever its permissions are. Remove its permissions, or give the role a different name"
+    )]
     #[strum(serialize = "root-role-permissions")]
     RootAllows,
     /// A member of 3.5 hashes a password before the others get it, and those of 3.4 store an empty one.
     #[error(
-        "the cluster has members of etcd 3.4 and of 3.5, and those of 3.4 would store an empty password. The password was not set. Finish the \
+        "the cluster has members of etcd 3.4 and of 3.5, and the 3.4 members would store an empty password. The password was not set. Finish the \
          upgrade, and apply again. With `depends_on = [etcd_member.<name>]` one apply does both"
     )]
     #[strum(serialize = "mixed-versions")]
@@ -101,8 +103,8 @@ pub enum AccessRefusal {
     #[strum(serialize = "key-exists")]
     KeyExists { key: String, advice: String },
     #[error(
-        "two etcd_key blocks of this configuration have the key {0:?}. They would overwrite each other, and removing one would delete the key. \
-         The key was not changed. Remove one of the blocks, or give it another key"
+        "two etcd_key blocks of this configuration have the key {0:?}. They would overwrite each other, and removing one would delete the key. The key \
+         was not changed. Remove one of the blocks, or give it a different key"
     )]
     #[strum(serialize = "key-declared-twice")]
     KeyTwice(String),
@@ -110,7 +112,7 @@ pub enum AccessRefusal {
     #[strum(serialize = "key-contended")]
     KeyContended,
     #[error(
-        "{0} has more than 10,000 keys or 2 MiB, which is too much for Terraform's state. Choose a longer prefix, or read the keys with etcdctl"
+        "{0} has more than 10,000 keys or 2 MiB, which is too large for Terraform's state. Choose a longer prefix, or read the keys with etcdctl"
     )]
     #[strum(serialize = "keys-too-large")]
     KeysTooLarge(String),
@@ -128,7 +130,7 @@ pub enum AccessRefusal {
     #[strum(serialize = "request-too-large")]
     RequestTooLarge(usize),
     /// `name` is escaped, and `flaw` goes on from it.
-    #[error("the name \"{name}\" {flaw}. So it can't be given to Terraform unchanged. {advice}")]
+    #[error("the name \"{name}\" {flaw}. So the provider can't pass the name to Terraform unchanged. {advice}")]
     #[strum(serialize = "key-not-text")]
     NameNotText {
         name: String,
@@ -178,7 +180,7 @@ pub fn role(
 /// [`AccessRefusal::LocksOut`].
 pub fn without_role(name: &str, observed: bool, enabled: bool) -> Result<Vec<Call>, AccessRefusal> {
     if name == ROOT && enabled {
-        return Err(AccessRefusal::LocksOut("the role \"root\" is needed for that"));
+        return Err(AccessRefusal::LocksOut("RBAC needs the role \"root\""));
     }
     Ok(observed
         .then(|| Call::DeleteRole(name.to_owned()))
@@ -211,7 +213,7 @@ pub fn user(
     let name = || wanted.name.clone();
     if wanted.name == ROOT && enabled && !wanted.roles.contains(ROOT) {
         return Err(AccessRefusal::LocksOut(
-            "the user \"root\" needs the role \"root\" for that",
+            "RBAC needs the user \"root\" to have the role \"root\"",
         ));
     }
     let add = Call::AddUser {
@@ -257,7 +259,7 @@ pub fn may_take_over(wanted: &User) -> Result<(), AccessRefusal> {
 /// [`AccessRefusal::LocksOut`].
 pub fn without_user(name: &str, observed: bool, enabled: bool) -> Result<Vec<Call>, AccessRefusal> {
     if name == ROOT && enabled {
-        return Err(AccessRefusal::LocksOut("the user \"root\" is needed for that"));
+        return Err(AccessRefusal::LocksOut("RBAC needs the user \"root\""));
     }
     Ok(observed
         .then(|| Call::DeleteUser(name.to_owned()))

@@ -12,10 +12,10 @@ pub struct KeyRange {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     /// Neither of the two, or both.
-    #[error("a permission is for a key or for a prefix: set one of the two")]
+    #[error("a permission needs either `key` or `prefix`: set exactly one of them")]
     OneOfBoth,
     /// A prefix has its end.
-    #[error("range_end can be used with key, and not with prefix")]
+    #[error("range_end can be used with key, but not with prefix")]
     EndOfPrefix,
     /// Nothing is in it.
     #[error("the range is empty: range_end is the first key after the range, and has to come after {0:?}")]

@@ -45,13 +45,13 @@ impl fmt::Display for Remedy<'_> {
         match self {
             Self::Replace { block, server } => write!(
                 f,
-                "`terraform apply -replace='{block}.<name>[\"{server}\"]'` takes the member out of the cluster and sets its data aside. It then \
-                 joins again with the data of the others."
+                "`terraform apply -replace='{block}.<name>[\"{server}\"]'` removes the member from the cluster and moves its data aside. The member then \
+                 joins again and gets its data from the other members."
             ),
             Self::MoveAway { server, unit, folder } => write!(
                 f,
-                "The state does not have this member yet. On {server}, stop the service {unit}, and move the folder `member` out of {folder}. Then \
-                 apply: the member joins again with the data of the others."
+                "The Terraform state does not have this member yet. On {server}, stop the service {unit}, and move the directory `member` out of \
+                 {folder}. Then apply: the member joins again and gets its data from the other members."
             ),
         }
     }
@@ -81,29 +81,33 @@ impl Damage {
         let needed = quorum(others);
         if let Self::Doubled { at } = self {
             return format!(
-                "{self} Do not replace it. Stop the service on {at}. Move the folder `member` out of the data directory here. Move the folder \
-                 `member` of {at} into its place, with the same owner. Start the service here. Then apply: the member of {at} joins again. \
-                 A copy from before an upgrade to 3.7 may not start here. Only in that case, replace this member after the move."
+                "{self} Do not replace this member. Stop the etcd service on {at}. On this server, move the directory `member` out of the data \
+                 directory. Move the directory `member` from {at} into its place, with the same owner. Start the etcd service on this server. Then \
+                 apply: the member of {at} joins again. A copy that was made before an upgrade to 3.7 may fail to start on this server. Only in that \
+                 case, replace this member after the move."
             );
         }
         if *self == Self::Inconsistent {
             return format!(
-                "{self} Take a snapshot of each member that runs, and keep `on_destroy` at `keep_data`. Then: {remedy} Before the join, the apply \
-                 compares the members that run. If they differ, it refuses, and says how to go on. See \"Members that hold different data\" in the \
-                 guide on disaster recovery."
+                "{self} Take a snapshot of each running member, and keep `on_destroy` at `keep_data`. Then: {remedy} Before the join, the apply compares \
+                 the data of the running members. If their data differs, the apply stops and says how to continue. See \"Members that hold different \
+                 data\" in the guide \"Disaster recovery\"."
             );
         }
         if others == 0 {
-            return format!("{self} It is the only member: see the guide on disaster recovery. Do not replace it.");
+            return format!(
+                "{self} This is the only member of the cluster. Do not replace it. See the guide \"Disaster recovery\"."
+            );
         }
         if healthy < needed {
             return format!(
-                "{self} Do not replace it yet: without it, {healthy} of {others} members would be healthy, and {needed} are needed. Bring the others \
-                 back first. Then: {remedy} If the others can't form a quorum, see the guide on disaster recovery."
+                "{self} Do not replace this member yet: without it, {healthy} of {others} members would be healthy, and {needed} are needed for a \
+                 quorum. Bring the other members back first. Then: {remedy} If the other members can't form a quorum, see the guide \"Disaster \
+                 recovery\"."
             );
         }
         format!(
-            "{self} {remedy} That is safe now: without it, {healthy} of {others} members are healthy, and {needed} are needed."
+            "{self} {remedy} That is safe now: without this member, {healthy} of {others} members are healthy, and {needed} are needed for a quorum."
         )
     }
 }
@@ -113,21 +117,22 @@ impl fmt::Display for Damage {
         match self {
             Self::Files => f.write_str("etcd can't read its own files: the member's data is damaged."),
             Self::Inconsistent => f.write_str(
-                "etcd \"found data inconsistency with peers\": at its start it compares its data with the running members', and ends if one of them \
-                 differs. So the member that ended may be the good one, and a running member the damaged one.",
+                "etcd logged \"found data inconsistency with peers\". When a member starts, it compares its data with that of the running members, and \
+                 exits if any of them differs. So the member that exited may have the good data, and a running member may have the damaged data.",
             ),
             Self::SetBack => f.write_str(
-                "The member's data is older than what it has told the cluster. That happens if its machine was set back to an older image.",
+                "The member's data is older than what the member has already acknowledged to the cluster. That happens if its machine was rolled back to \
+                 an older image.",
             ),
             Self::Copied { from } => write!(
                 f,
-                "The member's data is a copy of that of {from}. That happens if a machine was cloned. The member takes its ID from its data, so it \
-                 runs as the member of {from}. Two processes with one ID can vote twice, and acknowledged writes can be lost."
+                "The member's data is a copy of the data of {from}. That happens if a machine was cloned. etcd takes the member ID from the data, so \
+                 this member runs as the member of {from}. Two processes with one ID can vote twice, and acknowledged writes can be lost."
             ),
             Self::Doubled { at } => write!(
                 f,
-                "The etcd on {at} runs as this member, with a copy of its data, which has changed since. Started with older data, this member could \
-                 lose acknowledged writes."
+                "The etcd on {at} runs with this member's ID and a copy of this member's data, and that copy has changed since. If this member started \
+                 with its older data, acknowledged writes could be lost."
             ),
         }
     }
@@ -170,8 +175,8 @@ mod tests {
         let replace = Remedy::Replace { block, server };
         let said = |others, healthy| Damage::Files.advice(&replace, others, healthy);
         assert!(said(2, 2).contains("-replace='etcd_member.<name>[\"b1\"]'"));
-        assert!(said(2, 2).contains("That is safe now: without it, 2 of 2 members are healthy, and 2 are needed"));
-        assert!(said(2, 1).contains("Do not replace it yet"));
+        assert!(said(2, 2).contains("That is safe now: without this member, 2 of 2 members are healthy"));
+        assert!(said(2, 1).contains("Do not replace this member yet"));
         assert!(said(0, 0).contains("Do not replace it."));
     }
 
@@ -224,7 +229,7 @@ mod tests {
         let (block, server) = ("etcd_member", "a1");
         let advice = Damage::Doubled { at: "b1".into() }.advice(&Remedy::Replace { block, server }, 2, 2);
         assert!(
-            advice.contains("Do not replace it.") && !advice.contains("safe now"),
+            advice.contains("Do not replace this member.") && !advice.contains("safe now"),
             "{advice}"
         );
     }

@@ -95,31 +95,32 @@ pub enum K3sRefusal {
 impl fmt::Display for K3sRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreached(why) => write!(f, "was not reached, and may hold the cluster's data: {why}"),
+            Self::Unreached(why) => write!(f, "could not be reached, and may hold the cluster's data: {why}"),
             Self::OtherCluster { name, id } => write!(
                 f,
-                "belongs to the k3s cluster {name} with the ID {id}. If that is another cluster, use another server"
+                "belongs to the k3s cluster {name} with the ID {id}. If that is a different cluster, use a different server"
             ),
             Self::Data => f.write_str(
-                "holds data of etcd's in /var/lib/rancher/k3s/server/db, and nothing there says of which cluster. If it is this server's own \
-                 volume, shut its previous machine down, bring the other servers back, and apply again. If not, run there as root:\n  \
-                 mv /var/lib/rancher/k3s /var/lib/rancher/k3s.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf you need the data, continue with \"Back from \
-                 data that was set aside\" in the guide on k3s. If not, apply again",
+                "holds etcd data in /var/lib/rancher/k3s/server/db, and nothing on the server says which cluster the data belongs to. If the data is on \
+                 this server's own volume, shut down the machine that had the volume before, bring the other servers back, and apply again. Otherwise \
+                 move the data aside. Run on the server as root:\n  mv /var/lib/rancher/k3s /var/lib/rancher/k3s.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf \
+                 you need the data, see \"Recover data that was moved aside\" in the guide \"k3s across networks\". If you don't need it, apply again",
             ),
             Self::Unmounted(point) => write!(f, "can't run k3s: {}", unmounted::advice(point)),
             Self::OtherData(path) => write!(
                 f,
-                "holds data of another k3s in {path}, which would be taken into the new cluster. Move it away if it is not needed"
+                "holds the data of a different k3s installation in {path}, which would become part of the new cluster. If you don't need that data, move \
+                 it out of that directory"
             ),
             Self::Foreign(what) => write!(
                 f,
-                "has a k3s that was installed by other means ({what}), which is not adopted. Use another server. If that k3s and its data are not \
-                 needed any more, delete both there with k3s-uninstall.sh, and apply again"
+                "has a k3s that was installed by other means ({what}), and the provider does not adopt such an installation. Use a different server. If \
+                 that k3s and its data are not needed any more, delete both on the server with k3s-uninstall.sh, and apply again"
             ),
             Self::Lacks(what) => f.write_str(what),
             Self::Removed => f.write_str(
-                "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server \
-                 holds data, so it has no cluster to join. Its data may be the last copy, and was not changed. Bring the other servers back. If \
+                "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server holds \
+                 data, so there is no cluster to join. This server's data may be the last copy, and was not changed. Bring the other servers back. If \
                  they are gone, restore a snapshot with k3s",
             ),
             Self::Unprepared => f.write_str(
@@ -128,9 +129,9 @@ impl fmt::Display for K3sRefusal {
             ),
             Self::NoPermit => write!(
                 f,
-                "finds no server of its cluster that holds data, and the right to found it is used up. If the cluster has never run, apply again. \
-                 Then etcd_k3s_cluster gives the right again, if all servers are empty. If the cluster may have run, it is never founded again by \
-                 itself. {K3S_IS_LOST}"
+                "finds no server of its cluster that holds data, and the one-time bootstrap permit has been used. If the cluster has never run, apply \
+                 again: etcd_k3s_cluster issues a new permit if no server has data. If the cluster may have run, the provider never bootstraps it again \
+                 automatically. {K3S_IS_LOST}"
             ),
         }
     }
@@ -316,30 +317,30 @@ pub fn makes_quorum(servers: usize, others: &[Other]) -> bool {
 pub enum NotNow {
     /// Its etcd is a cluster of its own.
     #[error(
-        "its etcd runs, and the other servers' cluster does not list it. It is a cluster of its own, with data that the others don't have. If \
-             you need that data, save it there with `k3s etcd-snapshot save`. Then run `systemctl stop k3s` there, and apply again. The apply \
-             keeps the data aside, and the server joins the others"
+        "split brain: etcd runs on this server, but is not in the member list of the other servers. It forms a separate cluster, with data that the \
+         other servers don't have. If you need that data, save it on this server with `k3s etcd-snapshot save`. Then run `systemctl stop k3s` on this \
+         server, and apply again. The apply moves the data aside, and the server joins the other servers"
     )]
     Apart,
     #[error(
-        "another server was added, has no vote yet, and does not answer. etcd takes no second one meanwhile. Repair that server, or remove \
-         it from the configuration"
+        "another server was added as a learner (it has no vote yet), and does not respond. etcd allows only one learner at a time. Repair that server, \
+         or remove it from the configuration"
     )]
     UnresponsiveLearner,
     /// It is to be restarted, and is listed only by its name.
     #[error(
-        "the member list has its name at another address, and its etcd does not answer as that member. Run `systemctl stop k3s` there, and \
-         apply again. The apply starts it with its data"
+        "the member list has this server's name at a different address, and the server's etcd does not respond as that member. Run `systemctl stop k3s` \
+         on this server, and apply again. The apply starts k3s with its existing data"
     )]
     OtherAddress,
     /// There is a quorum, and no member list that most members confirm.
-    #[error("the cluster has a quorum, and most of its members did not give the same member list in time")]
+    #[error("the cluster has a quorum, but a majority of its members did not report the same member list in time")]
     InDoubt,
     /// This other server is being started as the first one.
-    #[error("server {0} founds the cluster, and is not ready")]
+    #[error("server {0} is bootstrapping the cluster, and is not ready yet")]
     Founding(String),
     /// This server runs with other options, of those that all servers must share.
-    #[error("server {0} has other options")]
+    #[error("server {0} has different k3s options")]
     Differs(String, Vec<shared::Difference>),
     #[error("server {0} {1}")]
     InTheWay(String, K3sRefusal),

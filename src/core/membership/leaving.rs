@@ -121,26 +121,26 @@ impl fmt::Display for LeavingRefusal {
             LeavingRefusal::Disagree(disagreement) => disagreement.fmt(f),
             LeavingRefusal::Quorum { voters, healthy } => write!(
                 f,
-                "without it, {healthy} of {voters} voting members would be healthy, and {} are needed. Bring the others back. If their servers are \
-                 gone for good, take these out of the configuration. Then apply again",
+                "without this member, {healthy} of {voters} voting members would be healthy, and {} are needed for a quorum. Bring the other members \
+                 back. If their servers are gone for good, remove those servers from the configuration. Then apply again",
                 quorum(*voters)
             ),
             LeavingRefusal::NoQuorum => f.write_str(
-                "no member of the cluster answers and knows a leader. Only such a member can take it out of the cluster. Bring a quorum back, and \
-                 apply again. If most members are gone for good, see \"Go on from a survivor\" in the guide on disaster recovery. If the whole \
-                 cluster is to go, destroy the etcd_cluster in the same run. If its founding was cut off, run `terraform apply` with all members \
+                "no member that responds has a leader, and a member can only be removed while the cluster has a quorum. Bring a quorum back, and apply \
+                 again. If most members are gone for good, see \"Recover from quorum loss\" in the guide \"Disaster recovery\". To destroy the whole \
+                 cluster, destroy the etcd_cluster in the same run. If the cluster's bootstrap was interrupted, run `terraform apply` with all members \
                  first",
             ),
             LeavingRefusal::LastOne => f.write_str(
-                "it is the last member of its cluster, which stays: without it nothing is left that other members could join. If the cluster is \
-                 to move, add the other members in one apply, and remove this one in the next. If the cluster is to go, remove its \
+                "this is the last member of its cluster, and the cluster is not being destroyed. Without this member, new members would have nothing to \
+                 join. To move the cluster, add the new members in one apply, and remove this member in the next. To destroy the cluster, remove its \
                  etcd_cluster in the same run",
             ),
-            LeavingRefusal::LastServer => f.write_str("it is to be replaced, and no other server of its cluster runs"),
+            LeavingRefusal::LastServer => f.write_str("this server is to be replaced, but no other server of its cluster is running"),
             LeavingRefusal::Awaited { coming } => write!(
                 f,
-                "it is the last member of its cluster, which would end with it. The members that are to stay ({}) have not joined. Follow the errors \
-                 about these, and apply again",
+                "this is the last member of its cluster, so removing it would destroy the cluster. The members that are to remain ({}) have not joined \
+                 yet. Fix the errors that are reported for those members, and apply again",
                 coming.join(", ")
             ),
         }
@@ -270,7 +270,7 @@ mod tests {
         assert!(
             refusal
                 .to_string()
-                .starts_with("without it, 1 of 2 voting members would be healthy, and 2 are needed")
+                .starts_with("without this member, 1 of 2 voting members would be healthy, and 2 are needed")
         );
     }
 

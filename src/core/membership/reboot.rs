@@ -17,16 +17,17 @@ pub struct Machine {
 #[strum(serialize_all = "kebab-case", prefix = "reboot-")]
 pub enum RebootRefusal {
     #[error(
-        "its machine also runs {0}, and the action guards only this cluster's quorum. Set `allow_shared_machines = true` to reboot it all the same"
+        "the machine also runs {0}, and the action protects only this cluster's quorum. Set `allow_shared_machines = true` to reboot the machine anyway"
     )]
     SharedMachine(String),
-    #[error("its member would not start at boot. Run `terraform apply`, then this action")]
+    #[error("its etcd member is not set to start at boot. Run `terraform apply`, then invoke this action again")]
     NotEnabled,
     #[error("its member's data is in memory (tmpfs), and a reboot would delete it. Move `data_dir` to a disk first")]
     DataInMemory,
     #[error(
-        "it is the only relay that answers, and the `outbound_only` servers of different networks would lose each other and the quorum. Add or \
-         repair a second server that can be reached, then invoke this action again"
+        "it is the only responding relay for the SSH links of the `outbound_only` servers. During a reboot, those servers could not reach each other \
+         across networks, and the cluster would lose quorum. Add or repair a second server that accepts connections from other networks, then invoke \
+         this action again"
     )]
     OnlyRelay,
 }

@@ -74,27 +74,28 @@ impl fmt::Display for RecoveryRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RecoveryRefusal::Answers => f.write_str(
-                "is named in `lost`, but answers. If only its data is gone, take it out of `lost` and leave it in `servers`: its member joins again",
+                "is named in `lost`, but the server responds. If only its data is gone, remove the server from `lost` and keep it in `servers`: its \
+                 member then joins again",
             ),
             RecoveryRefusal::Unreached(why) => write!(
                 f,
-                "could not be observed, and is not named in `lost`. Its member may run and make a quorum with others. Bring it back. If it is gone \
-                 for good, name it in `lost`: {why}"
+                "could not be inspected, and is not named in `lost`. Its member may still be running and form a quorum with other members. Bring the \
+                 server back, or name it in `lost` if it is gone for good. The error was: {why}"
             ),
             RecoveryRefusal::Leader => f.write_str(
-                "has a member that knows a leader: the cluster has a quorum, and there is nothing to recover. Take `recovery` out of the \
-                 configuration, and apply",
+                "has a member that has a leader, so the cluster has a quorum, and there is nothing to recover. Remove `recovery` from the configuration, \
+                 and apply",
             ),
             RecoveryRefusal::NoData => f.write_str(
-                "holds no data of a member, so the cluster can't be recovered from it. Name another survivor. If no server holds data, see \"Found a \
-                 cluster from a snapshot\" in the guide on disaster recovery",
+                "holds no member data, so the cluster can't be recovered from this server. Name a different server as the survivor. If no server holds \
+                 data, see \"Restore from a snapshot\" in the guide \"Disaster recovery\"",
             ),
-            RecoveryRefusal::OtherCluster(Some(token)) => write!(f, "belongs to a cluster of the same name with the token {token:?}"),
+            RecoveryRefusal::OtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
             RecoveryRefusal::OtherCluster(None) => f.write_str("holds data of an unknown cluster"),
             RecoveryRefusal::Quorum { with_data, members } => write!(
                 f,
-                "holds data. In all, {with_data} of {members} servers answer and hold data, and a quorum is {}. Nothing is lost. Take `recovery` out \
-                 of the configuration, and apply: that starts their members",
+                "holds data. In all, {with_data} of {members} servers answer and hold data, and a quorum is {}. Nothing is lost. Remove `recovery` from \
+                 the configuration, and apply: the apply starts the members on these servers",
                 quorum(*members)
             ),
         }
@@ -177,7 +178,7 @@ impl fmt::Display for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "it has applied {} of {}",
+            "it has applied {} of {} committed entries",
             self.from.max(self.applied),
             self.committed
         )
@@ -186,22 +187,13 @@ impl fmt::Display for Log {
 
 /// The text that a user must write to confirm a recovery. It names the cluster and the possible loss.
 pub fn acknowledgement(cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> String {
-    let whose = names_or(lost, "other members");
-    format!("Recover {cluster} from {survivor}, and lose the writes that only {whose} had")
-}
-
-/// Whether `text` confirms this recovery. Released configurations have a second wording, which has to keep working.
-pub fn is_acknowledged(text: &str, cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> bool {
-    let whose = names_or(lost, "others");
-    text == acknowledgement(cluster, survivor, lost)
-        || text == format!("{cluster} goes on from {survivor}, and what only {whose} had is lost")
-}
-
-fn names_or(names: &BTreeSet<String>, none: &str) -> String {
-    if names.is_empty() {
-        return none.to_owned();
-    }
-    names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+    let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
+    let whose = if lost.is_empty() {
+        "others".to_owned()
+    } else {
+        lost.join(", ")
+    };
+    format!("{cluster} goes on from {survivor}, and what only {whose} had is lost")
 }
 
 #[cfg(test)]

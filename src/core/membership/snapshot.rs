@@ -35,24 +35,23 @@ impl fmt::Display for SnapshotRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SnapshotRefusal::NoMemberAnswers => {
-                f.write_str("none of the cluster's members answers. Start them, and try again: after a start, a member answers once a quorum runs. If most \
-                 members are gone for good, see \"Go on from a survivor\" in the guide on disaster recovery")
+                f.write_str("none of the cluster's members responds. Start them, and try again: a member that has just started responds only once a \
+                    quorum is running. If most members are gone for good, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"")
             }
             SnapshotRefusal::NoQuorum(names) => write!(
                 f,
-                "no member that answers ({}) knows a leader, so their data may be older than that of the others. To take the snapshot from one of \
-                 them all the same, name it with `member`",
+                "none of the members that respond ({}) has a leader, so their data may be older than the data of the other members. To take the snapshot \
+                 from one of them anyway, name it in `member`",
                 names.join(", ")
             ),
             SnapshotRefusal::Corrupt(names) => write!(
                 f,
-                "etcd says that the data of every member that answers is corrupt ({}). To take the snapshot from one of them all the same, name it \
-                 with `member`",
+                "etcd reports that the data of every member that responds is corrupt ({}). To take the snapshot from one of them anyway, name it in `member`",
                 names.join(", ")
             ),
             SnapshotRefusal::Unresponsive(name) => write!(
                 f,
-                "the member on {name}, which `member` names, does not answer. Name another one, or take `member` out"
+                "the member on {name}, which `member` names, does not answer. Name a different member, or remove `member`"
             ),
         }
     }

@@ -70,13 +70,14 @@ impl fmt::Display for VacatingRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Listed(id) => write!(f, "the cluster still lists its member, with the ID {id:x}"),
-            Self::Runs => f.write_str("its member runs, and no quorum of the cluster answers"),
+            Self::Runs => f.write_str("its member is still running, and no quorum of the cluster responds"),
             Self::Holds(path) => write!(
                 f,
-                "it holds the data of a member in {path}, and no quorum of the cluster answers"
+                "the server holds member data in {path}, and no quorum of the cluster responds"
             ),
             Self::Unknown => f.write_str(
-                "it was not reached, and no quorum of the cluster answers. So it is unknown whether its member still has a vote",
+                "the server could not be reached, and no quorum of the cluster responds. So the provider can't tell whether the server's member is still \
+                 a voting member",
             ),
         }
     }

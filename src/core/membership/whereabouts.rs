@@ -63,19 +63,19 @@ impl Misplaced {
 impl fmt::Display for Misplaced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OtherMember(name) => write!(f, "is reached at the machine that holds the member {name}"),
+            Self::OtherMember(name) => write!(f, "leads to the machine that holds the member {name}"),
             Self::OtherCluster(token) => write!(
                 f,
-                "is reached at a machine of another cluster of the same name, whose token is {token:?}"
+                "leads to a machine of a different cluster of the same name, whose token is {token:?}"
             ),
-            Self::SameMachine(other) => write!(f, "is reached at the same machine as the server {other}"),
+            Self::SameMachine(other) => write!(f, "leads to the same machine as the server {other}"),
             Self::PrivateOf(address, other) => write!(
                 f,
-                "has the private_address {address}, which is on an interface of {other} and on none of its own"
+                "has the private_address {address}, which is on an interface of {other} and not on its own machine"
             ),
             Self::PublicOf(address, other) => write!(
                 f,
-                "has the public_address {address}, which is on an interface of {other} and on none of its own"
+                "has the public_address {address}, which is on an interface of {other} and not on its own machine"
             ),
             Self::AnsweredBy(address, other) => write!(
                 f,

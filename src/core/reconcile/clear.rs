@@ -125,7 +125,7 @@ pub enum Untouched {
     #[strum(serialize = "lock-failed")]
     Lock(String),
     /// The member list has the server again.
-    #[error("another run has added its member again")]
+    #[error("a different Terraform run has added the server's member to the cluster again")]
     ListedAgain,
 }
 

@@ -16,7 +16,7 @@ pub trait Lock: Send + Sync {
 
 /// The turn did not come in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("its turn did not come before the time-out. The members of a cluster are changed one at a time")]
+#[error("the timeout expired while the member waited for its turn. The members of a cluster are changed one at a time")]
 pub struct Late;
 
 /// The turn. Give it back with [`Turn::end`]. If it is dropped, the cluster's lock expires a little later.

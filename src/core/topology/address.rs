@@ -39,7 +39,7 @@ impl Address {
     pub fn slip(text: &str) -> Option<String> {
         type Strip = fn(&str) -> Option<&str>;
         let ways: [(&str, Strip); 6] = [
-            ("blanks or line breaks", |text| {
+            ("spaces or line breaks", |text| {
                 Some(text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
             }),
             ("a scheme", |text| Some(text.split_once("://")?.1.trim_end_matches('/'))),
@@ -49,7 +49,7 @@ impl Address {
                 (host.ends_with(']') || !host.contains(':')).then_some(host)
             }),
             ("brackets", |text| text.strip_prefix('[')?.strip_suffix(']')),
-            ("a dot at its end", |text| text.strip_suffix('.')),
+            ("a trailing dot", |text| text.strip_suffix('.')),
         ];
         let (mut bare, mut found) = (text, Vec::new());
         for (what, strip) in ways {

@@ -335,7 +335,7 @@ fn check_links(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
         let mut others = sorted.iter().filter(|other| other.name != server.name);
         let other = match others.find(|other| ports(other).contains(&port)) {
             Some(other) => Some(other.name.to_string()),
-            None => (port == LINK_PORT).then(|| "The service for links".to_owned()),
+            None => (port == LINK_PORT).then(|| "The SSH link service".to_owned()),
         };
         if let Some(other) = other {
             let free = (2383..=u16::MAX).find(|port| !in_use.contains(port));

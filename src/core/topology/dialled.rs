@@ -55,7 +55,7 @@ impl fmt::Display for Dialled {
             Self::Refused => f.write_str("connection refused"),
             Self::TimedOut(seconds) => write!(f, "no answer within {seconds} s"),
             Self::NoRoute => f.write_str("no route to host"),
-            Self::NoProgram => f.write_str("that needs bash or nc on the server that connects"),
+            Self::NoProgram => f.write_str("the test needs bash or nc on the server that connects"),
             Self::Failed(why) => f.write_str(why),
         }
     }

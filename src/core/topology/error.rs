@@ -11,8 +11,8 @@ use super::names::{HostName, ServerName};
 pub enum ViewError {
     /// The peer is in another network and has no public address.
     #[error(
-        "{peer} has no public address, but {viewer} is in another network and has to reach it. Give {peer} a public_address. If they reach each \
-         other by private address, put both in the same network"
+        "{peer} has no public address, but {viewer} is in a different network and has to reach it. Give {peer} a public_address. If the two servers \
+         reach each other by private address, put both in the same network"
     )]
     NoPublicAddress {
         /// The server that has to connect.
@@ -21,7 +21,7 @@ pub enum ViewError {
         peer: ServerName,
     },
     /// There is no server of that name.
-    #[error("there is no server named {name}; there are: {known}")]
+    #[error("there is no server named {name}; the servers are: {known}")]
     UnknownServer {
         name: String,
         /// The names that there are, separated by commas.
@@ -80,19 +80,19 @@ pub enum TopologyError {
     },
     /// A name whose address this cluster itself writes into hosts files.
     #[error(
-        "public_address of {server} is {name}, a name that the cluster gives to its members. Use a name that DNS knows"
+        "public_address of {server} is {name}, which is a name that the cluster gives to its own members. Use a name that resolves in DNS"
     )]
     MemberName { server: ServerName, name: HostName },
-    #[error("{} of {server} is 0; a port lies between 1 and 65535", .field.attribute())]
+    #[error("{} of {server} is 0; a port must be between 1 and 65535", .field.attribute())]
     PortZero { server: ServerName, field: ServerField },
     /// One server can't listen twice on one port.
     #[error("peer_port and client_port of {server} are both {port}; they must differ")]
     SamePorts { server: ServerName, port: u16 },
     /// A server has no public address, but a server in another network must connect to it.
     #[error(
-        "{server} has no public address, but {viewer} is in another network and has to reach it. Give {server} a public_address. If they reach each \
-         other by private address, put both in the same network. If {server} accepts no connections from outside, set outbound_only = true, and a \
-         peer_port of its own"
+        "{server} has no public address, but {viewer} is in a different network and has to reach it. Give {server} a public_address. If the two servers \
+         reach each other by private address, put both in the same network. If {server} accepts no connections from outside, set outbound_only = true, \
+         and give it a unique peer_port"
     )]
     NoPublicAddress {
         /// The server without a public address.
@@ -102,8 +102,8 @@ pub enum TopologyError {
     },
     /// Servers of other networks can reach a server neither directly nor by a link.
     #[error(
-        "{server} is outbound_only, and no server can take links for {viewer} to reach it. Add a server with a public_address that is not \
-         outbound_only"
+        "{server} is outbound_only, so {viewer} can only reach it through an SSH link to a relay, but no server can be that relay. Add a server with a \
+         public_address that is not outbound_only"
     )]
     NoRelay {
         /// The server that can't be reached.
@@ -113,8 +113,8 @@ pub enum TopologyError {
     },
     /// The near end of a link would be at a port that is in use there.
     #[error(
-        "{server} is outbound_only: other networks reach its member at {port} (its peer_port) of their own loopback address. {other} uses \
-         that port too. Give {server} a peer_port of its own, such as {free}"
+        "{server} is outbound_only, so servers in other networks reach its member through an SSH link, at port {port} (its peer_port) of their own \
+         loopback address. {other} uses that port too. Give {server} a unique peer_port, such as {free}"
     )]
     LinkPort {
         /// The server that keeps links.
@@ -127,8 +127,8 @@ pub enum TopologyError {
     },
     /// Two servers look the same from a third one, or from one of them: a connection to one may reach the other.
     #[error(
-        "from {viewer}, {first} ({} {}) and {second} ({} {}) are both at {endpoint}. A connection meant for one would reach the other. Give one of \
-         them another address or port",
+        "from {viewer}, {first} ({} {}) and {second} ({} {}) are both at {endpoint}. A connection meant for one would reach the other. Give one of them \
+         a different address or port",
         .first_field.attribute(), .first_port.attribute(), .second_field.attribute(), .second_port.attribute()
     )]
     SameEndpoint {

@@ -53,21 +53,21 @@ impl fmt::Display for FailureDomainWarning {
         match self {
             Self::EvenVoters { voters } => write!(
                 f,
-                "{voters} voting members tolerate no more failures than {} would, because {} of them must agree. The additional one only adds \
-                    something that can fail. Use an odd number",
+                "{voters} voting members tolerate no more failures than {} would, because {} of them must agree. The extra member is only one more thing \
+                 that can fail. Use an odd number of members",
                 voters - 1,
                 quorum(*voters)
             ),
             Self::CriticalNetwork { network, holds, voters } => write!(
                 f,
-                "the network {network:?} holds {holds} of {voters} voting members. If it is cut off, no quorum is left outside of it. Spread the \
-                 servers so that no network holds half of them or more",
+                "the network {network:?} holds {holds} of {voters} voting members. If that network is cut off, the remaining members lose quorum. Spread \
+                 the servers so that no network holds half of the members or more",
                 network = network.as_str()
             ),
             Self::FewRelays { relays, tolerated } => write!(
                 f,
-                "only {relays} of the servers can be reached from other networks, and outbound_only servers depend on these. The cluster \
-                 tolerates the loss of {tolerated} servers. Add a server with a public_address"
+                "only {relays} of the servers can be reached from other networks, and outbound_only servers depend on them as relays for their SSH \
+                 links. So the cluster tolerates the loss of only {tolerated} servers. Add a server with a public_address"
             ),
         }
     }

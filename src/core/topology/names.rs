@@ -155,7 +155,7 @@ fn domain(text: &str) -> Result<(), &'static str> {
         .next()
         .is_some_and(|last| last.bytes().all(|b| b.is_ascii_digit()))
     {
-        return Err("its last part is a number, so that names in it look like IP addresses");
+        return Err("its last part is a number, so names in this domain would look like IP addresses");
     }
     Ok(())
 }
@@ -172,7 +172,7 @@ fn printable(text: &str) -> Result<(), &'static str> {
         return Err("it is empty");
     }
     if text.trim() != text {
-        return Err("it starts or ends with a blank");
+        return Err("it starts or ends with a space");
     }
     if text.len() > 128 {
         return Err("it has more than 128 bytes");

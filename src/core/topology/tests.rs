@@ -67,7 +67,7 @@ fn every_server_has_its_own_view() {
     assert_eq!(t.client_url(&name("b1")).unwrap(), "https://b1.main.etcd.internal:2379");
     assert_eq!(
         t.view(&name("zz")).unwrap_err().to_string(),
-        "there is no server named zz; there are: a1, a2, b1"
+        "there is no server named zz; the servers are: a1, a2, b1"
     );
 }
 
@@ -143,7 +143,7 @@ fn an_address_that_changes_is_in_views_by_its_name() {
     assert!(errors[0].contains("are both at home.example.net:2380"), "{errors:?}");
     let own = said(vec![server("a1", "a", "10.0.0.1", "a1.main.etcd.internal")]);
     assert!(
-        own[0].contains("a name that the cluster gives to its members"),
+        own[0].contains("a name that the cluster gives to its own members"),
         "{own:?}"
     );
 }

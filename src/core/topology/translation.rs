@@ -54,7 +54,7 @@ impl Pool {
             bits,
         };
         if pool.first & pool.rest() != 0 {
-            return Err(bad("its address is not the first of the range"));
+            return Err(bad("its address is not the first address of the range"));
         }
         Ok(pool)
     }
@@ -82,25 +82,25 @@ impl Pool {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TranslationError {
     /// The pool is no range.
-    #[error("{text:?} can't be the pool: {why}. Write a range such as \"100.64.77.0/24\"")]
+    #[error("{text:?} is not a valid pool of virtual addresses: {why}. Write a range such as \"100.64.77.0/24\"")]
     BadPool { text: String, why: &'static str },
     /// Pods or services have these addresses.
     #[error(
-        "the pool overlaps {range}, which k3s gives to pods and services. Choose one that nothing else in your networks uses"
+        "the pool overlaps {range}, which k3s gives to pods and services. Choose a pool that nothing else in your networks uses"
     )]
     OfKubernetes { range: &'static str },
     #[error(
         "the pool has no address left for server {server}. Give the cluster a larger pool. The other servers keep their addresses"
     )]
     PoolFull { server: ServerName },
-    #[error("server {server}: {address} is not an IPv4 address, and only those are translated")]
+    #[error("server {server}: {address} is not an IPv4 address, and only IPv4 addresses can be translated")]
     NotIpv4 {
         server: ServerName,
         field: AddressField,
         address: IpAddr,
     },
     /// A server's own address is in the pool.
-    #[error("server {server}: {address} is in the pool of virtual addresses; choose another pool")]
+    #[error("server {server}: {address} is in the pool of virtual addresses; choose a different pool")]
     InPool {
         server: ServerName,
         field: AddressField,
@@ -110,11 +110,13 @@ pub enum TranslationError {
     #[error("server {server} is outbound_only: give it a peer_port from {} to {}", K3S_NEAR_ENDS.start(), K3S_NEAR_ENDS.end())]
     NearEnd { server: ServerName },
     /// No server can take its links.
-    #[error("server {server} is outbound_only: it needs a server in another network that is not outbound_only")]
+    #[error(
+        "server {server} is outbound_only: it needs a relay for its SSH link. Add a server that is not outbound_only in a different network"
+    )]
     NoRelay { server: ServerName },
     /// The embedded etcd has its ports and no others.
     #[error(
-        "server {server}: an embedded etcd has the ports 2379 for clients and 2380 for peers, and {port} can't be chosen"
+        "server {server}: the embedded etcd of k3s always uses port 2379 for clients and 2380 for peers, so port {port} can't be used"
     )]
     Port {
         server: ServerName,

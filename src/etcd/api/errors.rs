@@ -35,8 +35,8 @@ pub enum ApiError {
     },
     /// Access control is on, and we are not root.
     #[error(
-        "{member}: etcd refused \"{call}\": {message}. Access control is on in this cluster, and the certificate that was shown is not that of its \
-         user root. See the guide on access control"
+        "{member}: etcd refused \"{call}\": {message}. Authentication (RBAC) is enabled in this cluster, and the client certificate that was presented \
+         does not belong to the user root. See the guide \"Access control (RBAC)\""
     )]
     NotRoot {
         /// The member's name in its certificate.
@@ -53,7 +53,7 @@ pub enum ApiError {
     },
     /// The answer was longer than any of etcd's.
     #[error(
-        "{member}: the answer to \"{call}\" is longer than any of etcd's{}: look at what listens at its port for clients",
+        "{member}: the answer to \"{call}\" is longer than any answer that etcd gives{}: check which process listens on the member's client port",
         most.map(|most| format!(" (more than {} KiB)", most >> 10)).unwrap_or_default()
     )]
     TooMuch {

@@ -216,7 +216,7 @@ impl Dialler {
                 // Something that speaks no TLS, or an etcd that is only just starting or stopping.
                 None => ApiError::Unreachable {
                     member: member(),
-                    detail: format!("the connection ended in the TLS handshake: {error}"),
+                    detail: format!("the connection was closed during the TLS handshake: {error}"),
                 },
             }),
         }
@@ -259,10 +259,10 @@ fn configuration(
     for certificate in certificates(&material.ca_pem, "authority")? {
         roots
             .add(certificate)
-            .map_err(|error| format!("authority certificate: {error}"))?;
+            .map_err(|error| format!("CA certificate: {error}"))?;
     }
     let key = PrivateKeyDer::from_pem_slice(material.key_pem.expose().as_bytes())
-        .map_err(|_| "our private key is not in PEM".to_owned())?;
+        .map_err(|_| "the provider's client key is not in PEM".to_owned())?;
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     // A newer etcd prefers this group, and asks for it in a further round trip. As the first one, its share is sent at once, with that of X25519.
     { &mut provider.kx_groups }.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519MLKEM768);
@@ -278,7 +278,7 @@ fn configuration(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_auth_cert(certificates(&material.cert_pem, "client")?, key)
-        .map_err(|error| format!("our certificate and its key: {error}"))?;
+        .map_err(|error| format!("the provider's client certificate and its key: {error}"))?;
     configuration.alpn_protocols = vec![protocol.to_vec()];
     Ok(configuration)
 }
@@ -313,7 +313,7 @@ pub(super) fn tls_reason(error: &(dyn std::error::Error + 'static)) -> Option<St
 fn explained(reason: &rustls::Error) -> String {
     match reason {
         rustls::Error::AlertReceived(alert) => {
-            format!("the member refused our client certificate or connection: {alert:?}")
+            format!("the member refused the provider's client certificate or connection: {alert:?}")
         }
         other => other.to_string(),
     }

@@ -27,7 +27,7 @@ pub enum Unfit {
     #[error("it has the critical extension {0}, which etcd does not know")]
     CriticalExtension(String),
     #[error(
-        "a trial certificate for {names} fails verification ({why}). If the CA has name constraints, they must permit all of these names"
+        "a test certificate for {names} fails verification ({why}). If the CA has name constraints, they must permit all of these names"
     )]
     Rejected { names: String, why: String },
 }

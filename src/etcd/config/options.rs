@@ -109,10 +109,10 @@ fn hint(key: &str, value: &str, known: Option<&EtcdOption>, minor: Minor) -> Str
             backported: Some(patch),
             ..
         }) => format!("; use 3.4.{patch} or later"),
-        Some(option) if option.since > minor => format!("; it came with {}", option.since),
+        Some(option) if option.since > minor => format!("; the option was added in {}", option.since),
         Some(EtcdOption {
             removed: Some(removed), ..
-        }) => format!("; it was removed in {removed}"),
+        }) => format!("; the option was removed in {removed}"),
         _ => String::new(),
     }
 }
@@ -149,7 +149,7 @@ mod tests {
     fn options_of_ours_name_the_attribute() {
         assert_eq!(
             said("heartbeat-interval", "100", "3.5.33"),
-            "the option heartbeat-interval can't be set in `config`: it must be the same on all members; use heartbeat_interval of the cluster"
+            "the option heartbeat-interval can't be set in `config`: the heartbeat interval must be the same on all members; use heartbeat_interval of the cluster"
         );
         for key in [
             "proxy",
@@ -169,7 +169,7 @@ mod tests {
             let text = said(key, "true", version);
             text.split_once("silently").unwrap().1.to_owned()
         };
-        assert_eq!(hint("enable-v2", "3.6.14"), "; it was removed in 3.6");
+        assert_eq!(hint("enable-v2", "3.6.14"), "; the option was removed in 3.6");
         assert_eq!(hint("snapshot_count", "3.6.14"), "; use snapshot-count");
         assert_eq!(hint("--snapshot-count", "3.6.14"), "; use snapshot-count");
         assert_eq!(
@@ -184,7 +184,7 @@ mod tests {
             hint("experimental-initial-corrupt-check", "3.6.14"),
             "; use feature-gates = \"InitialCorruptCheck=true\""
         );
-        assert_eq!(hint("feature-gates", "3.5.33"), "; it came with 3.6");
+        assert_eq!(hint("feature-gates", "3.5.33"), "; the option was added in 3.6");
         assert_eq!(
             hint("backend-bbolt-freelist-type", "3.4.23"),
             "; use experimental-backend-bbolt-freelist-type"

@@ -132,9 +132,12 @@ const fn never(why: &'static str) -> Owned {
 }
 
 const NAME: Owned = instead("the server's name", "a member is named after its server");
-const DATA_DIR: Owned = instead("data_dir", "it is also the path that the service unit may write to");
+const DATA_DIR: Owned = instead(
+    "data_dir",
+    "the data directory is also the path that the service unit may write to",
+);
 const WAL_DIR: Owned = never(
-    "the write-ahead log belongs in the data directory. The service can write nowhere else, and the provider notices a lost data directory by it",
+    "the write-ahead log belongs in the data directory. The service can write nowhere else, and the provider uses the log to detect a lost data directory",
 );
 const PEER_URLS: Owned = instead(
     "private_address, public_address and peer_port of the server",
@@ -144,25 +147,31 @@ const CLIENT_URLS: Owned = instead(
     "private_address, public_address and client_port of the server",
     "client URLs are made from the server's addresses",
 );
-const INITIAL_CLUSTER: Owned = instead("servers of the cluster", "the provider computes it for each server");
-const TOKEN: Owned = instead("token of the cluster", "it is the same on all members");
+const INITIAL_CLUSTER: Owned = instead(
+    "servers of the cluster",
+    "the provider computes this option for each server",
+);
+const TOKEN: Owned = instead("token of the cluster", "the token is the same on all members");
 const HEARTBEAT: Owned = instead(
     "heartbeat_interval of the cluster",
-    "it must be the same on all members",
+    "the heartbeat interval must be the same on all members",
 );
-const ELECTION: Owned = instead("election_timeout of the cluster", "it must be the same on all members");
+const ELECTION: Owned = instead(
+    "election_timeout of the cluster",
+    "the election timeout must be the same on all members",
+);
 const CERTIFICATES: Owned = instead(
     "tls of the cluster",
     "certificates are issued and placed by the provider",
 );
-const ALLOWED: Owned =
-    never("members show each other certificates that pass etcd's checks as they are, behind NAT too");
-const STRICT: Owned = never("it keeps membership changes from breaking the quorum, and stays on");
-const NEW_CLUSTER: Owned = never("it makes a member forget the others; the provider never founds a second cluster");
-const CONFIG_FILE: Owned = never("this is the configuration file");
+const ALLOWED: Owned = never("the provider issues peer certificates that pass etcd's default checks, also behind NAT");
+const STRICT: Owned = never("this check keeps membership changes from causing quorum loss, so it stays enabled");
+const NEW_CLUSTER: Owned =
+    never("the option makes a member forget the other members, and the provider never bootstraps a second cluster");
+const CONFIG_FILE: Owned = never("the provider writes etcd's configuration file itself");
 const DISCOVERY: Owned = instead(
     "servers of the cluster",
-    "members find each other by the cluster's servers",
+    "members find each other through the cluster's `servers`",
 );
 const PROXY: Owned = never("the server runs a member, not etcd's old proxy");
 

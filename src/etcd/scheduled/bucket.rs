@@ -61,16 +61,20 @@ impl Part {
         let (good, rule) = match self {
             Self::Endpoint => (
                 text.strip_prefix("https://").is_some_and(is_host),
-                "it has to be https:// with a name or an address and, if need be, a port. The bucket's name is not part of it, and it does not end in a slash",
+                "the endpoint has to be https:// with a host name or an address, and optionally a port. It must not include the bucket's name or end in \
+                 a slash",
             ),
-            Self::Region | Self::Name => (name(text), "it can have letters, digits, dots, hyphens and underscores"),
+            Self::Region | Self::Name => (
+                name(text),
+                "it may contain only letters, digits, dots, hyphens and underscores",
+            ),
             Self::Folder => (
                 text.split('/').all(name),
-                "it can have letters, digits, dots, hyphens and underscores, and / between folders",
+                "it may contain only letters, digits, dots, hyphens and underscores, and / between directories",
             ),
             Self::AccessKey => (
                 !text.is_empty() && text.bytes().all(|byte| plain(byte) || b"/+=".contains(&byte)),
-                "it can have letters, digits and . _ - / + =",
+                "it may contain only letters, digits and . _ - / + =",
             ),
         };
         if good && text.len() <= 255 { Ok(()) } else { Err(rule) }

@@ -314,7 +314,7 @@ fn the_folder_is_not_one_that_goes_with_the_member() {
         ("/data/etcd/snapshots", "is renamed as a whole"),
         ("/data", "is renamed as a whole"),
         ("/etc/etcd/main", "deleted with the member"),
-        ("/var/lib", "need one of their own"),
+        ("/var/lib", "need a directory of their own"),
         ("/home/admin", "sandbox hides"),
         ("/a b", "only letters"),
     ] {

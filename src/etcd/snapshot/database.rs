@@ -32,7 +32,7 @@ pub(super) enum DatabaseError {
 impl From<io::Error> for DatabaseError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            ErrorKind::UnexpectedEof => Self::Foreign("its database ends before it should"),
+            ErrorKind::UnexpectedEof => Self::Foreign("its database is truncated"),
             _ => Self::Read(error),
         }
     }
@@ -70,7 +70,9 @@ impl Database {
                 DatabaseError::Foreign(_) => DatabaseError::Foreign("it is too short"),
                 other => other,
             })?;
-        let meta = meta(&first).ok_or(DatabaseError::Foreign("it does not begin as a database of etcd does"))?;
+        let meta = meta(&first).ok_or(DatabaseError::Foreign(
+            "it does not begin with the header of an etcd database",
+        ))?;
         let page_size = meta.page_size;
         let mut second = [0; 80];
         file.seek(SeekFrom::Start(page_size))?;

@@ -15,17 +15,19 @@ const LONGEST_HEADER: u64 = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DecryptionError {
-    #[error("it is encrypted. Give the provider its key, in `age_identity` or in ETCD_AGE_IDENTITY")]
+    #[error(
+        "the snapshot is encrypted. Give the provider the decryption key, in `age_identity` or in ETCD_AGE_IDENTITY"
+    )]
     NoKey,
     #[error(
-        "`age_identity` is not a private key of age. It needs lines that begin with AGE-SECRET-KEY-, as age-keygen writes them"
+        "`age_identity` is not an age private key. It needs lines that begin with AGE-SECRET-KEY-, as age-keygen writes them"
     )]
     InvalidKey,
     #[error("`age_identity` (or ETCD_AGE_IDENTITY) can't be read: {0}")]
     Flawed(Flaw),
-    #[error("it is encrypted for other keys than those in `age_identity`")]
+    #[error("the snapshot is encrypted for different keys than the keys in `age_identity`")]
     OtherKey,
-    #[error("it is damaged or cut off, so it can't be decrypted. Use an earlier snapshot")]
+    #[error("the snapshot is damaged or truncated, so it can't be decrypted. Use an earlier snapshot")]
     Damaged,
     #[error(transparent)]
     File(#[from] io::Error),

@@ -56,8 +56,8 @@ impl Linking<'_> {
                         relay: from.to_string(),
                         at: route.at.clone(),
                         why: format!(
-                            "the link is up, and no SSH server answers through it at {place}. Have the SSH server of {to} listen at its private_address, \
-                             or set ssh_link = false"
+                            "the SSH link is up, but no SSH server answers through it at {place}. Make the SSH server of {to} listen on its \
+                             private_address, or set ssh_link = false"
                         ),
                         may_be_blocked: false,
                     });
@@ -72,7 +72,7 @@ impl Linking<'_> {
             let failed = |name: &str| {
                 let keys = keys.get(name)?;
                 let lacks = keys.as_ref().ok().and_then(|keys| keys.lacks.as_ref());
-                let lacks = lacks.map(|program| format!("{name} has no program {program}: install OpenSSH"));
+                let lacks = lacks.map(|program| format!("{name} lacks the command {program}: install OpenSSH"));
                 let error = keys.as_ref().err().or_else(|| put.get(name)?.as_ref().err());
                 lacks.or_else(|| error.map(|error| format!("{name}: {error}")))
             };
@@ -80,8 +80,8 @@ impl Linking<'_> {
             let taken = || {
                 let process = keys.get(&one.relay)?.as_ref().ok()?.port_holder.as_ref()?;
                 Some(format!(
-                    "{process} already has that port on {}. A server takes links of only one cluster. Give this cluster other servers with a \
-                     public_address, or end that process",
+                    "{process} already has that port on {}. A server can be the relay for the SSH links of only one cluster. Give this cluster different \
+                     servers with a public_address, or stop that process",
                     one.relay
                 ))
             };
@@ -96,7 +96,7 @@ impl Linking<'_> {
             if matches!(keys.get(&one.relay), Some(Ok(Keys { selinux: true, .. }))) {
                 let _ = write!(
                     one.why,
-                    ". SELinux on {} may forbid the port. Run there: semanage port -a -t ssh_port_t -p tcp {}",
+                    ". SELinux on {} may forbid the port. Run on that server: semanage port -a -t ssh_port_t -p tcp {}",
                     one.relay, one.at.port
                 );
             }

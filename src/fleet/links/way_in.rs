@@ -128,10 +128,12 @@ pub(crate) fn check_plan(connections: &Connections, prior: &Value, planned: &Val
         let others: Vec<String> = others.map(|(name, address)| format!("{name} ({address})")).collect();
         let way = match others.as_slice() {
             [] => {
-                format!("No other relay has a link to it. Take `ssh` out of server {home}, and apply from its network")
+                format!(
+                    "No other relay has an SSH link from that server. Remove `ssh` from server {home}, and apply from inside that server's network"
+                )
             }
             others => format!(
-                "These relays have a link to it and stay: {}. Set `ssh.bastion.host` of server {home} to one of these addresses, and apply",
+                "These relays keep their SSH link from that server: {}. Set `ssh.bastion.host` of server {home} to one of these addresses, and apply",
                 others.join(", ")
             ),
         };

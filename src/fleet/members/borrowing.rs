@@ -35,7 +35,7 @@ pub async fn borrow<'a>(
             let asked = lent(connections, cluster, name, within);
             let lent = tokio::time::timeout(within, asked).await.unwrap_or_else(|_| late())?;
             let etcd_client = EtcdClient::borrow(connections, cluster, topology, Some(lent));
-            etcd_client.ok_or_else(|| format!("the certificate on server {name} is not one of the cluster's authority"))
+            etcd_client.ok_or_else(|| format!("the certificate on server {name} was not signed by the cluster's CA"))
         })
         .collect();
     let mut reasons = Vec::new();
@@ -69,5 +69,5 @@ pub async fn lent(
         .include(LEND)
         .line("lend \"$pki\"");
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
-    Lent::of(&output).ok_or_else(|| format!("server {name} has no certificate for clients of the cluster"))
+    Lent::of(&output).ok_or_else(|| format!("server {name} has no client certificate for the cluster"))
 }

@@ -56,12 +56,15 @@ impl fmt::Display for Down {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let server = &self.server;
         match &self.why {
-            Why::Unreached(error) => write!(f, "{server}: its server was not reached ({error})"),
+            Why::Unreached(error) => write!(f, "{server}: the server could not be reached ({error})"),
             Why::Service(state) => write!(f, "{server}: its service is {state}"),
             Why::Unresponsive(error) => write!(f, "{server}: its etcd does not answer ({error})"),
-            Why::Copied(from) => write!(f, "{server}: it runs as the member of {from}, whose data it has"),
+            Why::Copied(from) => write!(
+                f,
+                "{server}: its etcd has a copy of the data of {from}, and runs as that member"
+            ),
             Why::Clock(far_off) => write!(f, "{server}: {far_off}"),
-            Why::NoLeader => write!(f, "{server}: it runs, and knows no leader"),
+            Why::NoLeader => write!(f, "{server}: its etcd is running, but has no leader"),
         }
     }
 }

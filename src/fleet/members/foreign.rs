@@ -134,19 +134,18 @@ impl Sight {
             return Err(NotAdoptable::because(format!("the service {service} does not run")));
         };
         if self.version.is_empty() {
-            let problem = format!("the service {service} runs {executable}, which does not say that it is etcd");
+            let problem = format!("the service {service} runs {executable}, which does not identify itself as etcd");
             return Err(NotAdoptable::because(problem));
         }
         let version = Version::parse(&self.version).map_err(|error| NotAdoptable::because(error.to_string()))?;
-        let options = self
-            .started_with
-            .options_of(version.minor())
-            .map_err(|error| NotAdoptable::because(format!("its configuration file is not valid YAML ({error})")))?;
+        let options = self.started_with.options_of(version.minor()).map_err(|error| {
+            NotAdoptable::because(format!("the member's configuration file is not valid YAML ({error})"))
+        })?;
         let foreign_member = ForeignMember::of(&options, &version).map_err(NotAdoptable::of_options)?;
         let mut obstacles = misplaced(&foreign_member, server);
         if !self.ours && !self.tied.is_empty() {
             obstacles.push(format!(
-                "{service} can't be stopped alone: systemd would stop {} with it, or start it again. See RequiredBy, BoundBy, ConsistsOf and \
+                "{service} can't be stopped alone: systemd would stop {} with it, or start the service again. See RequiredBy, BoundBy, ConsistsOf and \
                  TriggeredBy in `{}`. Remove these dependencies first, for example with Wants in place of Requires",
                 self.tied.join(", "),
                 by_hand::show(service)
@@ -168,24 +167,24 @@ impl Sight {
     pub fn data_dir(&self, cluster: &ClusterName) -> Result<String, String> {
         if self.of_others {
             return Err(
-                "its data directory belongs to another user than its process. Correct its owner first".to_owned(),
+                "the member's data directory is not owned by the user that runs etcd. Correct the directory's owner first".to_owned(),
             );
         }
         let data = self
             .data
             .as_deref()
-            .ok_or("its data directory holds no write-ahead log")?;
+            .ok_or("the member's data directory holds no write-ahead log")?;
         let why = match (Layout::new(cluster, Some(data)), self.closed.first()) {
             (Ok(layout), None) => return Ok(layout.data_dir().to_string()),
             (Err(error), _) => error.to_string(),
-            (Ok(_), Some(closed)) => format!("{data:?} is below {closed}, which no other user may pass through"),
+            (Ok(_), Some(closed)) => format!("{data:?} is below {closed}, which no other user may enter"),
         };
         if self.movable {
             return Ok(format!("/var/lib/etcd/{cluster}"));
         }
         Err(format!(
-            "its data can't stay where it is ({why}). It can't be renamed to /var/lib/etcd/{cluster} either: that is on another file system, or \
-             holds something already. Stop that member and move its data by hand first"
+            "the member's data can't stay where it is ({why}). The data directory can't be renamed to /var/lib/etcd/{cluster} either: that path is on a \
+             different file system, or is not empty. Stop that member and move its data by hand first"
         ))
     }
 }
@@ -211,13 +210,13 @@ fn misplaced(foreign_member: &ForeignMember, server: &ServerModel) -> Vec<String
         let ports: Vec<String> = urls.iter().map(|url| url.port.to_string()).collect();
         if !urls.iter().any(|url| url.port == port) {
             obstacles.push(format!(
-                "it listens for {what} on port {}, and the server's {attribute} is {port}",
+                "the member listens for {what} on port {}, but the server's {attribute} is {port}",
                 ports.join(", ")
             ));
         } else if !urls.iter().any(|url| url.port == port && url.takes(&addresses)) {
             obstacles.push(format!(
-                "it listens for {what} neither on the server's private_address {} nor on its loopback. So it can't be reached through the server \
-                 itself",
+                "the member listens for {what} neither on the server's private_address {} nor on the loopback address. So the provider can't reach the \
+                 member through the server's SSH connection",
                 server.private_address
             ));
         }
@@ -278,7 +277,7 @@ mod tests {
             version: String::new(),
             ..sight()
         };
-        assert!(said(&other, &server()).contains("runs /usr/bin/etcd, which does not say that it is etcd"));
+        assert!(said(&other, &server()).contains("runs /usr/bin/etcd, which does not identify itself as etcd"));
         let old = Sight {
             version: "3.3.27".into(),
             ..sight()
@@ -296,7 +295,7 @@ mod tests {
         };
         let said = said(&sight(), &elsewhere);
         assert!(
-            said.contains("for clients on port 2379, and the server's client_port is 4001"),
+            said.contains("for clients on port 2379, but the server's client_port is 4001"),
             "{said}"
         );
         assert!(
@@ -325,7 +324,7 @@ mod tests {
             shared
                 .data_dir(&cluster)
                 .unwrap_err()
-                .contains("the system uses this folder")
+                .contains("the system uses this directory")
         );
         let movable = Sight {
             movable: true,

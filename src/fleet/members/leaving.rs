@@ -117,8 +117,8 @@ pub fn still_runs(session: &Session, what: &str, server: &str, cluster: &str) ->
 /// The error of a delete.
 pub fn failed(kind: Kind, server: &str, detail: String) -> Diagnostic {
     let summary = match kind {
-        Kind::Etcd => format!("Member {server} can't leave"),
-        Kind::K3s => format!("k3s server {server} can't leave"),
+        Kind::Etcd => format!("Member {server} can't leave the cluster"),
+        Kind::K3s => format!("k3s server {server} can't leave the cluster"),
     };
     Diagnostic::error(summary, detail).at(MEMBER.server())
 }
@@ -140,14 +140,19 @@ pub fn explain(obstacle: &Obstacle<StepError>) -> String {
         Obstacle::Refused(refusal) => format!("Nothing was changed: {refusal}."),
         Obstacle::Late(late) => turn(late),
         Obstacle::Stopped => ConnectionError::Stopped.to_string(),
-        Obstacle::Superseded => "Nothing was changed: it belongs to another resource object.".to_owned(),
+        Obstacle::Superseded => {
+            "Nothing was changed: the member is owned by a different Terraform resource.".to_owned()
+        }
         Obstacle::Step(StepError::Turn(error)) => turn(error),
         Obstacle::Step(StepError::Connections(error)) => error.to_string(),
         Obstacle::Step(StepError::Mounted(detail)) => detail.clone(),
         Obstacle::Step(StepError::Unmounted(point)) => format!("Nothing was changed: {}.", unmounted::advice(point)),
         Obstacle::Step(StepError::Unlisted(unlisted)) => unlisted.of_removal(),
         Obstacle::Step(StepError::Owner(error)) => {
-            format!("Nothing was changed. The cluster did not say which resource object has it ({error}). Apply again.")
+            format!(
+                "Nothing was changed. The ownership record, which says which Terraform resource owns the member, could not be read from the cluster \
+                 ({error}). Apply again."
+            )
         }
         Obstacle::Step(StepError::Run(error)) => error.to_string(),
     }

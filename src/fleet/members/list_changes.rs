@@ -16,11 +16,11 @@ impl Unlisted {
     pub fn of_removal(&self) -> String {
         let seen = match self {
             Self::Stopped => return Stopped.to_string(),
-            Self::Late(Some(error)) => format!("The cluster did not remove it: {error}."),
-            Self::Late(None) => "It is still in the member list.".to_owned(),
+            Self::Late(Some(error)) => format!("The cluster did not remove the member: {error}."),
+            Self::Late(None) => "The member is still in the member list.".to_owned(),
         };
         format!(
-            "{seen} Only a quorum of the voting members can change the list. Check that all members run and reach each other, and apply again."
+            "{seen} Only a quorum of the voting members can change the member list. Check that all members run and reach each other, and apply again."
         )
     }
 }

@@ -23,16 +23,17 @@ pub enum TurnError {
     Lock(#[from] LockError),
     /// The data of members differ, and one of them would be disturbed that may have the right ones.
     #[error(
-        "the alarm CORRUPT is raised: the data of the members on {0} differ from the others'. The majority is probably right, not \
-         certainly, so first save a copy of their database, member/snap/db. Replace those members (terraform apply -replace). Then \
-         disarm the alarm (the action etcd_disarm_alarms). Until then the provider changes no other member"
+        "the alarm CORRUPT is raised: the data of the members on {0} differs from the data of the other members. The majority probably has the right \
+         data, but that is not certain. So first save a copy of the database (member/snap/db) of the members that differ. Replace those members \
+         (terraform apply -replace). Then disarm the alarm (the action etcd_disarm_alarms). Until then the provider changes no other member"
     )]
     Corrupt(String),
     /// The same, and etcd can't tell which member is right.
     #[error(
-        "the alarm CORRUPT is raised, for no member in particular. The members' data differ, no majority agrees, and etcd can't tell which member \
-         is right. Find that out (etcdctl-<cluster> endpoint hashkv, on each server). Then disarm the alarm (the action etcd_disarm_alarms with corrupt = true). Replace the \
-         others one by one (terraform apply -replace). Until then the provider changes no member"
+        "the alarm CORRUPT is raised, for no member in particular. The members hold different data, no majority agrees, and etcd can't tell which member \
+         is right. Find out which member has the right data (etcdctl-<cluster> endpoint hashkv, on each server). Then disarm the alarm (the action \
+         etcd_disarm_alarms with corrupt = true). Replace the other members one by one (terraform apply -replace). Until then the provider changes no \
+         member"
     )]
     Undecided,
     /// The provider is not configured.

@@ -4,8 +4,8 @@ use crate::etcd::api::Member;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The way out of a state that is older than its cluster.
-pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty one: see \"A state that is \
-                                      older than the cluster\" in the guide on disaster recovery.";
+pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty state: see \"A \
+    state that is older than the cluster\" in the guide \"Disaster recovery\".";
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
@@ -20,7 +20,7 @@ impl From<Finding<'_>> for Diagnostic {
         let code: &'static str = (&finding).into();
         match finding {
             Finding::MembersDiffer { name, found } => {
-                let detail = format!("An apply restarts and adds no member while {found}.");
+                let detail = format!("An apply neither restarts nor adds a member while {found}.");
                 Diagnostic::warning(
                     code,
                     format!("The members of the cluster {name} hold different data"),
@@ -29,8 +29,9 @@ impl From<Finding<'_>> for Diagnostic {
             }
             Finding::UnknownLearner { name, learner } => {
                 let detail = format!(
-                    "The learner {} is in no `servers`. etcd allows one learner at a time, so no member can join, and a replaced member could not \
-                     come back. Add the learner's server to `servers`, or remove the learner. Run as root on a server:\n\n  etcdctl-{name} member remove {:x}",
+                    "The learner {} is not in the cluster's `servers`. etcd allows one learner at a time, so no member can join, and a replaced member \
+                     could not come back. Add the learner's server to `servers`, or remove the learner. To remove it, run as root on a server:\n\n  \
+                     etcdctl-{name} member remove {:x}",
                     learner.name, learner.id
                 );
                 Diagnostic::warning(
@@ -41,10 +42,9 @@ impl From<Finding<'_>> for Diagnostic {
             }
             Finding::UnknownVoters { name, voters } => {
                 let detail = format!(
-                    "These members vote in the cluster, and neither state nor configuration has their servers: {}. The provider keeps their \
-                     addresses on the other servers, and does not manage them. Add or replace no member with this state: a new server would lack these \
-                     addresses. {NEWER_STATE} If the members were added by hand, add their servers \
-                     to `servers`.",
+                    "These members are voters in the cluster, but their servers are neither in the Terraform state nor in the configuration: {}. The \
+                     provider keeps their addresses on the other servers, but does not manage these members. Do not add or replace any member with this \
+                     state: a new server would lack these addresses. {NEWER_STATE} If the members were added by hand, add their servers to `servers`.",
                     voters.join(", ")
                 );
                 Diagnostic::warning(code, format!("This state may be older than the cluster {name}"), detail)

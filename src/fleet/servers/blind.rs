@@ -51,7 +51,7 @@ impl<'a> Unseen<'a> {
         if let ConnectionError::Config(error) = error {
             return Diagnostic::error(
                 "Invalid SSH configuration",
-                format!("{error}. It is set in the provider's `ssh`. Nothing was changed."),
+                format!("{error}. This setting is in the provider's `ssh`. Nothing was changed."),
             )
             .into();
         }

@@ -46,8 +46,8 @@ impl fmt::Display for FarOff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the clock of server {} is {} that of the machine that runs Terraform, so certificates may not be valid there. Compare `date -u` \
-             on both. Set the clock that is wrong, and let a time service (chrony, systemd-timesyncd) keep it",
+            "the clock of server {} is {} the clock of the machine that runs Terraform, so certificates may not be valid on the server. Compare `date \
+             -u` on both machines. Correct the clock that is wrong, and run a time service (chrony, systemd-timesyncd) to keep it synchronized",
             self.server,
             clock_difference(self.ms)
         )

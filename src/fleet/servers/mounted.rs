@@ -23,11 +23,11 @@ pub fn refusal(server: &str, mounted: &[String], state: &str) -> Option<String> 
         .find(|point| !point.contains('\\'))
         .map(|point| quote(point));
     let how = first.map_or_else(String::new, |first| {
-        format!(" (`umount {first}`; `fuser -vm {first}` names what uses it)")
+        format!(" (`umount {first}`; `fuser -vm {first}` shows which processes use it)")
     });
     Some(format!(
-        "On server {server} something is mounted below a folder that is to be deleted. Its files would be deleted too:\n{}\n\
-         Nothing was deleted. {state} Unmount it there{how}, and run the same command again.",
+        "On server {server} a file system is mounted below a directory that is to be deleted. The mounted files would be deleted too:\n{}\nNothing was \
+         deleted. {state} Unmount the file system on the server{how}, and run the same Terraform command again.",
         points.join("\n")
     ))
 }
@@ -39,8 +39,8 @@ pub fn coded(error: Diagnostic) -> Diagnostic {
 
 /// The error for a server that is not cleared because nothing is mounted at `point`.
 pub fn missing(server: &str, point: &str) -> Diagnostic {
-    let detail = format!("Nothing was changed there: {}.", unmounted::advice(point));
-    Diagnostic::error(format!("Server {server} could not be cleared"), detail)
+    let detail = format!("Nothing was changed on this server: {}.", unmounted::advice(point));
+    Diagnostic::error(format!("Server {server} could not be cleaned up"), detail)
         .coded(Some(Code::ServerDiskNotMounted.into()))
 }
 

@@ -73,9 +73,9 @@ pub fn refusal(
             }
         }
     }
-    text.push_str("\nEach name belongs to one machine, the one that holds its member.");
+    text.push_str("\nEach server name must stay with the machine that holds the member of that name.");
     if right.is_empty() {
-        text.push_str(" Give each server the addresses of a machine of its own.");
+        text.push_str(" Give each server the addresses of a separate machine.");
     } else {
         text.push_str(" Give each machine the name of its member:\n");
         for (name, place) in &right {
@@ -84,10 +84,10 @@ pub fn refusal(
         let first = right.keys().next().map_or("", String::as_str);
         let _ = write!(
             text,
-            "\nTo remove a server, remove its own entry and its member. Keep the names and addresses of the others. If the names come from count, \
-             use for_each over the names instead. Add a moved block for each resource that stays, such as:\n  \
-             moved {{\n    from = etcd_server.this[1]\n    to   = etcd_server.this[\"{first}\"]\n  }}\n\
-             To rename a server, remove the old name and add the new one in the same apply."
+            "\nTo remove a server, remove its own entry and its member. Keep the names and addresses of the other servers. If the names come from count, \
+             use for_each over the names instead. Add a moved block for each resource that stays, such as:\n  moved {{\n    from = \
+             etcd_server.this[1]\n    to   = etcd_server.this[\"{first}\"]\n  }}\nTo rename a server, remove the old name and add the new one in the \
+             same apply."
         );
     }
     let summary = format!("Servers of cluster {cluster} are at other servers' addresses");

@@ -25,7 +25,9 @@ pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) ->
     };
     let attribute = format!("\n\n  host_key = \"{}\"\n\n", seen.line());
     match expected {
-        Expected::Shown => "It showed the other key earlier in this run. Run `terraform apply` again".to_owned(),
+        Expected::Shown => {
+            "The server presented the expected key earlier in this run. Run `terraform apply` again".to_owned()
+        }
         Expected::KnownHosts(lines) => {
             let commands = known_hosts_commands(target, seen);
             format!(
@@ -33,7 +35,9 @@ pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) ->
             )
         }
         Expected::Pinned if !origin.is_in_state => {
-            format!("If they are equal, replace the old key in {place}:{attribute}Then run `terraform apply`")
+            format!(
+                "If the fingerprints are equal, replace the old key in {place}:{attribute}Then run `terraform apply`"
+            )
         }
         Expected::Pinned => {
             let commands = known_hosts_commands(target, seen);
@@ -41,9 +45,9 @@ pub(super) fn advice(target: &Target, expected: Expected<'_>, seen: &HostKey) ->
             let (allow, address) = match origin.is_of_bastion {
                 true => (
                     "ETCD_ALLOW_UNREACHABLE=true ",
-                    "Repeat `-replace` for each etcd_server behind this bastion, with its address",
+                    "Repeat `-replace` for each etcd_server behind this bastion, with its resource address",
                 ),
-                false => ("", "ADDRESS is that of this server's etcd_server"),
+                false => ("", "ADDRESS is the resource address of this server's etcd_server"),
             };
             format!(
                 "The old key is pinned in Terraform's state. If the fingerprints are equal, run:\n{commands}\n  {allow}terraform apply -replace='ADDRESS'\n\n\

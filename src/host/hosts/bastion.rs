@@ -19,8 +19,8 @@ use crate::host::target::Target;
 
 /// How long one machine may keep the others waiting.
 const STALLED: Duration = Duration::from_secs(1);
-const NO_LINK: &str = ". If this port belongs to the server's `ssh_link`, the bastion has no link from the server now. A new relay gets its links only in an \
-                       apply: use a relay that has a link as the bastion, apply, and change the bastion afterwards";
+const NO_LINK: &str = ". If this port belongs to the server's `ssh_link`, the bastion currently has no SSH link from the server. A new relay gets its \
+    SSH links only in an apply: use a relay that already has a link as the bastion, apply, and change the bastion afterwards";
 
 impl Hosts {
     /// A wire to `target`, from its bastion. Boxed because a bastion may have a bastion.

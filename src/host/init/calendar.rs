@@ -83,7 +83,7 @@ fn weekdays(text: &str) -> Result<(), String> {
         match part.split_once("..").or_else(|| part.split_once('-')) {
             None => drop(day(part)?),
             Some((first, last)) if day(first)? > day(last)? => {
-                return Err(format!("{part:?} goes back: a week begins with Monday"));
+                return Err(format!("{part:?} runs backwards: a week begins with Monday"));
             }
             Some(_) => {}
         }

@@ -190,7 +190,7 @@ pub fn set_read_only(path: &Path, read_only: bool) -> io::Result<()> {
 pub fn delete_left_over(path: &Path) -> io::Result<()> {
     let strange = || {
         let text = format!(
-            "{} exists, and this user has not made it. Delete it, or take a folder that no other user can write to",
+            "{} exists, but was not created by this user. Delete it, or use a directory that no other user can write to",
             path.display()
         );
         io::Error::new(ErrorKind::AlreadyExists, text)

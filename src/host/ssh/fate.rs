@@ -84,7 +84,7 @@ impl Fate {
             if came > MOST_BEFORE_LOGIN {
                 let most = MOST_BEFORE_LOGIN >> 10;
                 self.end(format!(
-                    "the server sent more than {most} KiB before the login was through"
+                    "the server sent more than {most} KiB before the login was complete"
                 ));
             }
             return;
@@ -95,7 +95,7 @@ impl Fate {
         if surely || self.fills_memory(came.saturating_sub(handed_on), memory) {
             let most = MOST_UNASKED >> 20;
             self.end(format!(
-                "the server sent more than {most} MiB that nothing had asked for"
+                "the server sent more than {most} MiB that the provider had not requested"
             ));
         }
     }

@@ -156,7 +156,7 @@ impl Ssh {
         let ended = || {
             io::Error::new(
                 io::ErrorKind::NotConnected,
-                self.fate.reason().unwrap_or("the connection has ended").to_owned(),
+                self.fate.reason().unwrap_or("the connection was closed").to_owned(),
             )
         };
         let commands = self.commands.as_ref().ok_or_else(ended)?;

@@ -11,10 +11,10 @@ impl Service {
             |absent| absent,
             |_| {
                 Diagnostic::error(
-                    format!("{from} cannot become {to}"),
+                    format!("{from} cannot be moved to {to}"),
                     format!(
-                        "No resource of another type or provider can be moved to {to}. Use a `removed` block for the \
-                         old one, and import the new one where it supports that."
+                        "No resource of another type or provider can be moved to {to}. Use a `removed` block for the old resource, and import the new \
+                         resource if its type supports import."
                     ),
                 )
                 .into()

@@ -47,15 +47,7 @@ impl Service {
             });
         }
         let task = move |provider: Arc<dyn Provider>, context| {
-            async move {
-                // Terraform validates an action only while the attributes of resources are unknown.
-                let found = entry.block(&*provider).validate(&config).await;
-                if found.has_errors() {
-                    return found;
-                }
-                entry.block(&*provider).plan(&context, config).await
-            }
-            .boxed()
+            async move { entry.block(&*provider).plan(&context, config).await }.boxed()
         };
         let diagnostics = self.run("PlanAction", &request.action_type, task).await?;
         Ok(plan_action::Response {
@@ -101,7 +93,7 @@ impl Service {
             }
             Err(Diagnostic::error(
                 format!("{name}: something in the configuration is not known yet"),
-                "An action is invoked with known values only. Apply what it depends on first.",
+                "An action can only be invoked with known values. First apply the resources that the action depends on.",
             )
             .into())
         });

@@ -197,7 +197,7 @@ impl FunctionEntry {
 pub(super) fn absent(kind: &str, name: &str) -> Diagnostics {
     Diagnostic::error(
         format!("Unknown {kind} type {name:?}"),
-        format!("This version of the provider has no {kind} of this name. A newer version may: see its documentation."),
+        format!("This version of the provider has no {kind} of this name. A newer version may have one: see its documentation."),
     )
     .into()
 }

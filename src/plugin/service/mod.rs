@@ -80,7 +80,10 @@ impl Service {
         abandoned.disarm();
         result.map_err(|error| match error.try_into_panic() {
             Ok(panic) => panicked(rpc, block, &*panic),
-            Err(_) => Diagnostic::error(format!("{block}: {rpc} was cut off"), "The provider process is ending."),
+            Err(_) => Diagnostic::error(
+                format!("{block}: {rpc} was interrupted"),
+                "The provider process is shutting down.",
+            ),
         })
     }
 }
@@ -96,7 +99,7 @@ fn panicked(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnostic {
         format!("{block}: internal error in the provider"),
         format!(
             "{rpc} panicked: {message}\n\nThis is a bug of the provider. Please report it with the output of TF_LOG=debug. The state may lack the \
-             changes that were made before it. The next apply looks again."
+             changes that were made before the panic. The next apply inspects the servers again."
         ),
     )
 }

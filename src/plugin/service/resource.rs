@@ -42,8 +42,8 @@ impl ResourceEntry {
         Diagnostic::error(
             format!("{}: the state lacks {attribute}", self.name),
             format!(
-                "Terraform stores {attribute} in the private part of the state, and that part is empty. Nothing was changed. Run \
-                 `terraform apply` first: it takes {attribute} from the configuration again."
+                "Terraform stores {attribute} in the private part of the state, and that part is empty. Nothing was changed. Run `terraform apply` \
+                 first: the apply takes {attribute} from the configuration again."
             ),
         )
         .at(Path::of(attribute))
@@ -152,8 +152,7 @@ impl Service {
             return Err(Diagnostic::error(
                 format!("{name}: the state was written by a newer version of the provider"),
                 format!(
-                    "It has schema version {}, and this version of the provider knows {current} at most. \
-                     Use the newer version of the provider again.",
+                    "The state has schema version {}, and this version of the provider knows {current} at most. Use the newer version of the provider again.",
                     request.version
                 ),
             )
@@ -167,7 +166,7 @@ impl Service {
                     format!("{name}: the state can't be read"),
                     // Report only the position: the text there may be a secret.
                     format!(
-                        "It has invalid JSON at line {}, column {}.",
+                        "The state has invalid JSON at line {}, column {}.",
                         error.line(),
                         error.column()
                     ),
@@ -394,7 +393,7 @@ impl Service {
             answer.diagnostics.push(Diagnostic::error(
                 format!("{}: values are still unknown after apply", entry.name),
                 format!(
-                    "This is a bug of the provider; please report it. Unknown are: {}.",
+                    "This is a bug of the provider; please report it. These values are unknown: {}.",
                     paths.join(", ")
                 ),
             ));
@@ -463,7 +462,7 @@ impl Service {
         if answer.state.is_null() && !answer.diagnostics.has_errors() {
             answer.diagnostics.push(Diagnostic::error(
                 format!("{}: nothing to import", entry.name),
-                format!("There is nothing with {said}."),
+                format!("No object was found with {said}."),
             ));
         }
         let imported = if answer.diagnostics.has_errors() {

@@ -79,11 +79,11 @@ impl HttpConnector for Connector {
 enum Failure {
     #[error("{}", cause(.0))]
     Connection(#[from] reqwest::Error),
-    #[error("it answers too slowly")]
+    #[error("the store responds too slowly")]
     Slow(#[from] tokio::time::error::Elapsed),
-    #[error("its answer is too long")]
+    #[error("the store's response is too long")]
     Endless,
-    #[error("its answer ends too early")]
+    #[error("the store's response is truncated")]
     Short,
     #[error("stopped on request")]
     Stopped,
@@ -124,8 +124,8 @@ impl Client {
         match (is_refused, self.flaw) {
             (false, _) => String::new(),
             (true, None) => {
-                ". Set `s3.ca_certificate` of the provider to the authority that signed the store's certificate. The store's own certificate \
-                 must not be a CA certificate: create a self-signed one with `-addext basicConstraints=CA:FALSE`"
+                ". Set `s3.ca_certificate` of the provider to the CA that signed the store's certificate. The store's own certificate must not be a CA \
+                 certificate: create a self-signed one with `-addext basicConstraints=CA:FALSE`"
                     .to_owned()
             }
             (true, Some(flaw)) => format!(". `s3.ca_certificate` of the provider can't be read: {flaw}"),
@@ -194,7 +194,7 @@ impl HttpService for Client {
         };
         let text = match self.for_key {
             true => format!(
-                "no key is set, and this machine has no instance profile ({failure}). Set the key in the provider's `s3`"
+                "no access key is set, and this machine has no instance profile ({failure}). Set the access key in the provider's `s3`"
             ),
             false => format!("the request to {host} failed: {failure}{}", self.advice(&failure)),
         };

@@ -25,7 +25,7 @@ impl Location {
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
         let plain = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
         if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(plain) {
-            return Err("the bucket's name can have letters, digits, dots, hyphens and underscores");
+            return Err("the bucket's name may contain only letters, digits, dots, hyphens and underscores");
         }
         Ok(Self {
             bucket: bucket.to_owned(),

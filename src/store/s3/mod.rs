@@ -51,14 +51,14 @@ pub enum S3Error {
     #[error("the store's {0}, in the provider's `s3` or in Amazon's environment variables")]
     Setting(&'static str),
     /// The store's answers contradict each other.
-    #[error("the store accepted the object, and does not have all of it")]
+    #[error("the store accepted the object, but did not store all of it")]
     NotStored,
     /// The listing has no end.
     #[error(
-        "the store lists more than {MOST_OBJECTS} objects there, or for too long. Name a folder with fewer objects"
+        "the store lists more than {MOST_OBJECTS} objects under that prefix, or the listing takes too long. Name a prefix with fewer objects"
     )]
     TooMany,
-    #[error("its temporary copy on this machine failed: {0}")]
+    #[error("the temporary copy on the machine that runs Terraform failed: {0}")]
     File(#[from] std::io::Error),
 }
 

@@ -40,7 +40,7 @@ impl Store for Bucket {
 
     fn fault(&self, path: &str) -> Option<String> {
         Some(format!(
-            "It is not a valid path in a bucket: {}.",
+            "The value is not a valid path in a bucket: {}.",
             Location::parse(path).err()?
         ))
     }
@@ -76,7 +76,7 @@ impl Store for Bucket {
         let free = free_space(copy.path())?;
         if size > free {
             return Err(Error::other(format!(
-                "it has {size} bytes, and {free} are free for temporary files. Set TMPDIR to a larger disk"
+                "the object has {size} bytes, but only {free} are free for temporary files. Set TMPDIR to a larger disk"
             )));
         }
         object.get(size, copy.writer()?.into()).await.map_err(Error::other)?;

@@ -347,12 +347,12 @@ impl Backend for Establishing<'_> {
         let mut written = with_causes(written.await);
         for link in down {
             let why = format!(
-                "the link from {} to {} does not work: {}",
+                "the SSH link from {} to {} does not work: {}",
                 link.keeper, link.relay, link.why
             );
             let why = match link.may_be_blocked {
                 true => format!(
-                    "the member on {} is not reached from {}: {}",
+                    "the member on {} can't be reached from {}: {}",
                     link.to, link.from, link.why
                 ),
                 false => why,

@@ -232,7 +232,7 @@ impl<'a> Preflight<'a> {
                 continue;
             };
             let outcome = match (&there.listening, there.runs) {
-                (Some(Ok(_)), _) | (None, true) => Outcome::Untried("there is no answer".to_owned()),
+                (Some(Ok(_)), _) | (None, true) => Outcome::Untried("the test gave no result".to_owned()),
                 (Some(Err(why)), _) => Outcome::Untried(format!("nothing can listen on {to}: {why}")),
                 (None, false) => Outcome::Untried(format!("nothing listens on {to}")),
             };

@@ -145,13 +145,13 @@ async fn caught_up(recovering: &Recovering<'_>, host: &Host, name: &str, output:
             // It may look whether its data is whole before it listens.
             Err(error) if heard.elapsed() > LEADS.max(recovering.within) => {
                 return Err(format!(
-                    "its member was started to read its log, and does not answer: {error}"
+                    "its member was started to replay its write-ahead log, but does not respond: {error}"
                 ));
             }
             Err(_) => {}
         }
         if began.elapsed() > REMAKE.max(recovering.within) {
-            return Err(format!("its member reads its log still: {log}"));
+            return Err(format!("its member is still replaying its write-ahead log: {log}"));
         }
         if !log.is_read() {
             recovering
@@ -187,12 +187,12 @@ pub(super) async fn leads(recovering: &Recovering<'_>, name: &str) -> Result<(),
         let answer: Result<_, EtcdClientError> = asked.await;
         let last = match answer {
             Ok(status) if status.is_leader() => return Ok(()),
-            Ok(_) => "it does not lead yet".to_owned(),
+            Ok(_) => "the member is not the leader yet".to_owned(),
             Err(error) => error.to_string(),
         };
         if Instant::now() > deadline {
             return Err(format!(
-                "its member was started with its data, and did not come to lead itself: {last}"
+                "its member was started with the recovered data, but did not become the leader: {last}"
             ));
         }
         recovering

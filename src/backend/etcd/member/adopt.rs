@@ -22,7 +22,7 @@ use crate::host::hosts_file::{HOSTS_AGE, RESOLVER, hosts_age};
 use crate::host::{Fragment, Host, MOUNTS, PRIVILEGE, Script};
 
 /// Describes, for errors, the step that makes the member's name its peer URL.
-const RENAMING: &str = "making its name its peer URL";
+const RENAMING: &str = "changing the peer URL to the member's name";
 /// How long the other servers may take to dial the member by its name.
 const DIALLING: u64 = 5;
 const ADOPT: Fragment = Fragment::steps(include_str!("adopt.sh"), &[MOUNTS, PRIVILEGE]);
@@ -109,7 +109,7 @@ impl BringUp<'_> {
         if survey.list.own != self.member.id() {
             let id = |id: Option<u64>| id.map_or_else(|| "none".to_owned(), |id| format!("{id:x}"));
             return Err(refuse(format!(
-                "the member that runs has the ID {}, and the one that was imported {}. Import it again",
+                "the running member has the ID {}, but the imported member has the ID {}. Import the member again",
                 id(survey.list.own),
                 id(self.member.id())
             )));
@@ -121,14 +121,14 @@ impl BringUp<'_> {
             .map_err(|refusal| coded(refusal.why, refusal.code))?;
         if version.minor() != self.version.minor() {
             return Err(refuse(format!(
-                "it runs etcd {version}, and {} is wanted. Adopt it as it is, and change its version in a later apply",
+                "the member runs etcd {version}, but `version` is {}. Adopt the member with the version that it runs, and change `version` in a later apply",
                 self.version
             )));
         }
         let place = sight.data_dir(self.layout.cluster()).map_err(refuse)?;
         if place != self.layout.data_dir().as_str() {
             return Err(refuse(format!(
-                "its data_dir was to be {}, and would be {place} now. Import it again",
+                "the import chose {} as the member's data_dir, but now it would be {place}. Import the member again",
                 self.layout.data_dir()
             )));
         }
@@ -208,12 +208,12 @@ impl BringUp<'_> {
                 let addresses: Vec<&str> = output.values("address").collect();
                 if addresses.is_empty() || !changes && addresses != [wanted.as_str()] {
                     wrong.push(format!(
-                        "on {server} the name {stable} leads to {addresses:?} instead of {wanted} (is /etc/hosts first in /etc/nsswitch.conf?)"
+                        "on {server} the name {stable} resolves to {addresses:?} instead of {wanted} (is /etc/hosts first in /etc/nsswitch.conf?)"
                     ));
                 }
                 for outcome in dialling::outcomes(&output, DIALLING).values() {
                     if !matches!(outcome, Dialled::Open(_)) {
-                        wrong.push(format!("{server} can't dial it at {wanted} ({outcome})"));
+                        wrong.push(format!("{server} can't connect to the member at {wanted} ({outcome})"));
                     }
                 }
                 Ok((wrong, hosts_age(&output)))
@@ -227,8 +227,8 @@ impl BringUp<'_> {
                     wrong.extend(said);
                     age = age.min(since);
                 }
-                Err(StepError::Connections(error)) => wrong.push(format!("{server} could not be asked ({error})")),
-                Err(StepError::Run(error)) => wrong.push(format!("{server} could not be asked ({error})")),
+                Err(StepError::Connections(error)) => wrong.push(format!("{server} could not be checked ({error})")),
+                Err(StepError::Run(error)) => wrong.push(format!("{server} could not be checked ({error})")),
             }
         }
         if !wrong.is_empty() {

@@ -42,9 +42,11 @@ pub(crate) enum BinaryError {
         machine: String,
     },
     /// There is no etcd at the path on the server.
-    #[error("server {server} has no etcd at {path}: binary.host_path has to be a file etcd, or a folder with it")]
+    #[error(
+        "server {server} has no etcd at {path}: binary.host_path has to be the etcd binary, or a directory that contains it"
+    )]
     NotThere { server: String, path: String },
-    #[error("the binary at {path} on server {server} is etcd {found}, and version is {wanted}")]
+    #[error("the binary at {path} on server {server} is etcd {found}, but `version` is {wanted}")]
     OtherVersion {
         server: String,
         path: String,
@@ -53,7 +55,7 @@ pub(crate) enum BinaryError {
         wanted: Version,
     },
     #[error(
-        "{path} has the SHA-256 sum {found}, and binary.sha256 is {wanted}. Nothing was changed on server {server}"
+        "{path} has the SHA-256 sum {found}, but binary.sha256 is {wanted}. Nothing was changed on server {server}"
     )]
     OtherSum {
         server: String,
@@ -64,7 +66,7 @@ pub(crate) enum BinaryError {
     },
     /// Nothing says what the archive is to be.
     #[error(
-        "the provider carries no checksum of etcd {version} for {arch}, the processor of server {server}. Set binary.sha256 to the checksum of the \
+        "the provider has no built-in checksum of etcd {version} for {arch}, the processor of server {server}. Set binary.sha256 to the checksum of the \
          archive. Nothing was changed on this server"
     )]
     NoSum {
@@ -74,7 +76,7 @@ pub(crate) enum BinaryError {
     },
     /// It takes another program to run.
     #[error(
-        "on server {server} {path} is a script. The member's service can execute etcd and nothing else, so name etcd itself. Nothing was \
+        "on server {server} {path} is a script. The member's service may execute only etcd, so give the path of the etcd binary itself. Nothing was \
          changed on this server"
     )]
     IsScript {
@@ -84,8 +86,9 @@ pub(crate) enum BinaryError {
     },
     /// The member's user can't run it.
     #[error(
-        "on server {server} the user {user} can't run {path}: {why}. Nothing was stopped or started. Each folder above it must let every user pass. \
-         Its file system must not be mounted with noexec (`findmnt -T {path}`). Correct that, or use another place (`binary`), and apply again"
+        "on server {server} the user {user} can't run {path}: {why}. Nothing was stopped or started. Every user must be able to enter each parent \
+         directory of the binary. The binary's file system must not be mounted with noexec (`findmnt -T {path}`). Correct that, or use a different \
+         location (`binary`), and apply again"
     )]
     NotRun {
         server: String,
@@ -95,8 +98,8 @@ pub(crate) enum BinaryError {
     },
     /// The folder for the provider's programs has a file of the user's.
     #[error(
-        "on server {server} the provider did not install {folder}/{name}, and new binaries would replace it. To run the etcd that is there, set \
-         `binary.host_path` to {folder}. Otherwise move that file to another folder. Then apply again. The member was not changed"
+        "on server {server} installing the binaries would overwrite {folder}/{name}, which the provider did not install. To run the etcd that is there, \
+         set `binary.host_path` to {folder}. Otherwise move that file to a different directory. Then apply again. The member was not changed"
     )]
     NotOurs {
         server: String,
@@ -105,8 +108,8 @@ pub(crate) enum BinaryError {
     },
     /// Others can change it.
     #[error(
-        "on server {server} another user than root can change what is run from {path} ({loose}). Make it root's alone (`chown root:root`, \
-         `chmod go-w`), the folders above it too, or use another place. Nothing was changed on this server"
+        "on server {server} a user other than root can modify the binary at {path} ({loose}). Make the binary and its parent directories writable only \
+         by root (`chown root:root`, `chmod go-w`), or use a different location. Nothing was changed on this server"
     )]
     Loose {
         server: String,
@@ -350,7 +353,7 @@ fn local_files(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError>
     }
     Err(unreadable(std::io::Error::new(
         std::io::ErrorKind::NotFound,
-        "the folder has no file etcd",
+        "the directory has no file named etcd",
     )))
 }
 

@@ -112,16 +112,20 @@ impl Kind {
     /// An explanation, if the code needs one.
     fn text(self) -> Option<&'static str> {
         Some(match self {
-            Self::ProgramWritable => "another user than root can change it",
-            Self::NotEnabled => "does not start at boot",
-            Self::NoData => "holds no data of a member",
+            Self::ProgramWritable => "a user other than root can modify the binary",
+            Self::NotEnabled => "the unit is not enabled, so it does not start at boot",
+            Self::NoData => "the data directory holds no member data",
             Self::NotMounted => "the disk for the member's data is not mounted",
-            Self::TokenMissing => "is written again if the data is this member's",
-            Self::Removed => "the cluster does not have this member any more",
-            Self::OtherObject => "another object has taken it over: a run was killed, or two states have it",
-            Self::Unreached => "does not have the last changes yet",
-            Self::NotAdopted => "runs the member, which was not adopted yet",
-            Self::AdoptionBegun => "ran the member, which is being adopted",
+            Self::TokenMissing => {
+                "the token file is missing; an apply writes it again if the data belongs to this member"
+            }
+            Self::Removed => "the member is no longer in the cluster's member list",
+            Self::OtherObject => {
+                "a different Terraform resource owns this member: a run was killed, or two states manage the member"
+            }
+            Self::Unreached => "the server could not be reached, so it does not have the latest changes yet",
+            Self::NotAdopted => "this service still runs the member, which has not been adopted yet",
+            Self::AdoptionBegun => "the adoption of the member from this service was started, and is not finished",
             _ => return None,
         })
     }
@@ -205,7 +209,7 @@ mod tests {
         assert_eq!(Difference::from(Kind::Differs).to_string(), "differs");
         assert_eq!(
             Difference::from(Kind::NoData).to_string(),
-            "no-data: holds no data of a member"
+            "no-data: the data directory holds no member data"
         );
         assert_eq!(Kind::read("of-tomorrow: and more"), None);
         assert_eq!(Kind::read("holds no data of a member"), None);

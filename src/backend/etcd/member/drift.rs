@@ -28,13 +28,14 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
         let program = match seen.binary.as_deref() {
             _ if seen.loose.is_some() => Some(Kind::ProgramWritable.into()),
             None => Some(Kind::ProgramMissing.into()),
-            Some("") => Some(Difference::with(Kind::ProgramDiffers, "is no etcd")),
-            Some(version) if version != decoded.version.to_string() => {
-                Some(Difference::with(Kind::ProgramDiffers, format!("is etcd {version}")))
-            }
+            Some("") => Some(Difference::with(Kind::ProgramDiffers, "the file is not an etcd binary")),
+            Some(version) if version != decoded.version.to_string() => Some(Difference::with(
+                Kind::ProgramDiffers,
+                format!("the binary is etcd {version}"),
+            )),
             Some(_) if is_other_program(decoded, seen) => Some(Difference::with(
                 Kind::ProgramDiffers,
-                "is not the program that the last apply left there",
+                "the binary differs from the binary that the last apply installed",
             )),
             Some(_) => None,
         };
@@ -44,11 +45,14 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
         if seen.service == Service::Running {
             let sums = seen.running_sum.as_ref().zip(seen.binary_sum.as_ref());
             if sums.is_some_and(|(runs, there)| runs != there) {
-                let text = "runs another program than its file is now";
+                let text = "the running etcd differs from the binary that is now on disk";
                 found.note(PROCESS, Difference::with(Kind::ProcessDiffers, text));
             }
             if let Some(other) = seen.other_executable(executable) {
-                found.note(PROCESS, Difference::with(Kind::ProcessDiffers, format!("runs {other}")));
+                found.note(
+                    PROCESS,
+                    Difference::with(Kind::ProcessDiffers, format!("the member runs the binary {other}")),
+                );
             }
         }
     }
@@ -98,7 +102,10 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
         found.note(format!("etcdctl-{}", decoded.member.cluster.name), Kind::Missing);
     }
     if seen.restart_pending && seen.service == Service::Running {
-        found.note(PROCESS, Difference::with(Kind::ProcessDiffers, "waits for a restart"));
+        found.note(
+            PROCESS,
+            Difference::with(Kind::ProcessDiffers, "the member still has to be restarted"),
+        );
     }
     if !seen.enabled {
         found.note(BOOT, Kind::NotEnabled);

@@ -34,10 +34,10 @@ pub(crate) enum BringUpError {
     #[error(transparent)]
     View(#[from] ViewError),
     /// The member's user can't use a path.
-    #[error("server {server}: {closed}. Then apply again. The member there was not changed")]
+    #[error("server {server}: {closed}. Then apply again. The member was not changed")]
     Closed { server: String, closed: String },
     #[error(
-        "server {server}: {reset}{}\n\nThen apply again. A new member can instead get a `data_dir` outside that folder. The member was not changed",
+        "server {server}: {reset}{}\n\nThen apply again. A new member can instead get a `data_dir` outside that directory. The member was not changed",
         if *.is_closed { .reset.reopen() } else { String::new() }
     )]
     ResetAtBoot {
@@ -48,7 +48,7 @@ pub(crate) enum BringUpError {
     /// The server does not keep the files, or reports them wrongly.
     #[error(
         "server {server}: the member was installed {MOST_INSTALLS} times, and the server still reports differences{}. Another program may change the \
-         files, or its sha256sum is faulty. Correct that, and apply again",
+         files, or the server's sha256sum may be faulty. Correct that, and apply again",
         if .files.is_empty() { String::new() } else { format!(" in {}", .files.join(", ")) }
     )]
     StillDiffers { server: String, files: Vec<String> },
@@ -68,8 +68,8 @@ pub(crate) enum BringUpError {
     },
     /// etcd does not accept its configuration.
     #[error(
-        "server {server}: etcd {version} does not accept this configuration, and says:\n  {cause}\nIt was asked before anything was stopped or \
-         started. The member and its configuration are as before. Change the option in `config` that this names, and apply again"
+        "server {server}: etcd {version} does not accept this configuration, and says:\n  {cause}\nThe configuration was checked before anything was \
+         stopped or started. The member and its configuration are unchanged. Change the option in `config` that etcd's message names, and apply again"
     )]
     Configuration {
         server: String,
@@ -78,7 +78,9 @@ pub(crate) enum BringUpError {
         cause: String,
     },
     /// The same was said of another member of the cluster a moment ago.
-    #[error("the member of {server} was not changed, for the same reason as that of {first}: see the error of {first}")]
+    #[error(
+        "the member of {server} was not changed, for the same reason as the member of {first}: see the error for {first}"
+    )]
     AsAnother {
         server: String,
         /// The server of which it was said.
@@ -107,8 +109,8 @@ pub(crate) enum BringUpError {
     },
     /// The leader's database has not arrived in time.
     #[error(
-        "the member on server {server} is still receiving the leader's database: {} MB have arrived in {}. The transfer goes on without Terraform, \
-         and the quorum is not affected. Apply again to wait for the rest, and to give the member its vote. To wait longer in one apply, raise \
+        "the member on server {server} is still receiving the leader's database: {} MB have arrived in {}. The transfer continues without Terraform, and \
+         the quorum is not affected. Apply again to wait for the rest, and to promote the member to a voter. To wait longer in one apply, raise \
          `timeouts.create` and `timeouts.update` of the etcd_member",
         .arrived / 1_000_000,
         humantime::format_duration(Duration::from_secs(.waited.as_secs()))
@@ -134,8 +136,8 @@ pub(crate) enum BringUpError {
     Turn { server: String, source: TurnError },
     /// Another member did not come back from its restart.
     #[error(
-        "the member of server {server} was not restarted. That of {failed} came first, and was not restarted, or is not healthy since. Members \
-         restart one at a time. See the error of {failed}, and apply again"
+        "the member of server {server} was not restarted. The rolling restart stopped at the member of {failed}, which was not restarted or has not been \
+         healthy since its restart. Fix the error that is reported for {failed}, and apply again"
     )]
     Halted {
         server: String,
@@ -144,15 +146,15 @@ pub(crate) enum BringUpError {
     },
     /// The members disagree on their list.
     #[error(
-        "the member of server {server} was not changed. The cluster has a quorum, and most of its members did not give the same member list in time. \
-         A member may be slow, or another run may change the list. If Terraform does not reach a server, mend that first. Then apply again. \
-         If a plan says that the cluster is split, follow its advice"
+        "the member of server {server} was not changed. The cluster has a quorum, but a majority of its members did not report the same member list in \
+         time. A member may be slow, or another run may be changing the list. If Terraform can't reach a server, fix that first. Then apply again. If a \
+         plan reports a split brain, follow its advice"
     )]
     InDoubt { server: String },
     /// The snapshot that it is to start with is of a newer etcd.
     #[error(
-        "the member of server {server} is to start with a snapshot of etcd 3.{needs}, which etcd {version} can't read. Set `version` to \
-         3.{needs}, or give `restore` another snapshot, and apply again. Nothing was changed on this server"
+        "the member of server {server} is to be restored from a snapshot of etcd 3.{needs}, which etcd {version} can't read. Set `version` to 3.{needs}, \
+         or give `restore` a different snapshot, and apply again. Nothing was changed on this server"
     )]
     OldForSnapshot {
         server: String,
@@ -161,15 +163,16 @@ pub(crate) enum BringUpError {
         needs: u64,
     },
     /// Its data does not fit the wanted version.
-    #[error("server {server}: {refusal}. The member still runs its version")]
+    #[error("server {server}: {refusal}. The member still runs its previous version")]
     Version {
         server: String,
         refusal: Box<VersionRefusal>,
     },
     /// It would join with a quota that stops the writes of the whole cluster. Both are in bytes.
     #[error(
-        "server {server}: the cluster's database has {size} bytes, and this member's quota is {quota}. The whole cluster would refuse writes. The \
-         member was not added. Set `quota-backend-bytes` in its `config` as on the other members, and apply again"
+        "server {server}: the cluster's database has {size} bytes, but this member's quota is only {quota}. With this member, the whole cluster would \
+         refuse writes. The member was not added. Set `quota-backend-bytes` in this member's `config` to the same value as on the other members, and \
+         apply again"
     )]
     Quota { server: String, quota: u64, size: u64 },
     /// It can't be adopted from the service that runs it.
@@ -183,11 +186,11 @@ pub(crate) enum BringUpError {
     },
     /// Others can't dial it by its name.
     #[error(
-        "the member of server {server} was adopted, and its peer URL stays {url} for now: {why}. Correct that, and apply again"
+        "the member of server {server} was adopted, but its peer URL stays {url} for now: {why}. Correct that, and apply again"
     )]
     Rename { server: String, url: String, why: String },
     /// Something on the server is in the way of snapshots by a timer.
-    #[error("server {server} can't take snapshots by itself: {why}. Nothing was changed on this server")]
+    #[error("server {server} can't take scheduled snapshots: {why}. Nothing was changed on this server")]
     Scheduled { server: String, at: Setting, why: String },
     /// No certificate to talk to the members with.
     #[error(transparent)]

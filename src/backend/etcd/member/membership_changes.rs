@@ -38,14 +38,14 @@ impl BringUp<'_> {
     pub(super) async fn add_url(&self, survey: &Survey) -> Result<(), BringUpError> {
         let Some(own) = own_entry(survey) else { return Ok(()) };
         let urls = [own.peer_urls.as_slice(), &[self.own_peer_url()?]].concat();
-        self.update_urls("adding its new peer URL", survey, own.id, &urls).await
+        self.update_urls("adding the new peer URL", survey, own.id, &urls).await
     }
 
     /// Makes the wanted peer URL the only one.
     pub(super) async fn settle_url(&self, survey: &Survey) -> Result<(), BringUpError> {
         let Some(own) = own_entry(survey) else { return Ok(()) };
         let urls = [self.own_peer_url()?];
-        self.update_urls("removing its previous peer URL", survey, own.id, &urls)
+        self.update_urls("removing the previous peer URL", survey, own.id, &urls)
             .await
     }
 
@@ -94,8 +94,8 @@ impl BringUp<'_> {
     /// Takes a member out of the member list: this one, which lost its data, or one that never voted.
     pub(crate) async fn remove(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
         let what = match Some(id) == survey.list.own {
-            true => "taking its old member out of the cluster",
-            false => "removing a member that never voted",
+            true => "removing the old member from the cluster",
+            false => "removing a member that never became a voter",
         };
         tracing::debug!(id, what);
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
@@ -107,7 +107,7 @@ impl BringUp<'_> {
     pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), BringUpError> {
         let urls = [self.own_peer_url()?];
         self.until_listed(
-            "adding it to the cluster as a learner",
+            "adding the member to the cluster as a learner",
             &survey.voters,
             |members| members.iter().any(|one| one.peer_urls == urls),
             || async { survey.api.member_add_learner(&urls, QUESTION).await.map(drop) },
@@ -150,7 +150,7 @@ impl BringUp<'_> {
     /// which fails with access control (before 3.5.28 and 3.6.6).
     pub(super) async fn promote(&self, survey: &Survey, id: u64) -> Result<(), BringUpError> {
         let what = match Some(id) == survey.list.own {
-            true => "promoting it to a voter",
+            true => "promoting the learner to a voter",
             false => "promoting a learner that an earlier apply left",
         };
         let leader = survey.leading.as_ref().unwrap_or(&survey.api);

@@ -73,8 +73,9 @@ impl BringUp<'_> {
             .values("stale")
             .map(|far| {
                 format!(
-                    "it is still connected to {far}, an address that no server of the cluster has any more. The connection could not be closed from \
-                     outside: that needs `ss` of iproute2, and a kernel with INET_DIAG_DESTROY. The member connects again when it breaks"
+                    "the member is still connected to {far}, an address that no server of the cluster has any more. The connection could not be closed \
+                     by the provider, which needs `ss` of iproute2, and a kernel with INET_DIAG_DESTROY. The member reconnects when that connection \
+                     breaks"
                 )
             })
             .collect();
@@ -82,7 +83,7 @@ impl BringUp<'_> {
         for (name, address) in &self.moved.peers {
             if missing.contains(&address.to_string().as_str()) {
                 left.push(format!(
-                    "it has not reached {name} at {address}. Allow TCP from {} to that address, and check that its member runs",
+                    "the member has not reached {name} at {address}. Allow TCP from {} to that address, and check that the member on {name} is running",
                     self.member.server
                 ));
             }

@@ -294,11 +294,11 @@ impl BringUp<'_> {
 
     pub(super) fn describe_pair(&self, from: &str, to: &str, asked: bool) -> String {
         if !asked {
-            return format!("  {from} does not answer, so it is not known whom it reaches");
+            return format!("  {from} does not respond, so it is not known which members it reaches");
         }
         match self.topology.dials(from, to) {
             Ok(to_address) => format!(
-                "  {from} does not reach {to}, which it dials at {} port {}: let TCP from {from} through to it",
+                "  {from} does not reach {to}, which it dials at {} port {}: allow TCP from {from} to that address and port",
                 to_address.address, to_address.port
             ),
             Err(error) => format!("  {from} does not reach {to}: {error}"),

@@ -400,7 +400,7 @@ impl WantedLeaf {
             return Ok(Err((key, Kind::CertificateMissing.into())));
         }
         let Ok(info) = parse(pem) else {
-            let difference = Difference::with(Kind::CertificateDue, "is no certificate");
+            let difference = Difference::with(Kind::CertificateDue, "the file is not a valid certificate");
             return Ok(Err((certificate, difference)));
         };
         Ok(match needs_renewal(&info, &self.request, &trusted, now, window) {

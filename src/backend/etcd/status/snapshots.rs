@@ -47,8 +47,8 @@ impl ScheduledLook {
             }
         }
         let failed = output.value("snapshots.failed").map(|why| match why {
-            "" => "its last run failed, and its log says why".to_owned(),
-            why => format!("its last run took none: {why}"),
+            "" => "the last run failed, and the snapshot service's log says why".to_owned(),
+            why => format!("the last run took no snapshot: {why}"),
         });
         let copier = output.value("snapshots.copier").filter(|result| *result != "success");
         let uncopied = output
@@ -56,12 +56,12 @@ impl ScheduledLook {
             .or(copier.map(|_| "the log of etcd-snapshot-copy says why"));
         let undeleted = output
             .value("snapshots.undeleted")
-            .map(|why| format!("its old snapshots stay in the bucket: {why}"));
-        let uncopied = uncopied.map(|why| format!("its last snapshot is not in the bucket: {why}"));
+            .map(|why| format!("old snapshots could not be deleted from the bucket: {why}"));
+        let uncopied = uncopied.map(|why| format!("the last snapshot was not copied to the bucket: {why}"));
         let copied = output.value("snapshots.copied");
         let copied = copied.and_then(|name| Name::parse(cluster.as_str(), name));
         let timer = ServiceState::of_timer(output);
-        let idle = (!timer.is_active()).then(|| "its timer does not run".to_owned());
+        let idle = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
         Some(Self {
             directory,
             count,
@@ -89,7 +89,10 @@ mod tests {
         let newest = seen.newest.unwrap();
         assert_eq!((seen.count, newest.revision, newest.size), (2, 9, 100));
         assert_eq!(newest.taken_at, "2026-01-02T03:04:05Z");
-        assert_eq!(seen.error.unwrap(), "its last run took none: the member is a learner");
+        assert_eq!(
+            seen.error.unwrap(),
+            "the last run took no snapshot: the member is a learner"
+        );
     }
 
     #[test]
@@ -98,7 +101,7 @@ mod tests {
             snapshots.uncopied=the store answers 403 AccessDenied\n";
         let seen = look(stdout).unwrap();
         assert_eq!(seen.copied.unwrap(), "2026-01-02T03:04:05Z");
-        let said = "its last snapshot is not in the bucket: the store answers 403 AccessDenied";
+        let said = "the last snapshot was not copied to the bucket: the store answers 403 AccessDenied";
         assert_eq!(seen.error.unwrap(), said);
     }
 
@@ -106,7 +109,7 @@ mod tests {
     fn a_timer_that_does_not_run_is_said() {
         let seen = look("snapshots.directory=/snapshots\ntimer.ActiveState=inactive\n").unwrap();
         assert_eq!((seen.count, seen.newest), (0, None));
-        assert_eq!(seen.error.unwrap(), "its timer does not run");
+        assert_eq!(seen.error.unwrap(), "the snapshot timer is not running");
         assert_eq!(look(""), None);
     }
 }

@@ -86,7 +86,8 @@ impl BringUp<'_> {
             }
         }
         Err(self.not_now(
-            "no server that it could join through has a token in /var/lib/rancher/k3s/server/token".to_owned(),
+            "none of the servers through which it could join has a token in /var/lib/rancher/k3s/server/token"
+                .to_owned(),
         ))
     }
 
@@ -94,7 +95,7 @@ impl BringUp<'_> {
         let Some(server) = self.server.cluster.servers.get(name) else {
             return Err(BringUpError::Refused {
                 server: name.to_owned(),
-                refusal: K3sRefusal::Unreached("it is not in `servers` of the cluster".to_owned()),
+                refusal: K3sRefusal::Unreached("the server is not in `servers` of the cluster".to_owned()),
             });
         };
         Ok(self
@@ -170,7 +171,8 @@ impl BringUp<'_> {
                 source: late.into(),
             },
             Obstacle::Halted(failed) => {
-                let why = format!("{failed} did not come back from its own restart, so no other server is restarted");
+                let why =
+                    format!("the rolling restart stopped, because {failed} did not become healthy after its restart");
                 not_now(why, Vec::new())
             }
             Obstacle::Refused(_, Some(damage)) => {
@@ -188,7 +190,7 @@ impl BringUp<'_> {
             },
             // Of several servers that waited for the same members, the first one names them.
             Obstacle::Refused(refusal, _) if refusal.may_pass() => match self.session().once.note_refusal(&server) {
-                Some(first) => not_now(format!("the error about server {first} says why"), Vec::new()),
+                Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
                 None => {
                     let down = self.others_down().await;
                     not_now(reason(&refusal, &down), down)
@@ -203,30 +205,31 @@ impl BringUp<'_> {
 fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
     let names: Vec<&str> = down.iter().map(|one| one.server.as_str()).collect();
     let names = if names.is_empty() {
-        "the others".to_owned()
+        "the other servers".to_owned()
     } else {
         names.join(", ")
     };
     match *refusal {
         MemberRefusal::NoQuorum => format!(
-            "no server of the cluster answers as one whose etcd has a leader. Bring back {names} first. If only this change can bring the cluster \
+            "the cluster has no quorum: no server that responds has an etcd leader. Bring back {names} first. If only this change can bring the cluster \
              back, run `{}` on this server. Then apply again",
             by_hand::stop("k3s")
         ),
         MemberRefusal::NoCluster => format!(
-            "no server of the cluster answers as one whose etcd has a leader, so there is nothing to join. Bring back {names} first"
+            "no server that responds has an etcd leader, so there is no cluster to join. Bring back {names} first"
         ),
         MemberRefusal::Quorum { others, healthy } => format!(
-            "its old member has no data any more, and can't be removed. {} of the {others} other voters have to agree, and {healthy} are healthy. \
-             Bring back {names} first",
+            "its old etcd member has lost its data, and can't be removed without a quorum. {} of the {others} other voters have to agree, but only \
+             {healthy} are healthy. Bring back {names} first",
             quorum(others)
         ),
         MemberRefusal::NoRoom { voters, healthy } => format!(
-            "only {healthy} of {voters} voters are healthy, so none can be added. Bring back {names} first, or remove dead servers from the \
+            "only {healthy} of {voters} voters are healthy, so no member can be added. Bring back {names} first, or remove dead servers from the \
              configuration"
         ),
         MemberRefusal::Restart { voters, healthy } => format!(
-            "of {voters} voting members {} have to stay healthy while it is restarted, and of the others only {healthy} are. Bring back {names} first",
+            "a restart would cause quorum loss. Of {voters} voting members, {} have to stay healthy during the restart, but only {healthy} of the other \
+             members are healthy. Bring back {names} first",
             quorum(voters)
         ),
         _ => refusal.to_string(),

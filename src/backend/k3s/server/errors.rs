@@ -24,10 +24,10 @@ pub(crate) enum BringUpError {
     #[error(transparent)]
     Run(#[from] RunError),
     /// The program is not there.
-    #[error("k3s is not on server {server}: {why}")]
+    #[error("k3s could not be installed on server {server}: {why}")]
     Binary { server: String, why: String },
     /// This version can't follow the one that was there.
-    #[error("server {server} has run k3s {from}, and the program is k3s {to}. {misstep}")]
+    #[error("server {server} has run k3s {from}, and the binary to install is k3s {to}. {misstep}")]
     Version {
         server: String,
         /// The version that it has run.
@@ -38,7 +38,7 @@ pub(crate) enum BringUpError {
     },
     /// Another server runs a version that is too far away.
     #[error(
-        "k3s {to} can't run beside server {other}, which runs {runs}: {misstep}. k3s was not started or restarted."
+        "k3s {to} can't run in one cluster with server {other}, which runs {runs}: {misstep}. k3s was not started or restarted."
     )]
     Skew {
         to: String,
@@ -75,8 +75,9 @@ pub(crate) enum BringUpError {
     },
     /// k3s would not have it join.
     #[error(
-        "server {server} did not join. There {}, as on server {other}. k3s refuses a server with other options than the cluster has. If the others \
-         are to get the same options, apply again. They were not restarted in time", said(.differences)
+        "server {server} did not join, because its options differ: {}, which is the value on server {other}. k3s refuses a server whose \
+         options differ from the cluster's. If you are changing the options on all servers, the other servers were not restarted in time: apply again",
+        said(.differences)
     )]
     Differs {
         server: String,
@@ -110,7 +111,7 @@ pub(crate) enum BringUpError {
         last: Box<EtcdClientError>,
     },
     /// Some directed pairs are not connected.
-    #[error("k3s runs, and not all etcd members were seen to reach each other:\n{}", .0.join("\n"))]
+    #[error("k3s is running, but not all etcd members were seen to reach each other:\n{}", .0.join("\n"))]
     Pairs(Vec<String>),
 }
 

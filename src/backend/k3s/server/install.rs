@@ -249,7 +249,7 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
             host.run_checked(&script).await?;
             to
         }
-        _ => return Err(failed("install says nothing".to_owned())),
+        _ => return Err(failed("`install` names no source for the k3s binary".to_owned())),
     };
     let Installed {
         version: found,
@@ -259,15 +259,15 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
     } = look(host, server, &path).await?;
     if let Some(loose) = loose {
         return Err(failed(format!(
-            "another user than root can change what root would run from {path} ({loose}). Make it root's alone (`chown root:root`, \
-             `chmod go-w`), the folders above it too, or use another place. Nothing was changed on this server"
+            "a user other than root can modify the binary at {path}, which runs as root ({loose}). Make the binary and its parent directories writable \
+             only by root (`chown root:root`, `chmod go-w`), or use a different location. Nothing was changed on this server"
         )));
     }
     is_wanted(install, &path, sum.as_deref()).map_err(&failed)?;
     match (found, &server.version) {
-        (None, _) => Err(failed(format!("there is no program at {path}"))),
+        (None, _) => Err(failed(format!("there is no k3s binary at {path}"))),
         (Some(found), Some(wanted)) if version_text(&found) != version_text(wanted) => Err(failed(format!(
-            "the program at {path} is k3s {found}, and version is {wanted}"
+            "the binary at {path} is k3s {found}, but `version` is {wanted}"
         ))),
         (Some(version), _) => Ok(Program { path, version, sum }),
     }
@@ -287,7 +287,7 @@ async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
 fn is_wanted(install: &Install, path: &str, found: Option<&str>) -> Result<(), String> {
     match (&install.sha256, found) {
         (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
-            "{path} has the SHA-256 {found}, and `sha256` is {wanted}. Nothing was changed on this server"
+            "{path} has the SHA-256 {found}, but `sha256` is {wanted}. Nothing was changed on this server"
         )),
         _ => Ok(()),
     }

@@ -40,55 +40,81 @@ pub(super) fn installed_at(sha256: &str) -> String {
 
 /// Options that this provider sets, or that would break what it does.
 pub(crate) const OWNED: &[(&str, &str)] = &[
-    ("token", "it comes from the cluster"),
+    ("token", "the token comes from the cluster"),
     ("token-file", "the token comes from the cluster"),
-    ("agent-token", "it is `agent_token` of etcd_k3s_cluster"),
-    ("agent-token-file", "it is `agent_token` of etcd_k3s_cluster"),
+    (
+        "agent-token",
+        "the agent token comes from `agent_token` of etcd_k3s_cluster",
+    ),
+    (
+        "agent-token-file",
+        "the agent token comes from `agent_token` of etcd_k3s_cluster",
+    ),
     (
         "etcd-s3-secret-key",
-        "plans and state show options; k3s takes it from a Secret (etcd-s3-config-secret), or from a file of yours in /etc/rancher/k3s/config.yaml.d",
+        "options are visible in plans and in the state. Give k3s this secret in a Kubernetes Secret (etcd-s3-config-secret), or in a file of your own in \
+         /etc/rancher/k3s/config.yaml.d",
     ),
     (
         "etcd-s3-session-token",
-        "plans and state show options; k3s takes it from a Secret (etcd-s3-config-secret), or from a file of yours in /etc/rancher/k3s/config.yaml.d",
+        "options are visible in plans and in the state. Give k3s this secret in a Kubernetes Secret (etcd-s3-config-secret), or in a file of your own in \
+         /etc/rancher/k3s/config.yaml.d",
     ),
     ("server", "servers join through whichever server is up"),
     (
         "cluster-init",
-        "the cluster is founded once, by the server that is created first",
+        "the cluster is bootstrapped once, by the server that is created first",
     ),
     (
         "cluster-reset",
-        "it is no option for a service; run `k3s server --cluster-reset` by hand",
+        "k3s runs as a service, and this option is only for a single run: run `k3s server --cluster-reset` by hand",
     ),
     (
         "cluster-reset-restore-path",
-        "it is no option for a service; run `k3s server --cluster-reset` by hand",
+        "k3s runs as a service, and this option is only for a single run: run `k3s server --cluster-reset` by hand",
     ),
-    ("node-ip", "it is the address of the server's etcd member"),
-    ("node-external-ip", "it is the server's public_address"),
-    ("advertise-address", "it follows from the server's addresses"),
-    ("data-dir", "it is /var/lib/rancher/k3s"),
-    ("config", "it is /etc/rancher/k3s/config.yaml"),
-    ("write-kubeconfig", "it is /etc/rancher/k3s/k3s.yaml"),
-    ("https-listen-port", "it is 6443"),
+    (
+        "node-ip",
+        "the node IP is always the address of the server's etcd member",
+    ),
+    (
+        "node-external-ip",
+        "the external IP is always the server's public_address",
+    ),
+    (
+        "advertise-address",
+        "the advertised address is derived from the server's addresses",
+    ),
+    ("data-dir", "the data directory is always /var/lib/rancher/k3s"),
+    (
+        "config",
+        "the configuration file is always /etc/rancher/k3s/config.yaml",
+    ),
+    (
+        "write-kubeconfig",
+        "the kubeconfig is always written to /etc/rancher/k3s/k3s.yaml",
+    ),
+    ("https-listen-port", "the API server's port is always 6443"),
     (
         "bind-address",
         "the server is reached at its private and its public address",
     ),
     ("disable-etcd", "each server of this cluster runs etcd"),
-    ("disable-apiserver", "other servers could not join through this one"),
-    ("datastore-endpoint", "it comes from the cluster's `datastore`"),
-    ("datastore-cafile", "it comes from the cluster's `datastore`"),
-    ("datastore-certfile", "it comes from the cluster's `datastore`"),
-    ("datastore-keyfile", "it comes from the cluster's `datastore`"),
+    (
+        "disable-apiserver",
+        "every server runs the API server, so that other servers can join through it",
+    ),
+    ("datastore-endpoint", "this option comes from the cluster's `datastore`"),
+    ("datastore-cafile", "this option comes from the cluster's `datastore`"),
+    ("datastore-certfile", "this option comes from the cluster's `datastore`"),
+    ("datastore-keyfile", "this option comes from the cluster's `datastore`"),
     (
         "vpn-auth",
-        "the VPN's addresses would replace those that the provider translates",
+        "the VPN's addresses would replace the addresses that the provider translates",
     ),
     (
         "vpn-auth-file",
-        "the VPN's addresses would replace those that the provider translates",
+        "the VPN's addresses would replace the addresses that the provider translates",
     ),
 ];
 

@@ -180,7 +180,7 @@ impl RemoveMember for Reached<'_, '_> {
         self.host.run_checked(&script).await?;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
         let remove = || survey.api.member_remove(id, QUESTION);
-        self.up.listed("removing its old member", survey, gone, remove).await?;
+        self.up.listed("removing the old member", survey, gone, remove).await?;
         self.up.forget(self.host).await
     }
 }
@@ -286,8 +286,9 @@ impl Backend for Reached<'_, '_> {
     }
 
     fn still_differs_error(&self, _: &Installed) -> BringUpError {
-        self.up
-            .not_now("its files differ again each time that they are written".to_owned())
+        self.up.not_now(
+            "its files still differ from the configuration after each time that the provider writes them".to_owned(),
+        )
     }
 
     async fn install(
@@ -355,12 +356,12 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn exited_error(&self) -> BringUpError {
-        self.failure("k3s ended several times there, and its etcd is no voter yet. Apply again")
+        self.failure("k3s exited several times on this server, and its etcd member is not a voter yet. Apply again")
             .await
     }
 
     async fn no_answer_error(&self, _: Duration, (): ()) -> BringUpError {
-        self.failure("k3s runs there, and its etcd did not become a voter in time")
+        self.failure("k3s is running on this server, but its etcd member did not become a voter in time")
             .await
     }
 

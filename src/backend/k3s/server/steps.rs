@@ -93,8 +93,8 @@ impl<'a> BringUp<'a> {
             let failed = install::has_failed(&output);
             if failed || self.remaining() < AGAIN {
                 let what = match failed {
-                    true => "ends again and again".to_owned(),
-                    false => "runs, and was not ready in time".to_owned(),
+                    true => "keeps exiting".to_owned(),
+                    false => "is running, but did not become ready in time".to_owned(),
                 };
                 let mut lines: Vec<String> = output.values("log").map(str::to_owned).collect();
                 lines.extend(self.way_out(host).await.map(|way_out| format!("\n{way_out}")));

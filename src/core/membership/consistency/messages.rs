@@ -21,7 +21,7 @@ impl Disagreement {
             None => names(group),
         };
         let sides: Vec<String> = self.groups.iter().map(side).collect();
-        format!("the members hold different data: {}", sides.join(" against "))
+        format!("the members hold different data: {}", sides.join(" versus "))
     }
 
     fn replace(&self, kept: &Group) -> String {
@@ -57,7 +57,7 @@ impl fmt::Display for Disagreement {
         };
         write!(
             f,
-            "{}. A restart could end a good member, and a join could copy the damage. ",
+            "{}. A restart could make a member with good data exit, and a join could copy the damaged data. ",
             self.finding()
         )?;
         match self.right() {
@@ -65,28 +65,33 @@ impl fmt::Display for Disagreement {
                 let suspects = self.suspects().join(", ");
                 let by_user = self.subject.trusted.as_deref().is_some_and(|server| right.has(server));
                 let (reason, command) = match by_user {
-                    true => (format!("{TRUSTED_MEMBER} trusts {}", names(right)), self.trust(right)),
+                    true => (
+                        format!("{TRUSTED_MEMBER} says to trust {}", names(right)),
+                        self.trust(right),
+                    ),
                     false => (
-                        "The majority is probably right, not certainly".to_owned(),
+                        "The majority probably has the right data, but that is not certain".to_owned(),
                         self.replace(right),
                     ),
                 };
                 write!(
                     f,
-                    "{reason}. First save the data of {suspects}, as root there:\n\n  {save}\n\nThen replace {suspects}:\n\n  {command}\n\n\
-                     If you know that another side has the right data, take a snapshot on the others, and keep that side instead:\n"
+                    "{reason}. First save the data of {suspects}, by running this as root on each:\n\n  {save}\n\nThen replace {suspects}:\n\n  \
+                     {command}\n\nIf you know that a different group of members has the right data, take a snapshot on the remaining members, and run \
+                     the command that keeps that group instead:\n"
                 )?;
             }
             None => write!(
                 f,
-                "No side is a majority of the {} voters. First save the data of each member, as root there:\n\n  {save}\n\nThen compare the keys, and \
-                 keep the side that has the right data. Take servers that are down for good out of the configuration first:\n",
+                "No group of members with the same data is a majority of the {} voters. First save the data of each member, by running this as root on \
+                 each:\n\n  {save}\n\nThen compare the keys, and remove servers that are down for good from the configuration. Then run the command \
+                 that keeps the group with the right data:\n",
                 self.subject.voters
             )?,
         }
         for group in self.groups.iter().filter(|group| Some(*group) != self.right()) {
             write!(f, "\n  {}", self.trust(group))?;
         }
-        f.write_str("\n\nSee \"Members that hold different data\" in the guide on disaster recovery")
+        f.write_str("\n\nSee \"Members that hold different data\" in the guide \"Disaster recovery\"")
     }
 }

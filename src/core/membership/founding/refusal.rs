@@ -39,11 +39,12 @@ pub(crate) fn port_taken(port: u16, process: &str) -> String {
     let cluster = process.strip_prefix("preflight-etcd-");
     match cluster.and_then(|name| name.strip_suffix(".service")) {
         Some(cluster) => format!(
-            "port {port} is in use by the preflight of the etcd cluster {cluster}. Another run of this provider began it there. It ends with that \
-             run, or within 45 s if that run was cut off. Then apply again"
+            "port {port} is in use by the preflight check of the etcd cluster {cluster}, which a different run of this provider started on this server. \
+             The port is released when that run finishes, or within 45 s if that run was interrupted. Then apply again"
         ),
         None => format!(
-            "port {port} is in use by {process}. Choose another port with the server's peer_port or client_port. If that process is not needed, stop it instead"
+            "port {port} is in use by {process}. Choose a different port with the server's peer_port or client_port. If that process is not needed, stop \
+             it instead"
         ),
     }
 }
@@ -52,35 +53,36 @@ impl fmt::Display for FoundingRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FoundingRefusal::K3s(why) => why.fmt(f),
-            FoundingRefusal::Unreached(why) => write!(f, "could not be observed: {why}"),
+            FoundingRefusal::Unreached(why) => write!(f, "could not be inspected: {why}"),
             FoundingRefusal::HoldsData(directory) => write!(
                 f,
-                "holds the data of a member of this cluster in {directory}. A cluster is founded only on servers without data. Import the cluster"
+                "holds the data of a member of this cluster in {directory}. A cluster is bootstrapped only on servers without data. Import the existing \
+                 cluster instead"
             ),
             FoundingRefusal::HoldsUnknownData(directory) => write!(
                 f,
-                "holds the data of an etcd member in {directory}, and nothing there says of which cluster. A cluster is founded only on \
-                 servers without data. Run there as root:\n  mv -T {directory} {directory}.removed-$(date -u +%Y%m%dT%H%M%SZ) || mv -T \
-                 {directory}/member {directory}/member.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf you need the data, \
-                 continue with \"Back from data that was set aside\" in the guide on disaster recovery. If not, apply again"
+                "holds the data of an etcd member in {directory}, and nothing on the server says which cluster the data belongs to. A cluster is \
+                 bootstrapped only on servers without data. To move the data aside, run on the server as root:\n  mv -T {directory} \
+                 {directory}.removed-$(date -u +%Y%m%dT%H%M%SZ) || mv -T {directory}/member {directory}/member.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf \
+                 you need the data, see \"Recover data that was moved aside\" in the guide \"Disaster recovery\". If you don't need it, apply again"
             ),
-            FoundingRefusal::Unmounted(point) => write!(f, "can't found the cluster: {}", unmounted::advice(point)),
+            FoundingRefusal::Unmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted::advice(point)),
             FoundingRefusal::OtherCluster(token) => write!(
                 f,
-                "belongs to a cluster of the same name with the token {token:?}. If it is the same cluster, import it. \
-                 If it is another one, choose another name for this one"
+                "belongs to a cluster of the same name with the token {token:?}. If that is the cluster that you are configuring, import it. If it is a \
+                 different cluster, choose a different name for the new cluster"
             ),
             FoundingRefusal::PortTaken(port, process) => f.write_str(&port_taken(*port, process)),
             FoundingRefusal::HalfFounded { started, founders } => write!(
                 f,
-                "holds the data of a member of this cluster, whose founding is under way. {started} of {founders} founding members have started, and \
-                 a quorum is {}. Other servers, or other peer ports, would found another cluster next to it. Put `servers` back as they were, and \
-                 apply. Change them after that",
+                "holds the data of a member of this cluster, whose bootstrap is not finished. {started} of {founders} initial members have started, and \
+                 a quorum is {}. Changing the servers or their peer ports now would bootstrap a second cluster next to the first. Put `servers` back as \
+                 they were, and apply. Make the change after that apply",
                 quorum(*founders)
             ),
             FoundingRefusal::PermitLost => f.write_str(
-                "has no founding permit any more, and its member never got any data. The other members have theirs, and are no quorum. Go on from \
-                 one of these: see \"Go on from a survivor\" in the guide on disaster recovery",
+                "has lost its one-time bootstrap permit, and its member never got any data. The other members have data, but are too few for a quorum. \
+                 Recover the cluster from one of those members: see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
             ),
         }
     }

@@ -10,15 +10,15 @@ impl fmt::Display for Remark {
         match self {
             Self::SlowDisk(ms) => write!(
                 f,
-                "takes {ms:.0} ms for a synchronous write of its log, on average since it was started. Each write of the cluster waits for that, and \
-                 a leader with such a disk loses its leadership. It should take 10 ms or less"
+                "takes {ms:.0} ms for a synchronous write of etcd's log, on average since the member started. Every write to the cluster waits for such \
+                 a disk write, and a leader with such a disk loses its leadership. A synchronous write should take 10 ms or less"
             ),
             Self::Clock(ms) => {
                 let direction = if *ms < 0 { "behind" } else { "ahead of" };
                 let tenths = ms.unsigned_abs() / 100;
                 write!(
                     f,
-                    "has a clock that is {}.{} s {direction} that of the machine that runs Terraform. Leases and certificates depend on clocks. Run \
+                    "has a clock that is {}.{} s {direction} the clock of the machine that runs Terraform. Leases and certificates depend on clocks. Run \
                      a time service on both machines",
                     tenths / 10,
                     tenths % 10
@@ -27,7 +27,7 @@ impl fmt::Display for Remark {
             Self::Far(peer, ms, election) => write!(
                 f,
                 "has a round trip of {ms:.0} ms to {peer}. That is too long for an election timeout of {election} ms: one late packet starts an \
-                 election. Set election_timeout of the cluster to ten round trips, and heartbeat_interval to one"
+                 election. Set election_timeout of the cluster to ten times the round trip, and heartbeat_interval to one round trip"
             ),
         }
     }
@@ -53,31 +53,31 @@ impl fmt::Display for Problem {
             } => write!(
                 f,
                 "it is unknown whether there is a quorum. {healthy} of {voters} voting members are known to be healthy, and {quorum} are needed. The \
-                 servers of {unreached} were not reached"
+                 servers of {unreached} members could not be reached"
             ),
             Self::Leaders => write!(
                 f,
-                "the members follow different leaders: an election is under way, or the network is split"
+                "the members follow different leaders: an election is under way, or the network is partitioned"
             ),
             Self::Unreached(name, why) => write!(f, "{name}: its server can't be reached: {why}"),
             Self::Stopped(name, state, log) => write!(
                 f,
-                "{name}: its etcd does not run (the service is {state}); `{log}` on the server says why"
+                "{name}: etcd is not running (the service is {state}); `{log}` on the server shows why"
             ),
             Self::PortTaken(name, port, process) => write!(
                 f,
-                "{name}: port {port} of its etcd is taken by {process}: end that, or move it to another port"
+                "{name}: etcd's port {port} is in use by {process}: stop that process, or move it to a different port"
             ),
             Self::SlowDisk(name, ms) => write!(
                 f,
-                "{name}: its disk takes {ms:.0} ms for a synchronous write. Heartbeats and each write of the cluster wait for that. It should take \
-                 10 ms or less"
+                "{name}: its disk takes {ms:.0} ms for a synchronous write. Heartbeats and every write to the cluster wait for the disk. A synchronous \
+                 write should take 10 ms or less"
             ),
             Self::Timing(pair, ms, election) => write!(
                 f,
-                "a round trip between {} and {} takes {ms:.0} ms. That is too long for an election timeout of {election} ms: one late packet starts \
-                 an election. Set heartbeat_interval to one round trip and election_timeout to ten ({:.0} and {:.0}, for example). Members are \
-                 restarted one at a time",
+                "a round trip between {} and {} takes {ms:.0} ms. That is too long for an election timeout of {election} ms: one late packet starts an \
+                 election. Set heartbeat_interval to one round trip and election_timeout to ten round trips ({:.0} and {:.0}, for example). The change \
+                 causes a rolling restart",
                 pair.from,
                 pair.to,
                 (ms / 10.0).ceil() * 10.0,
@@ -85,16 +85,19 @@ impl fmt::Display for Problem {
             ),
             Self::Lossy(pair, percent) => write!(
                 f,
-                "{percent:.1}% of the packets from {} to {} are lost: writes wait for those that are sent again. `links` has the loss in each direction",
+                "{percent:.1}% of the packets from {} to {} are lost, so writes wait for retransmissions. `links` shows the loss in each direction",
                 pair.from, pair.to
             ),
             Self::Unhealthy(name, why) => write!(f, "{name}: etcd is not healthy: {why}"),
-            Self::NotListed(name) => write!(f, "{name}: the cluster's member list doesn't have it"),
-            Self::Foreign(name) => write!(f, "the member list has {name}, which is on none of the servers"),
+            Self::NotListed(name) => write!(f, "{name}: the member is not in the cluster's member list"),
+            Self::Foreign(name) => write!(
+                f,
+                "the member list has the member {name}, which is on none of the configured servers"
+            ),
             Self::Alarm(name, alarm) => write!(f, "{name}: the alarm {alarm} is raised"),
             Self::AlarmElsewhere(who, alarm) => write!(
                 f,
-                "the alarm {alarm} of {who} is raised still, and keeps the cluster from writing; the action `etcd_disarm_alarms` disarms it"
+                "the alarm {alarm} of {who} is still raised, and blocks writes to the cluster; the action `etcd_disarm_alarms` disarms the alarm"
             ),
             Self::NearlyFull(name, percent) => write!(
                 f,
@@ -119,7 +122,7 @@ impl fmt::Display for Problem {
             ),
             Self::Address(pair) => write!(
                 f,
-                "{} has {} at {} in its /etc/hosts, and should have {}; `terraform apply` writes that",
+                "{} has {} at {} in its /etc/hosts, and should have {}; `terraform apply` corrects the entry",
                 pair.from,
                 pair.to,
                 pair.address.as_deref().unwrap_or_default(),
@@ -142,8 +145,8 @@ impl fmt::Display for Problem {
                         "; {} rejected {count} connections from {from} in the last minutes: {why}",
                         pair.to
                     ),
-                    (None, Some(why)) => write!(f, ": {why}. Let TCP from {} through to it", pair.from),
-                    (None, None) => write!(f, ", though a connection can be opened: look again in a minute"),
+                    (None, Some(why)) => write!(f, ": {why}. Allow TCP from {} to that address and port", pair.from),
+                    (None, None) => write!(f, ", although a TCP connection can be opened: check again in a minute"),
                 }
             }
         }

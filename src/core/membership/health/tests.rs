@@ -79,7 +79,7 @@ fn a_dead_direction_names_both_ends_and_the_rejection() {
     assert_eq!(
         said(&health),
         [
-            "b1 does not reach a1, which it dials at 203.0.113.11 port 2380: no answer within 3 s. Let TCP from b1 through to it"
+            "b1 does not reach a1, which it dials at 203.0.113.11 port 2380: no answer within 3 s. Allow TCP from b1 to that address and port"
         ]
     );
     pair.rejected = Some((14, "203.0.113.29".to_owned(), "tls: bad".to_owned()));
@@ -168,9 +168,9 @@ fn a_slow_disk_and_a_taken_port_are_said() {
         said[0].starts_with("a1: its disk takes 150 ms for a synchronous write"),
         "{said:?}"
     );
-    assert!(said[1].starts_with("c1: its etcd does not run"), "{said:?}");
+    assert!(said[1].starts_with("c1: etcd is not running"), "{said:?}");
     assert!(
-        said[2].starts_with("c1: port 2380 of its etcd is taken by nc (process 7)"),
+        said[2].starts_with("c1: etcd's port 2380 is in use by nc (process 7)"),
         "{said:?}"
     );
     assert_eq!(said.len(), 3, "{said:?}");
@@ -195,7 +195,7 @@ fn a_verified_member_may_be_remarkable() {
     );
     let said: Vec<String> = all.iter().map(ToString::to_string).collect();
     assert!(
-        said[1].starts_with("has a clock that is 20.0 s behind that of the machine that runs Terraform"),
+        said[1].starts_with("has a clock that is 20.0 s behind the clock of the machine that runs Terraform"),
         "{said:?}"
     );
     assert!(said[2].starts_with("has a round trip of 150 ms to c1"), "{said:?}");

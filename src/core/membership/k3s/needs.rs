@@ -6,23 +6,23 @@ use super::shared::Shared;
 #[strum(prefix = "k3s-")]
 pub enum Need {
     #[error(
-        "has data, and no server of its cluster has the file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). Each \
-         server would make a key of its own, and could not read the secrets of the others. k3s was not restarted. Turn the encryption on in four \
-         steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  \
-         3. Run `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  \
-         4. Run `systemctl restart k3s` on that server, and then on the others, one at a time.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
+        "has data, and no server of its cluster has the key file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). \
+         Each server would generate its own key, and could not read the secrets of the other servers. k3s was not restarted. Turn the encryption on in \
+         four steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  3. Run \
+         `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  4. Run `systemctl \
+         restart k3s` on that server, and then on the other servers, one at a time.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
     )]
     #[strum(serialize = "no-encryption-key")]
     EncryptionKey,
     #[error(
-        "can't make a WireGuard interface, so flannel would end k3s and its etcd. k3s was not started or restarted. Run `modprobe wireguard` there, \
-         or install a kernel that has it (Linux 5.6, RHEL 9). Then apply again"
+        "can't create a WireGuard interface, so flannel would make k3s and its etcd exit. k3s was not started or restarted. Run `modprobe wireguard` on \
+         the server, or install a kernel that has WireGuard (Linux 5.6, RHEL 9). Then apply again"
     )]
     #[strum(serialize = "no-wireguard")]
     WireGuard,
     #[error(
-        "has no interface with the name that `flannel-iface` gives, so k3s and its etcd would not start. k3s was not started or restarted. Run \
-         `ip -brief address` there, and write one of its names into `config`. Then apply again"
+        "has no interface with the name that `flannel-iface` gives, so k3s and its etcd would not start. k3s was not started or restarted. Run `ip \
+         -brief address` on the server, and set `flannel-iface` in `config` to one of the listed names. Then apply again"
     )]
     #[strum(serialize = "no-flannel-interface")]
     Interface,

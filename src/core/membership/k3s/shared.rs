@@ -132,7 +132,7 @@ fn tenth(range: &str) -> String {
         .and_then(|(first, _)| first.parse::<Ipv4Addr>().ok());
     match first.and_then(|first| u32::from(first).checked_add(10)) {
         Some(tenth) => Ipv4Addr::from(tenth).to_string(),
-        None => format!("the tenth of {range}"),
+        None => format!("the tenth address of {range}"),
     }
 }
 

@@ -5,17 +5,20 @@
 #[strum(serialize_all = "kebab-case", prefix = "k3s-version-")]
 pub enum Misstep {
     /// An earlier minor version.
-    #[error("k3s does not go back to an earlier minor version: it could not read what the newer one wrote")]
+    #[error(
+        "k3s can't be downgraded to an earlier minor version: the older version could not read what the newer version wrote"
+    )]
     #[strum(serialize = "downgrade")]
     Back,
     /// <https://github.com/k3s-io/k3s/issues/13485>, <https://etcd.io/blog/2025/zombie_members_upgrade/>.
     #[error(
-        "k3s v1.34 has etcd 3.6, and removed members come back unless etcd 3.5.26 ran before. Install v1.33.8 or a later v1.33 on all servers first"
+        "k3s v1.34 has etcd 3.6, and removed members reappear unless the cluster has run etcd 3.5.26 first. Install v1.33.8 or a later v1.33 on all \
+         servers first"
     )]
     #[strum(serialize = "source-too-old")]
     OldEtcd,
     /// Minor versions would be left out.
-    #[error("k3s takes one minor version at a time. Install {next} on all servers first")]
+    #[error("k3s must be upgraded one minor version at a time. Install {next} on all servers first")]
     #[strum(serialize = "skips-minor")]
     TooFar { next: String },
 }

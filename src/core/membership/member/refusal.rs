@@ -132,7 +132,7 @@ impl fmt::Display for MemberRefusal {
         match self {
             MemberRefusal::K3s(why) => why.fmt(f),
             MemberRefusal::ForeignData => f.write_str(
-                "the data directory is not empty, and its files are not this member's. Move them to another place, and apply again",
+                "the data directory is not empty, and its files are not this member's. Move the files out of the data directory, and apply again",
             ),
             MemberRefusal::Unmounted(point) => write!(
                 f,
@@ -140,131 +140,135 @@ impl fmt::Display for MemberRefusal {
                 crate::core::membership::unmounted::advice(point)
             ),
             MemberRefusal::Unrecognised => f.write_str(
-                "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data are not those that \
-                 the state has for this member, and no quorum answers that could confirm them. Nothing was changed on this server. Check that it \
-                 has the right volume, bring the other members back, and apply again. If you know that the data is this member's, write the \
-                 cluster's `token` into that file, and apply. `terraform state show` of the etcd_cluster prints it",
+                "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data differ from this member's \
+                 IDs in the Terraform state, and no quorum responds that could confirm whose data it is. Nothing was changed on this server. Check that \
+                 the server has the right volume, bring the other members back, and apply again. If you know that the data is this member's, write the \
+                 cluster's `token` into that file, and apply. `terraform state show` of the etcd_cluster prints the token",
             ),
             MemberRefusal::RunsElsewhere => f.write_str(
-                "it has the data of its member, and another machine still runs that member. Two processes with one ID can vote twice. Nothing was \
-                 changed on this server. Shut the previous machine down for good, and apply again. If this server has a copy of that machine's \
-                 volume, give it the volume itself, which is newer",
+                "this server has the member's data, but a different machine still runs that member. Two processes with one ID can vote twice. Nothing \
+                 was changed on this server. Shut the previous machine down for good, and apply again. If this server has a copy of that machine's \
+                 volume, attach the original volume instead, which is newer",
             ),
             MemberRefusal::TokenGone => f.write_str(
-                "the data directory holds the data of a member. Nothing on the server says of which cluster: the file `token` is gone or damaged, \
-                 and the IDs in the data can't be read. If the data is this member's, write the cluster's `token` into that file again, and apply. `terraform state show` of the etcd_cluster prints \
-                 it. If the data is not this member's, move it to another place, and apply",
+                "the data directory holds the data of a member, but nothing on the server says which cluster the data belongs to: the file `token` is \
+                 gone or damaged, and the IDs in the data can't be read. If the data is this member's, write the cluster's `token` into that file \
+                 again, and apply. `terraform state show` of the etcd_cluster prints the token. If the data is not this member's, move it out of the \
+                 data directory, and apply",
             ),
             MemberRefusal::DataElsewhere(path) => write!(
                 f,
-                "the member's data is in {path}, and its `data_dir` is another one. Nothing was changed on this server. Set `data_dir` to {path:?}, \
-                 and apply"
+                "the member's data is in {path}, but `data_dir` names a different directory. Nothing was changed on this server. Set `data_dir` to \
+                 {path:?}, and apply"
             ),
             MemberRefusal::OtherCluster(token) => write!(
                 f,
-                "the server belongs to another cluster of the same name, with the token {token:?}. If that member is still in use, give this \
-                 server the addresses of another machine. If it is not, set its data aside, and apply again"
+                "the server belongs to a different cluster of the same name, with the token {token:?}. If that cluster's member is still in use, give \
+                 this server the addresses of a different machine. Otherwise move that member's data aside, and apply again"
             ),
             MemberRefusal::PortTaken(port, process) => f.write_str(&crate::core::membership::founding::port_taken(*port, process)),
             MemberRefusal::NoCluster => f.write_str(
-                "it has neither a founding permit nor the data of its member. No other member answers and knows a leader, so there is no cluster \
-                 that it could join. Founding it again could lose data. Bring the other members back, and apply again. If most members have lost \
-                 their data for good, continue from one that still has its data. See \"Go on from a survivor\" in the guide on disaster recovery",
+                "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster \
+                 to join. Bootstrapping the cluster again could lose data. Bring the other members back, and apply again. If most members have lost \
+                 their data for good, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
             ),
             MemberRefusal::ClusterLost => write!(
                 f,
-                "no server of the cluster has the data of a member. A cluster that may have had a quorum is never founded again by itself, so \
+                "no server of the cluster has member data. The provider never automatically bootstraps a cluster again that may have had a quorum, so \
                  etcd was not started. {ETCD_IS_LOST}"
             ),
             MemberRefusal::Quorum { others, healthy } => write!(
                 f,
-                "its data is gone, so its old member has to leave the cluster first. Without it, {healthy} of {others} voting members would be \
-                 healthy, and {} are needed. Bring the others back, and apply again. If their data is gone for good too, see \"Go on from a \
-                 survivor\" in the guide on disaster recovery",
+                "the member's data is gone, so the old member has to be removed from the cluster before this server can join again. Without the old \
+                 member, {healthy} of {others} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
+                 again. If their data is gone for good too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
                 quorum(*others)
             ),
             MemberRefusal::NoRoom { voters, healthy } => write!(
                 f,
-                "the cluster has {voters} voting members, and {healthy} of them are healthy now. To add one, the healthy ones must be a quorum of \
-                 all with the new one: {} of {}. Bring the others back, or take them out of the configuration. Then apply again",
+                "the cluster has {voters} voting members, and {healthy} of them are healthy now. A member can only be added if the healthy members are a \
+                 quorum of the enlarged cluster: {} of {}. Bring the unhealthy members back, or remove them from the configuration. Then apply again",
                 quorum(voters + 1),
                 voters + 1
             ),
             MemberRefusal::Restart { voters, healthy } => write!(
                 f,
-                "restarting this member would leave {healthy} of {voters} voting members healthy, and {} are needed. Nothing was changed on this \
-                 server. Bring the others back. If their servers are gone for good, take these out of the configuration. Then apply again",
+                "restarting this member would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. Nothing was changed on \
+                 this server. Bring the other members back. If their servers are gone for good, remove those servers from the configuration. Then apply \
+                 again",
                 quorum(*voters)
             ),
             MemberRefusal::JoinFirst { voters, servers } => write!(
                 f,
-                "the cluster has {voters} voting members for its {servers} servers, so a restart would interrupt the quorum. The missing members \
-                 have to join first. Nothing was changed on this server. If they have joined by now, apply again, without `-target`. If they can't \
-                 join with a changed `version` or option, put that back as it was, apply, and change it afterwards. If a server is to have no \
-                 member, take it out of `servers`"
+                "the cluster has {voters} voting members for its {servers} servers, so a restart would cause a temporary quorum loss. The missing \
+                 members have to join first. Nothing was changed on this server. If they have joined by now, apply again, without `-target`. If they \
+                 can't join with a changed `version` or option, revert that change, apply, and make the change afterwards. If a server is to have no \
+                 member, remove it from `servers`"
             ),
             MemberRefusal::Disagree(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
             MemberRefusal::Unsettled => f.write_str(
-                "it runs with its new peer port, and the member list still has its previous peer URL. No member of the cluster answers and knows a \
-                 leader. Bring a quorum back, and apply again",
+                "the member runs with its new peer port, but the member list still has its previous peer URL. The list can't be updated, because no \
+                 member that responds has a leader. Bring a quorum back, and apply again",
             ),
             MemberRefusal::StartedOnly => f.write_str(
-                "it runs with its previous settings, because no member of the cluster answers and knows a leader. Start the other members, and apply \
-                 again. If this member fails with its previous settings, put its `peer_port` and `version` back as they were. Apply, and change them \
-                 afterwards",
+                "the member was started with its previous settings, because no member that responds has a leader. Start the other members, and apply \
+                 again. If this member fails with its previous settings, put its `peer_port` and `version` back as they were. Apply, and change these \
+                 settings afterwards",
             ),
             MemberRefusal::NoQuorum => f.write_str(
-                "this change restarts the member, and no member of the cluster answers and knows a leader. Nothing was changed on this server. Bring \
-                 a quorum back, and apply again. If only this change can bring it back, look at the list below. If this member is there and knows no \
-                 leader, stop its service. Then apply again",
+                "this change restarts the member, but the cluster has no quorum: no member that responds has a leader. Nothing was changed on this \
+                 server. Bring a quorum back, and apply again. If only this change can bring the quorum back, look at the list of members below. If \
+                 this member is listed as having no leader, stop its service. Then apply again",
             ),
             MemberRefusal::AuthorityEnded => f.write_str(
-                "the certificate authority that the member trusts has ended, and another one takes its place. `version` or `peer_port` changes \
-                 too, which needs members that connect to each other. Put both back as they were, and apply. Change them afterwards",
+                "the CA that the member trusts has expired, and this apply rotates it. The apply also changes `version` or `peer_port`, which only works \
+                 while the members can connect to each other. Put both attributes back as they were, and apply. Change them after the CA is rotated",
             ),
             MemberRefusal::Unlisted => f.write_str(
-                "it runs, and the cluster's member list does not have it: it was removed and has not ended yet. Stop its service, \
-                 and apply again. Then it joins again",
+                "the member is running, but is not in the cluster's member list: it was removed, and its process has not exited yet. Stop the member's \
+                 service, and apply again. The member then joins again",
             ),
-            MemberRefusal::Copied => f.write_str("it has another member's data, or another one has its data and runs"),
+            MemberRefusal::Copied => f.write_str("this server has the data of a different member, or a different server is running with this member's data"),
             MemberRefusal::Version { minor, last } if minor < last => write!(
                 f,
-                "etcd 3.{minor} is wanted, and the cluster has converted its data for 3.{last}, on which an older one does not start. Set `version` \
-                 to a release of 3.{last} again, and apply. To go back one minor version from 3.6 or later, set `allow_downgrade = true` on all members"
+                "`version` is etcd 3.{minor}, but the cluster has converted its data for 3.{last}, and an older etcd does not start on that data. Set \
+                 `version` to a release of 3.{last} again, and apply. To downgrade by one minor version from 3.6 or later, set `allow_downgrade = true` \
+                 on all members"
             ),
             MemberRefusal::DowngradeNotReady => f.write_str(
-                "the cluster is not ready for its downgrade. That needs all members to answer, and to convert their data, which takes some seconds. \
+                "the cluster is not ready for its downgrade. For a downgrade, all members must respond and convert their data, which takes some seconds. \
                  This member was not changed. Bring back the members that are down, and apply again",
             ),
             MemberRefusal::Version { minor, last } => write!(
                 f,
-                "etcd 3.{minor} is wanted, and its data was last written by 3.{last}. An upgrade takes one minor version at a time. Set its version \
-                 to 3.{}, and apply. Then continue from there",
+                "`version` is etcd 3.{minor}, but the member's data was last written by 3.{last}. etcd must be upgraded one minor version at a time. Set \
+                 `version` to 3.{}, and apply. Then upgrade to the next minor version",
                 last + 1
             ),
             MemberRefusal::ForeignServiceStopped => f.write_str(
-                "the provider has not adopted this member yet, and the service that runs it is stopped. Nothing was changed on this server. Start \
-                 that service (systemctl start), check that the member is healthy, and apply again. If its data is lost, remove the member from the \
-                 cluster (etcdctl member remove). Remove it from the state too (terraform state rm). Disable that service, and apply: then a new member joins",
+                "the provider has not adopted this member yet, and the service that runs it is stopped. Nothing was changed on this server. Start that \
+                 service (systemctl start), check that the member is healthy, and apply again. If the member's data is lost, remove the member from the \
+                 cluster (etcdctl member remove). Remove the member from the Terraform state too (terraform state rm). Disable that service, and apply: \
+                 then a new member joins",
             ),
             MemberRefusal::NotImported => f.write_str(
-                "this member was not imported. The service from which the others are adopted runs here too, with one of the member's ports. \
-                 Nothing was changed on this server. Import it with adopted_from, as the others",
+                "this member was not imported. The service from which the other members are adopted also runs on this server, and uses one of the \
+                 member's ports. Nothing was changed on this server. Import this member with adopted_from, like the other members",
             ),
             MemberRefusal::Skew { minor, other } => write!(
                 f,
-                "etcd 3.{minor} is wanted here, and another member of the cluster still runs 3.{other}. Members may be one minor version apart, no \
-                 more. Set `version` of every member to 3.{}, and apply. Then set 3.{minor}",
+                "`version` of this member is etcd 3.{minor}, but another member of the cluster still runs 3.{other}. Members may be at most one minor \
+                 version apart. Set `version` of every member to 3.{}, and apply. Then set `version` to 3.{minor}",
                 minor.saturating_sub(1).max(*other)
             ),
             MemberRefusal::JoinsApart { minor, other } => {
                 write!(
                     f,
-                    "etcd 3.{minor} is wanted here, and another member of the cluster runs 3.{other}. A member joins with the minor version of the \
-                     others. "
+                    "`version` of this member is etcd 3.{minor}, but another member of the cluster runs 3.{other}. A new member must join with the minor \
+                     version that the other members run. "
                 )?;
                 if minor > other {
-                    write!(f, "If the others have restarted with 3.{minor} by now, apply again. If not, set")?;
+                    write!(f, "If the other members have restarted with 3.{minor} by now, apply again. If not, set")?;
                 } else {
                     f.write_str("Set")?;
                 }

@@ -4,7 +4,7 @@ use super::{Check, Findings, Judge, Note, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "clock",
-    description: "Whether clocks are compared: more than 1 s off is a warning, more than 10 s an error. Default: true.",
+    description: "Whether the preflight compares the servers' clocks. More than 1 s off is a warning, more than 10 s an error. Default: true.",
     probe: None,
     judge: Judge::Cluster(judge),
 };
@@ -60,14 +60,14 @@ impl From<Finding<'_>> for Note {
             Finding::FarOff(name, ms) => {
                 let off = clock_difference(ms);
                 let text = format!(
-                    "{name}: its clock is {off} the others. Let a time service (chrony, systemd-timesyncd) keep it"
+                    "{name}: its clock is {off} the other clocks. Run a time service (chrony, systemd-timesyncd) to keep it synchronized"
                 );
                 Self::new("clock-far-off", Severity::Error, text)
             }
             Finding::Off(name, ms) => {
                 let off = clock_difference(ms);
                 let text = format!(
-                    "The clock of {name} is {off} the others: let a time service (chrony, systemd-timesyncd) keep it"
+                    "The clock of {name} is {off} the other clocks. Run a time service (chrony, systemd-timesyncd) to keep it synchronized"
                 );
                 Self::new("clock-off", Severity::Warning, text)
             }

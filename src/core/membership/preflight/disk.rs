@@ -4,8 +4,8 @@ use super::{Answers, Check, Judge, Note, Probe, Server, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "disk",
-    description: "Whether the disk of the data is checked. Less than 256 MiB free or synchronous writes above 100 ms are errors. Less than 2 GiB or \
-                  above 10 ms are warnings. Default: true.",
+    description: "Whether the preflight checks the disk of the data directory. Less than 256 MiB free or synchronous writes above 100 ms are errors. \
+        Less than 2 GiB free or writes above 10 ms are warnings. Default: true.",
     probe: Some(Probe {
         script: include_str!("disk.sh"),
         function: "measure_disk",
@@ -84,20 +84,20 @@ impl From<Finding<'_>> for Note {
         match finding {
             Finding::TooSlow(name, place, ms) => {
                 let text = format!(
-                    "{name}: half of the synchronous writes to {place} take {ms:.0} ms or more, and etcd waits for one at each change. It should take \
-                     {WRITE_WARNS_MS:.0} ms or less. Give its data a faster disk"
+                    "{name}: half of the synchronous writes to {place} take {ms:.0} ms or more, and etcd waits for such a write at each change. A write \
+                     should take {WRITE_WARNS_MS:.0} ms or less. Put the data directory on a faster disk"
                 );
                 Self::new("disk-too-slow", Severity::Error, text)
             }
             Finding::Slow(name, place, ms) => {
                 let text = format!(
-                    "On {name} one of four synchronous writes to {place} takes {ms:.0} ms or more. It should take {WRITE_WARNS_MS:.0} ms or less"
+                    "On {name} one in four synchronous writes to {place} takes {ms:.0} ms or more. A write should take {WRITE_WARNS_MS:.0} ms or less"
                 );
                 Self::new("disk-slow", Severity::Warning, text)
             }
             Finding::Full(name, place, mib) => {
                 let text = format!(
-                    "{name}: {mib} MiB are free in {place}, and etcd does not start well below {FREE_REFUSED_MIB} MiB. Make room there"
+                    "{name}: only {mib} MiB are free in {place}, and etcd needs at least {FREE_REFUSED_MIB} MiB to start reliably. Free up disk space there"
                 );
                 Self::new("disk-full", Severity::Error, text)
             }

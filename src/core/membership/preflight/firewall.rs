@@ -137,12 +137,15 @@ impl std::fmt::Display for Filtered {
         if self.flows.iter().any(|(source, _)| source.is_none()) {
             writeln!(
                 f,
-                "\nA command without a source opens the port for all addresses, since a server connects from an unknown one. Only the cluster's \
-                 own keys are accepted there."
+                "\nA command without a source opens the port for all addresses, because the source address of one server is unknown. The port accepts \
+                 only the cluster's own keys."
             )?;
         }
         if !lasts {
-            writeln!(f, "\nAlso add this to the rules that the server loads at boot.")?;
+            writeln!(
+                f,
+                "\nAlso add this to the firewall rules that the server loads at boot."
+            )?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use super::{Check, Judge, Note, Probe, Server, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "folders",
-    description: "Whether the member's user has to be able to enter `/etc/etcd`. Default: true.",
+    description: "Whether the preflight checks that the member's system user can enter `/etc/etcd`. Default: true.",
     probe: Some(Probe {
         script: include_str!("folders.sh"),
         function: "try_folders",
@@ -25,8 +25,8 @@ struct Closed<'a>(&'a str, &'a str);
 impl From<Closed<'_>> for Note {
     fn from(Closed(name, folder): Closed<'_>) -> Self {
         let text = format!(
-            "{name}: the member's user can't enter {folder}. If no other program needs it closed, run there: \
-             chown root:root /etc/etcd && chmod o+x /etc/etcd"
+            "{name}: the member's system user can't enter {folder}. Unless another program needs these restricted permissions, run on the server: chown \
+             root:root /etc/etcd && chmod o+x /etc/etcd"
         );
         Self::new("folder-closed", Severity::Error, text)
     }

@@ -5,7 +5,7 @@ use super::{Bulk, Check, Judge, Note, Outcome, Pair, Severity, Verdict};
 
 pub(super) const CHECK: Check = Check {
     name: "mtu",
-    description: "Whether larger messages have to get through in both directions. Default: true.",
+    description: "Whether the preflight checks that large messages get through between the servers, in both directions. Default: true.",
     probe: None,
     judge: Judge::EachPair(judge),
 };
@@ -39,7 +39,7 @@ impl From<Finding<'_>> for Note {
             Finding::Partial(from, to, bulk) => {
                 let (arrived, sent) = (bulk.arrived / 1024, bulk.sent / 1024);
                 let text = format!(
-                    "From {from} to {to} only {arrived} of {sent} KiB arrived in time: the network is very slow, or busy"
+                    "From {from} to {to} only {arrived} of {sent} KiB arrived in time. The network is very slow, or busy"
                 );
                 Self::new("large-messages-slow", Severity::Warning, text)
             }

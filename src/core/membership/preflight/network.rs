@@ -65,7 +65,7 @@ fn only_dialled(attempt: Attempt, listens: bool) -> Outcome {
             ..Trip::default()
         }),
         Attempt::Refused(_) if !listens => {
-            Outcome::Untried("connection refused, as while its etcd is restarted".to_owned())
+            Outcome::Untried("connection refused, which is expected while that server's etcd restarts".to_owned())
         }
         Attempt::Untried(why) => Outcome::Untried(why),
         Attempt::Refused(why) | Attempt::Failed(why) => Outcome::Closed(why),

@@ -6,8 +6,8 @@ use super::{Check, Judge, Note, Outcome, Pair, Severity, Verdict};
 /// Other code asks whether the user has switched it off.
 pub const CHECK: Check = Check {
     name: "peer_ports",
-    description: "Whether every server tries to reach every other one's peer port, as its member will. Without it `mtu` and \
-                  `round_trips` are not looked at either. Default: true.",
+    description: "Whether the preflight checks that every server reaches the peer port of every other server, as its member will have to. If false, the \
+        `mtu` and `round_trips` checks are skipped too. Default: true.",
     probe: None,
     judge: Judge::EachPair(judge),
 };
@@ -30,7 +30,7 @@ fn judge(pair: &Pair, verdict: &mut Verdict) {
 fn note(pair: &Pair) -> Option<Note> {
     let (from, to) = (&pair.from, &pair.to);
     let leads_elsewhere = |answering: &str| {
-        let remedy = format!("let {} lead to {to}", pair.address);
+        let remedy = format!("make {} lead to {to}", pair.address);
         Row::of(pair, format!("{answering} answers there"), remedy)
     };
     Some(match &pair.outcome {
@@ -57,7 +57,7 @@ fn note(pair: &Pair) -> Option<Note> {
             "link-down",
             Severity::Error,
             format!(
-                "{keeper}: its link to {relay} does not work: {}.",
+                "{keeper}: its SSH link to {relay} does not work: {}.",
                 why.trim_end_matches('.')
             ),
         ),
@@ -71,7 +71,7 @@ fn note(pair: &Pair) -> Option<Note> {
         Outcome::Stranger => Note::row("stranger-answers", leads_elsewhere("something else")),
         Outcome::Other(name) => Note::row("other-server-answers", leads_elsewhere(name)),
         Outcome::Untried(why) => {
-            let text = format!("Whether {from} reaches {to} could not be tried: {why}");
+            let text = format!("Whether {from} reaches {to} could not be tested: {why}");
             Note::new("peer-port-untried", Severity::Warning, text)
         }
         Outcome::Open(_) => return None,

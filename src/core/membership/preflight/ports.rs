@@ -6,7 +6,7 @@ use crate::core::membership::founding::port_taken;
 /// Other code asks whether the user has switched it off.
 pub const CHECK: Check = Check {
     name: "ports",
-    description: "Whether the peer port and the client port have to be free. Default: true.",
+    description: "Whether the preflight checks that the peer port and the client port are free on each server. Default: true.",
     probe: None,
     judge: Judge::EachServer(judge),
 };

@@ -7,8 +7,8 @@ use super::{Check, Findings, Judge, Note, Outcome, Severity, Verdict};
 /// Other code asks whether the user has switched it off.
 pub const CHECK: Check = Check {
     name: "round_trips",
-    description: "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). Also whether `heartbeat_interval` and \
-                  `election_timeout` follow from the measurement. Default: true.",
+    description: "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). It also decides whether `heartbeat_interval` and \
+        `election_timeout` are derived from the measured round trips. Default: true.",
     probe: None,
     judge: Judge::Cluster(judge),
 };
@@ -73,7 +73,11 @@ impl From<Finding<'_>> for Note {
             true => format!("Within network {one}"),
             false => format!("Between the networks {one} and {other}"),
         };
-        Self::new(code, Severity::Warning, format!("{place} {seen}: writes wait for that"))
+        Self::new(
+            code,
+            Severity::Warning,
+            format!("{place} {seen}, which slows down writes"),
+        )
     }
 }
 

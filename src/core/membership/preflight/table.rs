@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::{Body, Pair, Verdict};
 
-const HEAD: [&str; 5] = ["from", "to", "at", "what happened", "what to open or mend"];
+const HEAD: [&str; 5] = ["from", "to", "at", "what happened", "what to open or fix"];
 
 /// The cells below [`HEAD`].
 #[derive(Clone, Debug, PartialEq)]

@@ -119,10 +119,10 @@ fn pairs_that_are_closed_make_a_table() {
         ),
     ]));
     insta::assert_snapshot!(table(&verdict), @r#"
-    from  to  at                 what happened                                   what to open or mend
+    from  to  at                 what happened                                   what to open or fix
     a1    b1  203.0.113.21:2380  no answer within 5 s                            TCP from a1 (203.0.113.11) to b1 port 2380
-    c1    b1  203.0.113.21:2380  a1 answers there                                let 203.0.113.21:2380 lead to b1
-    b1    c1  203.0.113.21:2380  something else answers there                    let 203.0.113.21:2380 lead to c1
+    c1    b1  203.0.113.21:2380  a1 answers there                                make 203.0.113.21:2380 lead to b1
+    b1    c1  203.0.113.21:2380  something else answers there                    make 203.0.113.21:2380 lead to c1
     a1    c1  203.0.113.21:2380  open, but larger messages from a1 don't arrive  ICMP "fragmentation needed" to a1, or a smaller MTU there
     "#);
 }
@@ -144,14 +144,16 @@ fn a_clock_that_is_off_is_named_and_not_the_others() {
     let one = clocks(&[("a1", 3, 20), ("b1", -20_050, 20), ("c1", -8, 20)]);
     assert_eq!(
         refused(&one),
-        ["b1: its clock is 20.0 s behind the others. Let a time service (chrony, systemd-timesyncd) keep it"]
+        [
+            "b1: its clock is 20.0 s behind the other clocks. Run a time service (chrony, systemd-timesyncd) to keep it synchronized"
+        ]
     );
     // Where the servers agree, ours is the one that is off.
     let ours = clocks(&[("a1", 30_000, 20), ("b1", 30_010, 20)]);
     assert!(refused(&ours).is_empty());
-    assert!(warned(&ours)[0].starts_with("The clock of the machine that runs Terraform is 30.0 s behind the others"));
+    assert!(warned(&ours)[0].starts_with("The clock of the machine that runs Terraform is 30.0 s behind"));
     // With one server, there is no other server to compare with.
-    assert!(refused(&clocks(&[("a1", 20_000, 20)]))[0].starts_with("a1: its clock is 20.0 s ahead of the others"));
+    assert!(refused(&clocks(&[("a1", 20_000, 20)]))[0].starts_with("a1: its clock is 20.0 s ahead of"));
     assert!(warned(&clocks(&[("a1", 1500, 20), ("b1", 0, 20)]))[0].starts_with("The clock of a1 is 1.5 s ahead of"));
     // An uncertain measurement causes no warning.
     assert!(warned(&clocks(&[("a1", 1500, 600), ("b1", 0, 20)])).is_empty());
@@ -177,7 +179,9 @@ fn slow_and_full_disks_are_told_from_those_that_will_do() {
     writes[..5].fill(25.0);
     assert_eq!(
         warned(&disk(writes, 50_000)),
-        ["On b1 one of four synchronous writes to /var/lib/etcd takes 25 ms or more. It should take 10 ms or less"]
+        [
+            "On b1 one in four synchronous writes to /var/lib/etcd takes 25 ms or more. A write should take 10 ms or less"
+        ]
     );
     let slow = disk(vec![210.0; 5], 50_000);
     assert!(refused(&slow)[0].starts_with("b1: half of the synchronous writes to /var/lib/etcd take 210 ms or more"));
@@ -204,7 +208,7 @@ fn slow_and_lossy_networks_are_named() {
     assert_eq!(
         warned(&found),
         [
-            "Between the networks A and C a round trip takes up to 201 ms, and 1.9% of the packets are lost: writes wait for that"
+            "Between the networks A and C a round trip takes up to 201 ms, and 1.9% of the packets are lost, which slows down writes"
         ]
     );
     let stray = findings(vec![pair(

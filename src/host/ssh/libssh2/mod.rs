@@ -98,9 +98,9 @@ fn attempt(method: &str, result: Result<(), ssh2::Error>) -> Attempt {
         Err(error) => match error.code() {
             ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => match reason::of_key(error.message()) {
                 Unverified::Signed => Attempt::Known(method.to_owned()),
-                Unverified::NotSigned => {
-                    Attempt::Refused(format!("{method}: the server takes it, but it gave no signature"))
-                }
+                Unverified::NotSigned => Attempt::Refused(format!(
+                    "{method}: the server accepts the key, but the key produced no signature"
+                )),
                 Unverified::Unanswered => Attempt::Unanswered(method.to_owned()),
             },
             ErrorCode::Session(AUTHENTICATION_FAILED) => Attempt::Refused(format!("{method}: refused by the server")),
@@ -142,7 +142,8 @@ fn with_key(
     }
     if Identity::of_private(key.expose()).is_some_and(|identity| identity.is_of_security_key()) {
         return Attempt::Unusable(
-            "private key: it needs its security key. Run `ssh-add` for it, and set `agent = true`".to_owned(),
+            "private key: the key needs its hardware security key. Run `ssh-add` for the key, and set `agent = true`"
+                .to_owned(),
         );
     }
     if let Some(flaw) = input::flaw(key.expose()) {
@@ -150,7 +151,8 @@ fn with_key(
     }
     if passphrase.is_none() && Identity::is_encrypted(key.expose()) {
         return Attempt::Unusable(
-            "private key: it needs its passphrase. Set `private_key_passphrase`, or add the key to an agent".to_owned(),
+            "private key: the key needs a passphrase. Set `private_key_passphrase`, or add the key to an agent"
+                .to_owned(),
         );
     }
     let result = session.userauth_pubkey_memory(user, certificate, key.expose(), passphrase.map(Secret::expose));
@@ -159,7 +161,7 @@ fn with_key(
         Err(error) if matches!(error.code(), ErrorCode::Session(-16 | -48)) => {
             let hint = match passphrase {
                 Some(_) => "is it a private key, and is the passphrase right?",
-                None => "is it a whole private key?",
+                None => "is the private key complete?",
             };
             Attempt::Unusable(format!("private key: can't be used ({}): {hint}", error.message()))
         }

@@ -25,7 +25,7 @@ pub(super) fn log_in(session: &Session, user: &str, socket: Option<&Path>, key: 
     let (near, far) = ends.map_err(|_| {
         ssh2::Error::new(
             ErrorCode::Session(AGENT_PROTOCOL),
-            "a security key needs an agent with a Unix socket, and a folder for temporary files",
+            "a security key needs an agent with a Unix socket, and a directory for temporary files",
         )
     })?;
     // It ends when libssh2 closes its end.
