@@ -219,7 +219,7 @@ impl Linking<'_> {
     }
 
     async fn forget(&self, host: &Host) -> Result<(), RunError> {
-        let script = Script::new("taking links away")
+        let script = Script::new("removing SSH links")
             .set("cluster", self.name())
             .include(FORGET)
             .line("forget_links \"$cluster\"");

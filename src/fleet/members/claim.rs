@@ -92,7 +92,7 @@ impl Claim {
         let given = match before {
             Some(before) => write(host, folder, before).await,
             None => {
-                let script = Script::new("noting that it belongs to no object").set("folder", folder);
+                let script = Script::new("recording that no Terraform resource owns the server").set("folder", folder);
                 host.run_checked(&script.line("remove_files \"$folder/object\""))
                     .await
                     .map(drop)
@@ -110,7 +110,7 @@ fn file(folder: &str, object: &Incarnation) -> FileSpec {
 }
 
 async fn write(host: &Host, folder: &str, object: &Incarnation) -> Result<(), RunError> {
-    let script = Script::new("noting which object it belongs to").write_file(&file(folder, object));
+    let script = Script::new("recording which Terraform resource owns the server").write_file(&file(folder, object));
     host.run_checked(&script).await.map(drop)
 }
 
@@ -219,7 +219,7 @@ impl OnServer<'_> {
     pub async fn belongs_to(&self, connections: &Connections) -> Option<Incarnation> {
         let host = connections.connect(self.server, READ, false).await.ok()?;
         let (mark, of) = self.of;
-        let script = Script::new("asking which object it belongs to")
+        let script = Script::new("reading which Terraform resource owns the server")
             .set("folder", self.folder)
             .set("mark", mark)
             .line("tell_first_line of \"$folder/$mark\"")

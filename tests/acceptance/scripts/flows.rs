@@ -40,7 +40,7 @@ pub(crate) const K3S: [Flow; 4] = [
             on(&["a1"], "putting addresses into place"),
             on(&["a1"], "looking for k3s").containing("\nwanted=/"),
             on(&["a1"], "comparing k3s' version and token"),
-            on(&["a1"], "taking the permit to found"),
+            on(&["a1"], "removing the bootstrap permit"),
             // Terraform decides which server comes first.
             on(&["a1", "a2"], "starting k3s").containing("founding-permit.$$.new"),
             on(&["a1"], "waiting for k3s").containing("ready.sh"),
@@ -77,7 +77,7 @@ pub(crate) const ADOPT: Flow = Flow(
     &[
         on(&["b1"], "looking at the member's previous service"),
         on(&["b1"], "looking at the member's data directory"),
-        on(&["b1"], "reading the certificates of the authorities"),
+        on(&["b1"], "reading the CA certificates"),
         on(&["b1"], "adopting the member from its previous service"),
         // These two run for each other member, in any order.
         on(&["a1"], "dialling the member by its name").containing("name=b1."),
@@ -91,7 +91,7 @@ pub(crate) const RESTORE: Flow = Flow(
     "restore",
     &[
         on(&["a2"], "making room for the snapshot"),
-        on(&["a2"], "writing the server's view into _etc_hosts"),
+        on(&["a2"], "writing the peers' addresses into _etc_hosts"),
         on(&["a2"], "installing the member"),
     ],
 );
@@ -99,9 +99,9 @@ pub(crate) const RESTORE: Flow = Flow(
 pub(crate) const RECOVER: Flow = Flow(
     "recover",
     &[
-        on(&["a1"], "looking what the data was made for"),
-        on(&["a1"], "having the survivor's member read its log"),
-        on(&["a1"], "making the survivor's data that of a cluster of its own"),
+        on(&["a1"], "checking which cluster the data belongs to"),
+        on(&["a1"], "replaying the survivor's raft log"),
+        on(&["a1"], "turning the survivor's data into a single-member cluster"),
     ],
 );
 

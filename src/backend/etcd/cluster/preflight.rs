@@ -281,7 +281,7 @@ impl<'a> Preflight<'a> {
     }
 
     fn script(&self, probes: &[Target], plain: &[Target]) -> Script {
-        let script = Script::new("trying the network")
+        let script = Script::new("testing the network")
             .set("probes", dialling::script_argument(probes))
             .set("nonce", &self.nonce)
             .set("seconds", DIALLING.to_string());

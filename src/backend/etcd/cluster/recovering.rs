@@ -118,7 +118,7 @@ impl Backend for Recovering<'_> {
 
 /// Whether data was made for the cluster with this token.
 async fn made_for(host: &Host, unit: &str, data: &str, token: &str) -> Result<bool, RunError> {
-    let script = Script::new("looking what the data was made for")
+    let script = Script::new("checking which cluster the data belongs to")
         .set("data", data)
         .set("unit", unit)
         .include(MADE_FOR)

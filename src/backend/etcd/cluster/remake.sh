@@ -13,7 +13,7 @@ if [ "$(made_for "$data/member")" != "$token" ]; then
   if to_make; then
     # Another start may have begun with what a crash left.
     if [ -z "$process" ] || [ "$(service_value MainPID "$unit")" != "$process" ]; then
-      echo "the member that had read its log ended, or was started again meanwhile; try again" >&2
+      echo "the survivor's etcd exited or was restarted after it had replayed its raft log. Apply again" >&2
       exit 3
     fi
     service_do stop "$unit"

@@ -209,7 +209,7 @@ pub(super) async fn prepare(
 ) -> Result<(), RunError> {
     let cluster = topology.cluster();
     let directory = format!("/etc/etcd/{cluster}");
-    let mut script = Script::new("writing the server's view into /etc/hosts");
+    let mut script = Script::new("writing the peers' addresses into /etc/hosts");
     if let Some(preflight) = preflight {
         // Before anything that may fail.
         script = preflight.ending(script);

@@ -64,7 +64,7 @@ pub(super) async fn read_log(recovering: &Recovering<'_>, wanted: &Wanted) -> Re
         .connect(model, recovering.within, false)
         .await
         .map_err(|error| error.to_string())?;
-    let script = survivors("having the survivor's member read its log", cluster, wanted).include(CATCH_UP);
+    let script = survivors("replaying the survivor's raft log", cluster, wanted).include(CATCH_UP);
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
     caught_up(recovering, &host, name, &output).await?;
     let process = output.value("process").unwrap_or_default().to_owned();
@@ -84,7 +84,7 @@ pub(super) async fn remake(
         .map_err(|error| error.to_string())?;
     let token = root_file(format!("/etc/etcd/{}/token", cluster.name), &wanted.after);
     let script = survivors(
-        "making the survivor's data that of a cluster of its own",
+        "turning the survivor's data into a single-member cluster",
         cluster,
         wanted,
     )

@@ -79,7 +79,7 @@ impl BringUp<'_> {
 
     /// Keeps the data of a member that was taken out of the cluster aside.
     pub(super) async fn set_aside(&self, host: &Host) -> Result<(), RunError> {
-        let script = Script::new("keeping the data of the removed member aside")
+        let script = Script::new("moving the removed member's data aside")
             .set("unit", self.layout.unit_name())
             .set("cluster", self.layout.cluster().as_str())
             .set("data", self.layout.data_dir().as_str())

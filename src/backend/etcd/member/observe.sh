@@ -98,7 +98,7 @@ if [ -n "$obstacles" ]; then
   if [ -z "$former" ]; then closed=$(closed_to "$user" /etc/etcd "${binary%/*}" "${data%/*}"); fi
   if [ -n "$closed" ]; then
     case $closed in *'(root:'*) why= ;; *) why="chown root:root ${closed%% *} && " ;; esac
-    tell closed "the user $user, as which etcd runs, can't get into $closed. If no other program needs it so, run there: ${why}chmod o+x ${closed%% *}. For data and programs you can also set another \`data_dir\` or \`binary\`"
+    tell closed "the user $user, as which etcd runs, cannot enter $closed. Unless another program needs that directory closed, run on the server: ${why}chmod o+x ${closed%% *}. For data and programs you can also set a different \`data_dir\` or \`binary\`"
   elif [ -f "$binary" ] && [ ! -x "$binary" ] && { [ -z "$other_place" ] || is_noexec "$binary"; }; then
     if is_noexec "$binary"; then why='its file system is mounted with noexec'; else why="it has the mode $(stat -L -c %a "$binary")"; fi
     tell closed "$binary can't be executed: $why. Correct that, or set another \`binary\`"

@@ -74,7 +74,7 @@ impl BringUp<'_> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| founders.contains(name) && *name != self.member.server);
         let started = on_each(self.connections, &others, HEALTH, false, |_, host| async move {
-            let script = Script::new("seeing whether the founder has started")
+            let script = Script::new("checking whether the initial member has started")
                 .set("cluster", &self.member.cluster.name)
                 .set("unit", self.layout.unit_name())
                 .include(STARTED);
@@ -218,7 +218,7 @@ impl BringUp<'_> {
     /// of the cluster has it: any of them may be the last one that stays.
     async fn mark(&self, servers: &[String]) {
         let token = self.member.cluster.token();
-        let script = Script::new("noting that the cluster is founded")
+        let script = Script::new("recording that the cluster is bootstrapped")
             .set("etc", self.layout.etc_dir().as_str())
             .set("token", token)
             .line("if [ \"$(cat \"$etc/token\" 2>/dev/null)\" != \"$token\" ]; then exit 0; fi")
@@ -258,7 +258,7 @@ impl BringUp<'_> {
             return None;
         }
         let ports: Vec<String> = self.topology.peer_ports().iter().map(u16::to_string).collect();
-        let script = Script::new("looking at the server's clock and lines").line("tell date_first \"$(date +%s.%N)\"");
+        let script = Script::new("checking the server's clock and connections").line("tell date_first \"$(date +%s.%N)\"");
         let script = round_trips::append(script)
             .set("ports", ports.join(" "))
             .line("report_round_trips \"$ports\"\ntell date_last \"$(date +%s.%N)\"");

@@ -30,7 +30,7 @@ impl<'a> BringUp<'a> {
     pub(super) async fn take_permit(&self, other: &str) -> Result<bool, BringUpError> {
         let host = self.host(other).await?;
         // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
-        let script = Script::new("taking the permit to found")
+        let script = Script::new("removing the bootstrap permit")
             .set("etc", directory(&self.server.cluster.name))
             .line("if mv -T \"$etc/founding-permit\" \"$etc/founding-permit.taken\" 2>/dev/null; then remove_files \"$etc/founding-permit.taken\"; tell taken yes; fi");
         Ok(host.run_checked(&script).await?.value("taken").is_some())
@@ -137,7 +137,7 @@ impl<'a> BringUp<'a> {
 
     /// Keeps the data of a server aside that was taken out of the cluster.
     pub(super) async fn set_aside(&self, host: &Host) -> Result<(), BringUpError> {
-        let script = Script::new("keeping the data of the removed member aside")
+        let script = Script::new("moving the removed member's data aside")
             .set("db", format!("{DATA}/server/db"))
             .set("aside", format!("{DATA}/server/db.removed-{}", stamp()))
             .set("etc", directory(&self.server.cluster.name))
