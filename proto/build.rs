@@ -1,4 +1,4 @@
-//! Compiles the protocols in `proto/` with protox, so that no installed protoc is needed.
+//! Compiles the protocols in `proto/` with the protoc that `protoc.cmd` finds, so that none has to be installed.
 
 use std::error::Error;
 
@@ -15,13 +15,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     for file in PROTOCOLS {
         println!("cargo::rerun-if-changed=proto/{file}");
     }
-    let descriptors = protox::compile(PROTOCOLS, ["proto"])?;
     // The client side serves the protocol tests.
     tonic_prost_build::configure()
         .build_server(true)
         .build_client(true)
         .btree_map(".")
         .bytes(".")
-        .compile_fds(descriptors)?;
+        .compile_protos(&PROTOCOLS, &["proto"])?;
     Ok(())
 }
