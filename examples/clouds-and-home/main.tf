@@ -11,7 +11,7 @@ provider "digitalocean" {
 provider "etcd" {
   ssh = {
     private_key_file  = var.private_key_file
-    host_key_checking = "accept_new" # the first apply meets new machines
+    host_key_checking = "accept_new" # the first apply connects to new machines, whose host keys are unknown
   }
 }
 
@@ -20,7 +20,7 @@ locals {
   hetzner    = hcloud_server.etcd.ipv4_address
   ocean      = digitalocean_droplet.etcd.ipv4_address
 
-  # Clouds give these machines their public address directly, so it is the private one too.
+  # Clouds give these machines their public address directly, so that address is the private address too.
   servers = {
     hetzner = { network = "hetzner", private_address = local.hetzner, public_address = local.hetzner, peer_port = 2380, outbound_only = false, user = "root" }
     ocean   = { network = "ocean", private_address = local.ocean, public_address = local.ocean, peer_port = 2380, outbound_only = false, user = "root" }
@@ -29,7 +29,7 @@ locals {
 
   instance_ids = { hetzner = hcloud_server.etcd.id, ocean = digitalocean_droplet.etcd.id }
 
-  # The connections that the firewalls have to let in. Their keys are known before any machine exists.
+  # The connections that the firewalls have to let in. The keys of this map are known before any machine exists.
   flows = merge(
     provider::etcd::peer_flows(local.servers),
     provider::etcd::access_flows(local.servers, { ssh = { admin = var.admin_range } }),
@@ -50,7 +50,7 @@ resource "hcloud_server" "etcd" {
   location    = "fsn1"
   ssh_keys    = [hcloud_ssh_key.admin.id]
 
-  # Each of these would replace the machine, without a look at the quorum.
+  # A change of any of these arguments would replace the machine, regardless of etcd's quorum.
   lifecycle {
     ignore_changes = [image, ssh_keys]
   }
@@ -68,7 +68,7 @@ resource "digitalocean_droplet" "etcd" {
   region   = "fra1"
   ssh_keys = [digitalocean_ssh_key.admin.fingerprint]
 
-  # Each of these would replace the machine, without a look at the quorum.
+  # A change of any of these arguments would replace the machine, regardless of etcd's quorum.
   lifecycle {
     ignore_changes = [image, ssh_keys]
   }

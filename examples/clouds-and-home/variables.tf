@@ -16,13 +16,13 @@ variable "admin_range" {
 }
 
 variable "private_key_file" {
-  description = "The private key that opens all servers. Its public key is in a file of the same name with `.pub`."
+  description = "The SSH private key for all servers. Its public key is in a file of the same name with `.pub`."
   type        = string
   default     = "~/.ssh/id_ed25519"
 }
 
 variable "home" {
-  description = "The server at home: its address there, and the user who logs in."
+  description = "The server at home: its private address, and the user who logs in."
   type = object({
     address = string
     user    = string

@@ -67,7 +67,7 @@ resource "azurerm_linux_virtual_machine" "etcd" {
     version   = "latest"
   }
 
-  # Each of these would replace the machine, without a look at the quorum.
+  # A change of any of these arguments would replace the machine, regardless of etcd's quorum.
   lifecycle {
     ignore_changes = [admin_ssh_key, custom_data, source_image_reference]
   }

@@ -36,7 +36,7 @@ resource "google_compute_instance" "etcd" {
     }
   }
 
-  # Another image would replace both machines at once.
+  # A new image would replace both machines at once.
   lifecycle {
     ignore_changes = [boot_disk]
   }

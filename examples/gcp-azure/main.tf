@@ -27,9 +27,9 @@ locals {
 
   cloud_config = { for name, key in tls_private_key.host : name => format("#cloud-config\n%s", yamlencode({
     ssh_keys = { ed25519_private = key.private_key_openssh, ed25519_public = key.public_key_openssh }
-    # Google's guest agent would replace that key at the first boot.
+    # Google's guest agent would replace the host key at the first boot.
     write_files = [{ path = "/etc/default/instance_configs.cfg", content = "[InstanceSetup]\nset_host_keys = false\n" }]
-    # The metadata service would give this text, with the key, to every user of the machine. At Google it also answers DNS.
+    # The metadata service would give this cloud-config, with the host key, to every user of the machine. At Google the service also answers DNS.
     bootcmd = ["iptables -I OUTPUT -d 169.254.169.254 -p tcp ! --dport 53 -m owner ! --uid-owner 0 -j REJECT"]
   })) }
 }

@@ -1,4 +1,4 @@
-# Google Cloud Storage speaks S3 to holders of an HMAC key.
+# Google Cloud Storage offers the S3 API to clients with an HMAC key.
 
 resource "google_service_account" "snapshots" {
   account_id = "etcd-snapshots"
@@ -14,7 +14,7 @@ resource "google_storage_bucket" "snapshots" {
   uniform_bucket_level_access = true
   public_access_prevention    = "enforced"
 
-  # A stolen server could delete snapshots. They can be brought back for 30 days.
+  # A stolen server could delete snapshots. Deleted snapshots can be restored for 30 days.
   soft_delete_policy {
     retention_duration_seconds = 30 * 86400
   }

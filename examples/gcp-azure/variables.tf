@@ -9,7 +9,7 @@ variable "admin_range" {
 }
 
 variable "public_key" {
-  description = "The key that may log in, as a line such as `ssh-ed25519 AAAA…`. Your ssh-agent has its private key."
+  description = "The SSH public key that may log in, as a line such as `ssh-ed25519 AAAA…`. Your ssh-agent has its private key."
   type        = string
 }
 

@@ -1,4 +1,4 @@
-# An etcd cluster across networks, and k3s on each of its servers that uses all members.
+# An etcd cluster across networks, and k3s on each of its servers. Each k3s uses all etcd members.
 
 locals {
   servers = {

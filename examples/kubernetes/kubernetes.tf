@@ -7,7 +7,7 @@ resource "etcd_client_certificate" "apiserver" {
 }
 
 locals {
-  # An API server connects to the members of its own network by private address, and to the others by public address.
+  # An API server connects to the members of its own network by private address, and to all other members by public address.
   endpoints = etcd_cluster.main.endpoints.by_network
 
   ca_file   = "/etc/kubernetes/pki/etcd/ca.crt"

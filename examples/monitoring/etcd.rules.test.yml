@@ -81,14 +81,14 @@ tests:
           - exp_labels: { severity: warning, cluster: main, instance: c1, network: c }
             exp_annotations:
               summary: "etcd on c1 does not answer"
-              description: "Look at the machine, and run `terraform plan`: it names what is wrong with the cluster."
+              description: "Check the machine, and run `terraform plan`. The plan's warnings say what is wrong with the cluster."
       - eval_time: 20m
         alertname: EtcdToleratesNoFailure
         exp_alerts:
           - exp_labels: { severity: critical, cluster: main }
             exp_annotations:
-              summary: "The etcd cluster main loses its quorum with the next member"
-              description: "Bring the members back that don't answer. If a server is gone for good, replace it."
+              summary: "The etcd cluster main loses quorum if one more member fails"
+              description: "Bring back the members that don't respond. If a server is gone for good, replace it."
       - eval_time: 20m
         alertname: EtcdPeerLost
         exp_alerts:
@@ -102,7 +102,7 @@ tests:
           - exp_labels: { severity: warning, job: etcd, cluster: main, instance: a1 }
             exp_annotations:
               summary: "The database of etcd on a1 has used 90% of its quota"
-              description: "At the quota the cluster refuses writes. Compact and defragment: see the guide on a full database."
+              description: "At the quota the cluster refuses writes. Compact and defragment: see the guide 'When the database is full'."
 
   # The quorum is gone.
   - interval: 1m
@@ -116,7 +116,7 @@ tests:
           - exp_labels: { severity: critical, job: etcd, cluster: main, instance: a1 }
             exp_annotations:
               summary: "etcd on a1 knows no leader"
-              description: "It can't write. If all members say so, the cluster has no quorum."
+              description: "This member can't accept writes. If this alert fires for all members, the cluster has lost quorum."
 
   # A line and a disk that are too slow, and elections that come of it.
   - interval: 1m
@@ -149,14 +149,14 @@ tests:
           - exp_labels: { severity: warning, cluster: main, instance: a1, peer: c1 }
             exp_annotations:
               summary: "etcd's probe from a1 to c1 takes 1s"
-              description: "Writes wait for it if the leader needs this member for its quorum."
+              description: "Writes are delayed by this round trip if the leader needs this member for its quorum."
       - eval_time: 80m
         alertname: EtcdSlowDisk
         exp_alerts:
           - exp_labels: { severity: warning, cluster: main, instance: a1 }
             exp_annotations:
               summary: "Synchronous writes on a1 take 243.2ms"
-              description: "etcd wants 10 ms. From 100 ms on the leader may lose its place."
+              description: "etcd needs disk writes of 10 ms or less. From 100 ms on, the leader may lose the leadership."
 
   # The only snapshot is from the start, and the certificate expires 31 days after the start.
   - interval: 4m

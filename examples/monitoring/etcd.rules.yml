@@ -16,13 +16,13 @@ groups:
           sum by (cluster) (etcd:member_healthy)
           - floor(count by (cluster) (etcd:member) / 2) - 1
 
-      # The same after the loss of a whole network.
+      # How many more members may fail after the loss of a whole network.
       - record: etcd:quorum_margin_without_network
         expr: |
           etcd:quorum_margin - on (cluster) group_right ()
           sum by (cluster, network) (etcd:member_healthy)
 
-      # etcd has no value for a peer that it never reached, and keeps one for a peer that was removed.
+      # etcd has no value for a peer that it never reached, and keeps a value for a peer that was removed.
       - record: etcd:pair_connected
         expr: |
           max by (cluster, instance, peer) (etcd_network_active_peers{job="etcd"} * on (cluster, instance, Remote) group_left (peer) etcd:pair or etcd:pair * 0)
@@ -47,7 +47,7 @@ groups:
           severity: warning
         annotations:
           summary: "etcd on {{ $labels.instance }} does not answer"
-          description: "Look at the machine, and run `terraform plan`: it names what is wrong with the cluster."
+          description: "Check the machine, and run `terraform plan`. The plan's warnings say what is wrong with the cluster."
 
       # As many members as a quorum needs, and none more. The next failure stops all writes.
       - alert: EtcdToleratesNoFailure
@@ -56,8 +56,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The etcd cluster {{ $labels.cluster }} loses its quorum with the next member"
-          description: "Bring the members back that don't answer. If a server is gone for good, replace it."
+          summary: "The etcd cluster {{ $labels.cluster }} loses quorum if one more member fails"
+          description: "Bring back the members that don't respond. If a server is gone for good, replace it."
 
       - alert: EtcdNoLeader
         expr: etcd_server_has_leader{job="etcd"} == 0
@@ -66,7 +66,7 @@ groups:
           severity: critical
         annotations:
           summary: "etcd on {{ $labels.instance }} knows no leader"
-          description: "It can't write. If all members say so, the cluster has no quorum."
+          description: "This member can't accept writes. If this alert fires for all members, the cluster has lost quorum."
 
       # One direction of a pair. The cluster may look healthy for as long as all other connections hold.
       - alert: EtcdPeerLost
@@ -87,7 +87,7 @@ groups:
           summary: "The etcd cluster {{ $labels.cluster }} changes its leader again and again"
           description: "Compare the round trips with `election_timeout` of `etcd_cluster`."
 
-      # etcd's probes measure about twice the round trip of the line.
+      # etcd's probes measure about twice the round trip of the network.
       - alert: EtcdFarPeer
         expr: etcd:pair_round_trip_seconds > 0.6
         for: 15m
@@ -95,7 +95,7 @@ groups:
           severity: warning
         annotations:
           summary: "etcd's probe from {{ $labels.instance }} to {{ $labels.peer }} takes {{ $value | humanizeDuration }}"
-          description: "Writes wait for it if the leader needs this member for its quorum."
+          description: "Writes are delayed by this round trip if the leader needs this member for its quorum."
 
       - alert: EtcdSlowDisk
         expr: histogram_quantile(0.9, sum by (cluster, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd"}[10m]))) > 0.1
@@ -104,7 +104,7 @@ groups:
           severity: warning
         annotations:
           summary: "Synchronous writes on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
-          description: "etcd wants 10 ms. From 100 ms on the leader may lose its place."
+          description: "etcd needs disk writes of 10 ms or less. From 100 ms on, the leader may lose the leadership."
 
       - alert: EtcdDatabaseNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes{job="etcd"} / etcd_server_quota_backend_bytes{job="etcd"} > 0.8
@@ -113,7 +113,7 @@ groups:
           severity: warning
         annotations:
           summary: "The database of etcd on {{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota"
-          description: "At the quota the cluster refuses writes. Compact and defragment: see the guide on a full database."
+          description: "At the quota the cluster refuses writes. Compact and defragment: see the guide 'When the database is full'."
 
       - alert: EtcdNoQuorum
         expr: etcd:quorum_margin < 0
@@ -122,9 +122,9 @@ groups:
           severity: critical
         annotations:
           summary: "Too few members of the etcd cluster {{ $labels.cluster }} are known to be healthy"
-          description: "Bring the members back. If most are gone for good, see the guide on disaster recovery."
+          description: "Bring the members back. If most are gone for good, see the guide 'Disaster recovery'."
 
-      # Silent for a network that the cluster needs even if all members are healthy.
+      # Does not fire for a network that the cluster needs even if all members are healthy.
       - alert: EtcdNeedsNetwork
         expr: |
           etcd:quorum_margin_without_network < 0 and on (cluster) etcd:quorum_margin >= 0
@@ -143,7 +143,7 @@ groups:
           severity: warning
         annotations:
           summary: "A certificate of etcd on {{ $labels.instance }} expires within 30 days"
-          description: "Run `terraform apply`. If the authority expires too, the plan says how to replace it."
+          description: "Run `terraform apply`. If the CA expires too, the plan says how to rotate the CA."
 
       # For daily snapshots. Lower the age if you take them more often.
       - alert: EtcdSnapshotOld

@@ -1,4 +1,4 @@
-# Clusters over three regions. Every server carries a member of each cluster, on ports of the cluster's own.
+# Clusters over three regions. Every server runs a member of each cluster, and each cluster has its own ports.
 
 provider "etcd" {
   ssh = {

@@ -1,5 +1,5 @@
 variable "clusters" {
-  description = "The clusters by name, each with the ports of its members, and where they differ timing, version and options of etcd."
+  description = "The clusters by name, each with the ports of its members, and optionally its own timing, etcd version and etcd options."
   type = map(object({
     peer_port          = number
     client_port        = number
@@ -15,7 +15,7 @@ variable "clusters" {
 }
 
 variable "regions" {
-  description = "The servers of each region, and how the region is entered."
+  description = "The servers of each region, and the region's SSH settings."
   type = map(object({
     servers = map(object({
       private_address = string
@@ -42,14 +42,14 @@ variable "regions" {
         f2 = { private_address = "10.0.0.12", public_address = "203.0.113.12" }
       }
     }
-    office = { # the same private range, and only a bastion can be entered from outside
+    office = { # the same private range, and only a bastion is reachable from outside
       servers = {
         o1 = { private_address = "10.0.0.11", public_address = "203.0.113.21", ssh_host = "10.0.0.11" }
         o2 = { private_address = "10.0.0.12", public_address = "203.0.113.22", ssh_host = "10.0.0.12" }
       }
       ssh = { bastion = { host = "203.0.113.20", user = "jump" } }
     }
-    home = { # behind a router that forwards 22 and the ports for peers
+    home = { # behind a router that forwards 22 and the peer ports
       servers = {
         h1 = { private_address = "192.168.7.31", public_address = "203.0.113.30" }
       }
@@ -58,7 +58,7 @@ variable "regions" {
   }
   validation {
     condition     = toset(keys(var.regions)) == toset(["frankfurt", "home", "office"])
-    error_message = "The regions are frankfurt, home and office: each is a module block in cluster/main.tf. Another region is another block there."
+    error_message = "The regions are frankfurt, home and office: each is a module block in cluster/main.tf. To add a region, add a module block there."
   }
 }
 
@@ -69,7 +69,7 @@ variable "ssh_user" {
 }
 
 variable "private_key_file" {
-  description = "The private key that opens all servers."
+  description = "The SSH private key for all servers."
   type        = string
   default     = "~/.ssh/id_ed25519"
 }
@@ -87,7 +87,7 @@ variable "etcd_version" {
 }
 
 variable "etcd_binary" {
-  description = "Where etcd comes from. Nothing: the official release, fetched by the servers."
+  description = "The source of the etcd binary. By default the servers download the official release."
   type        = object({ host_path = string })
   default     = null
 }

@@ -1,4 +1,4 @@
-# It has no common name: with access control on, etcd's HTTP gateway refuses a certificate that has one.
+# This certificate has no common name: with RBAC enabled, etcd's HTTP gateway refuses a certificate that has one.
 resource "etcd_client_certificate" "patroni" {
   cluster    = etcd_cluster.main
   depends_on = [etcd_member.this]

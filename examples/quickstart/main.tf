@@ -1,7 +1,7 @@
 # One etcd cluster of three servers in three networks, with no VPN between them.
 #
 # For your own machines change the addresses below and, if need be, the two variables. Servers of one network reach each other
-# by private address, all others by public address; sshd is entered by the public address.
+# by private address, and all other servers by public address. Terraform connects over SSH to the public address.
 
 locals {
   servers = {

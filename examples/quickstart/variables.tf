@@ -5,7 +5,7 @@ variable "ssh_user" {
 }
 
 variable "private_key_file" {
-  description = "The private key that opens the servers."
+  description = "The SSH private key for the servers."
   type        = string
   default     = "~/.ssh/id_ed25519"
 }
@@ -23,7 +23,7 @@ variable "etcd_version" {
 }
 
 variable "etcd_binary" {
-  description = "Where etcd comes from. Nothing: the official release, fetched by the servers."
+  description = "The source of the etcd binary. By default the servers download the official release."
   type        = object({ host_path = string })
   default     = null
 }

@@ -79,7 +79,7 @@ resource "aws_instance" "etcd" {
     encrypted   = true
   }
 
-  # Each of these would replace or restart the machine, without a look at the quorum.
+  # A change of any of these arguments would replace or restart the machine, regardless of etcd's quorum.
   lifecycle {
     ignore_changes = [ami, key_name, user_data]
   }

@@ -11,7 +11,7 @@ resource "hcloud_server" "etcd" {
   ssh_keys    = [hcloud_ssh_key.admin.id]
   user_data   = local.cloud_config["hetzner"]
 
-  # Each of these would replace the machine, without a look at the quorum.
+  # A change of any of these arguments would replace the machine, regardless of etcd's quorum.
   lifecycle {
     ignore_changes = [image, ssh_keys, user_data]
   }

@@ -38,7 +38,7 @@ locals {
 
   cloud_config = { for name, key in tls_private_key.host : name => format("#cloud-config\n%s", yamlencode({
     ssh_keys = { ed25519_private = key.private_key_openssh, ed25519_public = key.public_key_openssh }
-    # The metadata service would give this text, with the key, to every process on the machine.
+    # The metadata service would give this cloud-config, with the host key, to every process on the machine.
     disable_ec2_metadata = true
   })) }
 }
@@ -61,7 +61,7 @@ resource "etcd_server" "this" {
   ssh             = each.value.ssh
   instance_id     = lookup(local.instance_ids, each.key, null)
 
-  # A destroy needs these until the members are gone.
+  # A destroy needs these resources until the members are gone.
   depends_on = [
     aws_route_table_association.etcd,
     aws_vpc_security_group_egress_rule.all,

@@ -4,7 +4,7 @@ output "client_urls" {
 }
 
 output "snapshots" {
-  description = "The folder with the copies of all snapshots."
+  description = "The directory in the bucket with the copies of all snapshots."
   value       = "s3://${aws_s3_bucket.snapshots.bucket}/etcd/"
 }
 

@@ -1,4 +1,4 @@
-# Each server may add objects to its own folder, and nothing else. If a stolen key overwrites a snapshot, the old version stays for 30 days.
+# Each server may add objects to its own directory, and nothing else. If a stolen key overwrites a snapshot, the old version stays for 30 days.
 
 resource "aws_s3_bucket" "snapshots" {
   bucket_prefix = "etcd-snapshots-"

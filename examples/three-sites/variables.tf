@@ -9,12 +9,12 @@ variable "admin_range" {
 }
 
 variable "public_key" {
-  description = "The key that may log in, as a line such as `ssh-ed25519 AAAA…`. Your ssh-agent has its private key."
+  description = "The SSH public key that may log in, as a line such as `ssh-ed25519 AAAA…`. Your ssh-agent has its private key."
   type        = string
 }
 
 variable "home" {
-  description = "The server at home: its address there, the user who logs in, and the line in its /etc/ssh/ssh_host_ed25519_key.pub."
+  description = "The server at home: its private address, the user who logs in, and the line in its /etc/ssh/ssh_host_ed25519_key.pub."
   type = object({
     address  = string
     user     = string

@@ -1,4 +1,4 @@
-# Two clusters on the same three machines. Each has its own ports, users, data and certificate authorities.
+# Two clusters on the same three machines. Each has its own ports, users, data and CAs.
 
 locals {
   machines = {
@@ -15,7 +15,7 @@ locals {
   }
 }
 
-# The ports belong to an etcd_server, so each machine has one for each cluster.
+# The ports belong to an etcd_server, so each machine has one etcd_server for each cluster.
 resource "etcd_server" "this" {
   for_each        = local.members
   name            = each.value.machine

@@ -30,7 +30,7 @@ resource "etcd_member" "this" {
   config   = var.etcd_config
   metrics  = var.metrics
 
-  # An ephemeral value may only reach the write-only attribute itself, and no condition.
+  # An ephemeral value may be used only in the write-only attribute itself, and not in a condition.
   snapshots = var.snapshots == null ? null : merge(var.snapshots, {
     for name, s3 in var.snapshots : name => merge({ secret_key_wo = var.s3_secret_key }, s3) if name == "s3" && s3 != null
   })

@@ -1,5 +1,5 @@
 output "client" {
-  description = "The authority, a certificate and its key for a client, in PEM: `ca`, `certificate` and `private_key`."
+  description = "The CA certificate, a client certificate and its private key, in PEM: `ca`, `certificate` and `private_key`."
   sensitive   = true
   value = {
     ca          = etcd_client_certificate.this.ca_pem

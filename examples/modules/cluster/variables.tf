@@ -1,11 +1,11 @@
 variable "client_name" {
-  description = "The common name of the client certificate, which is etcd's user if access control is on."
+  description = "The common name of the client certificate, which is etcd's user if RBAC is enabled."
   type        = string
   default     = "client"
 }
 
 variable "deletion_protection" {
-  description = "`deletion_protection` of `etcd_cluster`: refuses plans that would end the cluster."
+  description = "`deletion_protection` of `etcd_cluster`: refuses plans that would destroy the cluster."
   type        = bool
   default     = null
 }
@@ -47,7 +47,7 @@ variable "restore" {
 }
 
 variable "s3_secret_key" {
-  description = "The secret key of the bucket in `snapshots.s3`. It is in no plan and no state."
+  description = "The secret key of the bucket in `snapshots.s3`. The key is stored in neither the plan nor the state."
   type        = string
   sensitive   = true
   ephemeral   = true

@@ -22,7 +22,7 @@ resource "etcd_server" "this" {
 }
 
 resource "etcd_member" "this" {
-  # Keys of authorities make the cluster sensitive. Whether there is one is no secret.
+  # The CAs' private keys make the cluster a sensitive value. Whether a cluster was given is not a secret.
   for_each = nonsensitive(var.cluster == null) ? {} : var.servers
 
   cluster = var.cluster

@@ -1,5 +1,5 @@
 variable "network" {
-  description = "The network that these servers share. They reach each other by private address, and are reached by all others by public address."
+  description = "The network that these servers share. They reach each other by private address, and are reached by all other servers by public address."
   type        = string
 }
 
@@ -32,13 +32,13 @@ variable "ssh" {
 }
 
 variable "peer_port" {
-  description = "The port for peers. A server that carries members of several clusters needs another one for each."
+  description = "The peer port. A server that runs members of several clusters needs a different port for each cluster."
   type        = number
   default     = 2380
 }
 
 variable "client_port" {
-  description = "The port for clients. A server that carries members of several clusters needs another one for each."
+  description = "The client port. A server that runs members of several clusters needs a different port for each cluster."
   type        = number
   default     = 2379
 }
@@ -56,7 +56,7 @@ variable "etcd_version" {
 }
 
 variable "etcd_binary" {
-  description = "Where etcd comes from. Nothing: the official release, fetched by the servers."
+  description = "The source of the etcd binary. By default the servers download the official release."
   type = object({
     host_path = optional(string)
     upload    = optional(string)
@@ -67,7 +67,7 @@ variable "etcd_binary" {
 }
 
 variable "etcd_config" {
-  description = "Options of etcd, by the names of its flags. The same in all networks of a cluster."
+  description = "Options of etcd, by the names of its flags. Use the same options in all networks of a cluster."
   type        = map(string)
   default     = null
 }

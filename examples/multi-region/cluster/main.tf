@@ -1,8 +1,8 @@
 # One cluster over three regions: a module block for each region, and their servers merged.
 #
-# The cluster takes the servers that the regions hand out, and the regions take the cluster for their members. That is no circle:
-# Terraform orders resources, not modules. (With `for_each` on the region's block it would be one: then `module.region` as a whole
-# is waited for, members included.)
+# The cluster takes the servers that the regions hand out, and the regions take the cluster for their members. That is not a cycle:
+# Terraform orders resources, not modules. (With `for_each` on the region's block it would be a cycle: the cluster would wait for
+# `module.region` as a whole, members included.)
 
 module "frankfurt" {
   source = "../../modules/region"
@@ -60,7 +60,7 @@ resource "etcd_cluster" "this" {
   lifecycle {
     precondition {
       condition     = length(local.names) == length(distinct(local.names))
-      error_message = "Two regions have a server of the same name: merged, one would hide the other."
+      error_message = "Two regions have a server of the same name, so merge() would drop one of the two servers. Rename one of them."
     }
   }
 }

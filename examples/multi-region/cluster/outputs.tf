@@ -8,7 +8,7 @@ output "id" {
 }
 
 output "endpoints" {
-  description = "The URLs for clients outside of its networks."
+  description = "The URLs for clients outside the cluster's networks."
   value       = etcd_cluster.this.endpoints.public
 }
 

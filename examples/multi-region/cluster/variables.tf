@@ -4,17 +4,17 @@ variable "name" {
 }
 
 variable "regions" {
-  description = "The servers of each region, and how the region is entered."
+  description = "The servers of each region, and the region's SSH settings."
   type        = any
 }
 
 variable "peer_port" {
-  description = "The port for peers, on every server."
+  description = "The peer port, on every server."
   type        = number
 }
 
 variable "client_port" {
-  description = "The port for clients, on every server."
+  description = "The client port, on every server."
   type        = number
 }
 
@@ -36,7 +36,7 @@ variable "etcd_version" {
 }
 
 variable "etcd_binary" {
-  description = "Where etcd comes from. Nothing: the official release, fetched by the servers."
+  description = "The source of the etcd binary. By default the servers download the official release."
   type        = object({ host_path = string })
   default     = null
 }

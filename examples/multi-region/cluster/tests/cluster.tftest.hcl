@@ -1,7 +1,7 @@
 # Tests of the module without servers and without credentials: `terraform init && terraform test`.
 
 mock_provider "etcd" {
-  # Terraform makes up another text for each member. The module needs one that they share.
+  # The mock would make up a different value for each member. The module needs one value that all members share.
   mock_resource "etcd_member" {
     defaults = {
       cluster_id = "cdf818194e3a8c32"
