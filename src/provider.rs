@@ -136,7 +136,7 @@ impl Provider for Etcd {
                 faults.map_or_else(Diagnostics::new, |error| invalid(&error).into())
             }
             (Err(diagnostic), _) => diagnostic.into(),
-            (_, Err(error)) => Diagnostic::error("Invalid certificate authorities", error.to_string())
+            (_, Err(error)) => Diagnostic::error("Invalid certificate_authorities", error.to_string())
                 .at(PROVIDER.certificate_authorities())
                 .into(),
         }

@@ -52,8 +52,8 @@ impl Kind {
     /// The guide that says how data comes back.
     pub fn recovery_guide(self) -> &'static str {
         match self {
-            Self::Etcd => "the guide on disaster recovery",
-            Self::K3s => "the guide on k3s",
+            Self::Etcd => "the guide \"Disaster recovery\"",
+            Self::K3s => "the guide \"k3s across networks\"",
         }
     }
 
@@ -68,26 +68,26 @@ impl Kind {
     pub(crate) fn renews(self) -> &'static str {
         match self {
             Self::Etcd => {
-                "`terraform apply` renews them first, which needs no restart, and then makes all other changes."
+                "`terraform apply` renews the certificates first, which needs no restart, and then makes all other changes."
             }
             Self::K3s => {
-                "k3s renews them when it starts. `terraform apply` restarts k3s on each server whose certificates have expired."
+                "k3s renews the certificates when it starts. `terraform apply` restarts k3s on each server whose certificates have expired."
             }
         }
     }
 
     pub(crate) fn lost_for_good(self) -> &'static str {
         match self {
-            Self::Etcd => "If servers are gone for good, see the guide on disaster recovery.",
-            Self::K3s => "If servers are gone for good, see \"Go on from one server\" in the guide on k3s.",
+            Self::Etcd => "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"Disaster recovery\".",
+            Self::K3s => "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"k3s across networks\".",
         }
     }
 
     pub(crate) fn full_database(self) -> String {
         match self {
-            Self::Etcd => "see the guide on a full database.".to_owned(),
+            Self::Etcd => "see the guide \"When the database is full\".".to_owned(),
             Self::K3s => format!(
-                "k3s makes room and disarms the alarm when it starts. Run `{}` on one server after the other.",
+                "k3s frees space and disarms the alarm when it starts. Run `{}` on one server at a time.",
                 by_hand::restart("k3s")
             ),
         }

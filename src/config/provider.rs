@@ -18,43 +18,44 @@ use crate::store::stores::Stores;
 attributes! {
     /// The provider block.
     pub struct Provider as PROVIDER {
-        /// How servers are reached.
+        /// The SSH settings with which the provider connects to the servers.
         ssh: SshConfig [nested(provider_attributes())],
-        /// Whether a refresh continues if no server of a cluster can be reached, as after losing all machines. Also whether a plan continues if a
-        /// server refuses the login. By default both fail, since nothing would be known of the cluster or of that server. Also from
+        /// Whether a refresh continues if no server of a cluster can be reached, as after the loss of all machines, and whether a plan continues if a
+        /// server refuses the login. By default both fail, since the provider would know nothing about the cluster or that server. Environment:
         /// `ETCD_ALLOW_UNREACHABLE`. Default: false.
         allow_unreachable: bool,
-        /// Private keys of your own certificate authorities, by the name of the cluster. Their certificates are in the cluster's `tls`. Provider
-        /// configurations are never stored.
+        /// The private keys of your own CAs, by the name of the cluster. The CA certificates go into `tls` of the `etcd_cluster`. Terraform never stores
+        /// provider configurations.
         certificate_authorities: BTreeMap<String, AuthorityKeys>,
-        /// How this machine reaches snapshots whose paths begin with `s3://`.
+        /// The S3 settings with which the machine that runs Terraform reaches snapshots whose paths begin with `s3://`.
         s3: Store,
-        /// Private keys of age, one on each line. Only a `restore` from an encrypted snapshot needs them. Also from `ETCD_AGE_IDENTITY`.
+        /// Private keys for age encryption, one on each line. Only a `restore` from an encrypted snapshot needs them. Environment: `ETCD_AGE_IDENTITY`.
         age_identity: String [sensitive],
     }
 
     /// The attribute `s3`.
     pub struct Store as S3 {
-        /// The store's URL, with `https://` and without a bucket. Also from `AWS_ENDPOINT_URL_S3`. Default: Amazon S3.
+        /// The URL of the S3 store, with `https://` and without a bucket. Environment: `AWS_ENDPOINT_URL_S3`. Default: Amazon S3.
         endpoint: String [check(|value| part(value, S3.endpoint(), Part::Endpoint))],
-        /// The store's region. Also from `AWS_REGION`. Default: `us-east-1`.
+        /// The region of the S3 store. Environment: `AWS_REGION`. Default: `us-east-1`.
         region: String [check(|value| part(value, S3.region(), Part::Region))],
-        /// The ID of the key. Also from `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or instance profile of this machine.
+        /// The S3 access key ID. Environment: `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or instance profile of the machine that runs
+        /// Terraform.
         access_key: String [check(|value| part(value, S3.access_key(), Part::AccessKey))],
-        /// The key itself. Also from `AWS_SECRET_ACCESS_KEY`.
+        /// The S3 secret access key. Environment: `AWS_SECRET_ACCESS_KEY`.
         secret_key: String [sensitive],
-        /// The token of a temporary key. Also from `AWS_SESSION_TOKEN`.
+        /// The session token of temporary S3 credentials. Environment: `AWS_SESSION_TOKEN`.
         session_token: String [sensitive],
-        /// The authority that signed the store's certificate, in PEM. Mozilla's list of authorities is trusted too.
+        /// The CA that signed the S3 store's certificate, in PEM. The CAs on Mozilla's list are trusted too.
         ca_certificate: String,
     }
 
     /// The private keys of certificate authorities that were given to the provider.
     #[derive(Clone, Default, Deserialize)]
     pub struct AuthorityKeys {
-        /// The private key of the authority for peers, in PEM.
+        /// The private key of the peer CA, in PEM.
         pub peer_private_key: Option<String> [sensitive],
-        /// The private key of the authority for clients, in PEM.
+        /// The private key of the client CA, in PEM.
         pub client_private_key: Option<String> [sensitive],
     }
 }

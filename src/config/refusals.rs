@@ -93,15 +93,15 @@ impl From<SharedRefusal<'_>> for Diagnostic {
         let error = match refusal {
             SharedRefusal::BastionRelayChanged { home, relay, way } => {
                 let detail = format!(
-                    "Terraform reaches server {home} through its link to {relay}. This plan removes that relay, or gives it another address or \
-                     machine. Only an apply that reaches {home} can make a new link. Nothing was changed. {way}."
+                    "Terraform reaches server {home} through the SSH link that {home} keeps to server {relay}. This plan removes {relay}, or gives \
+                     it a different address or machine. Only an apply that reaches {home} can set up a new link. Nothing was changed. {way}."
                 );
-                Diagnostic::error(format!("Terraform would lose its way to server {home}"), detail)
+                Diagnostic::error(format!("Terraform would lose SSH access to server {home}"), detail)
             }
             SharedRefusal::ClusterDeletionProtected { block, name } => {
                 let detail = format!(
-                    "Its `deletion_protection` is true. Nothing was changed. If the cluster is to go, set \
-                     `deletion_protection = false` in {block}, run `terraform apply`, and repeat this."
+                    "The cluster has `deletion_protection = true`. Nothing was changed. To destroy the cluster, set `deletion_protection = false` in \
+                     {block}, run `terraform apply`, and then repeat this command."
                 );
                 let summary = format!("The cluster {name} is protected from being destroyed");
                 Diagnostic::error(summary, detail).at(CLUSTER.deletion_protection())
@@ -116,88 +116,81 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                     String::new()
                 } else {
                     format!(
-                        "The new cluster is called {new}, and the old one {old}: a cluster keeps its name. Write \
-                         `name = {old:?}` again. "
+                        "The new cluster is named {new} and the existing cluster {old}, but a cluster can't be renamed. Write `name = {old:?}` \
+                         again. "
                     )
                 };
                 let detail = format!(
-                    "The plan takes the founded cluster {old} away and makes the cluster {new} in its place. Its \
-                     members would be stopped, and the new cluster would be empty. Nothing was changed.\n\n\
-                     {renamed}If these are the same resources at other addresses, say so. Write one block for each \
-                     {cluster}, {member} and etcd_server that the plan destroys and creates. Use the plan's \
-                     addresses:\n\n\
-                     moved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\n\
-                     moved {{\n  from = {member}.<old>\n  to   = {member}.<new>\n}}\n\n\
-                     For a module: `from = module.<old>`, `to = module.<new>`. If `-replace` was given, leave it \
-                     out: it would found an empty cluster. If the data may be lost, remove the old cluster in one \
-                     apply. Add the new one in the next apply."
+                    "The plan destroys the existing cluster {old} and creates the cluster {new} in its place. The existing members would be stopped, \
+                     and the new cluster would be empty. Nothing was changed.\n\n{renamed}If only the Terraform addresses of the resources changed, \
+                     write a `moved` block for each {cluster}, {member} and etcd_server that the plan destroys and creates. Use the addresses that \
+                     the plan shows:\n\nmoved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\nmoved {{\n  from = {member}.<old>\n  to   \
+                     = {member}.<new>\n}}\n\nFor a module: `from = module.<old>`, `to = module.<new>`. If you passed `-replace`, leave it out: it \
+                     would bootstrap an empty cluster. If you do want to discard the data, remove the old cluster in one apply, and add the new \
+                     cluster in the next."
                 );
-                let summary = format!("The founded cluster {old} would be replaced by an empty one");
+                let summary = format!("The existing cluster {old} would be replaced by an empty one");
                 Diagnostic::error(summary, detail).at(CLUSTER.name())
             }
             SharedRefusal::ResourceAtTwoAddresses { block, name } => {
                 let detail = format!(
-                    "The state has it at two addresses, probably because of an import. The plan deletes one of them, \
-                     and that would delete {name} itself. Nothing was changed. If the old address shall go, write \
-                     this block. Terraform then forgets that address, and changes no server:\n\n  \
-                     removed {{\n    from = {block}.<old>\n    lifecycle {{\n      destroy = false\n    }}\n  }}"
+                    "The state has {name} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
+                     that would delete {name} itself. Nothing was changed. To drop only the old address, write this block. Terraform then forgets \
+                     that address, and changes no server:\n\n  removed {{\n    from = {block}.<old>\n    lifecycle {{\n      destroy = false\n    \
+                     }}\n  }}"
                 );
-                Diagnostic::error(format!("The plan would delete {name}, which has two addresses"), detail)
+                Diagnostic::error(format!("The plan would delete {name}, which is in the state twice"), detail)
             }
             SharedRefusal::MemberServerChanged { block, before, after } => {
                 let detail = format!(
-                    "It runs on server {before}, and the configuration has {after} for it. That would replace it. If \
-                     this happens to all members, it would replace all at once, and set the cluster's data aside. \
-                     Nothing was changed.\n\n\
-                     With `count`, the numbers change if a server is removed before others. Use `for_each` with the \
-                     names of the servers as keys. Then write this for each one that stays:\n\n  \
-                     moved {{\n    from = {block}.<name>[<number>]\n    \
-                     to   = {block}.<name>[\"<server>\"]\n  }}\n\n\
-                     To run it on another server, remove it in one apply, and add the new one in the next."
+                    "The member runs on server {before}, but the configuration now has server {after} for it, which would replace the member. If \
+                     this happens to all members, all would be replaced at once, and the cluster's data would be moved aside. Nothing was \
+                     changed.\n\nWith `count`, the indexes shift when you remove a server that is not the last. Use `for_each` with the names of the \
+                     servers as keys, and write this block for each member that stays:\n\n  moved {{\n    from = {block}.<name>[<number>]\n    to   \
+                     = {block}.<name>[\"<server>\"]\n  }}\n\nTo run the member on a different server, remove it in one apply, and add the new member \
+                     in the next."
                 );
-                Diagnostic::error("A member can't move to another server", detail).at(MEMBER.server())
+                Diagnostic::error("A member can't move to a different server", detail).at(MEMBER.server())
             }
             SharedRefusal::AuthoritySwapped { subject } => {
                 let detail = format!(
-                    "{subject} is an authority of this cluster already, for the other of the two. Every client could \
-                     act as a member of the cluster. Give a new authority."
+                    "{subject} is a CA of this cluster already, in the other role: the peer CA can't become the client CA, or the reverse. Every \
+                     client could act as a member of the cluster. Use a new CA."
                 );
-                Diagnostic::error("Peers and clients need authorities of their own", detail).at(CLUSTER.tls())
+                Diagnostic::error("Peers and clients need separate CAs", detail).at(CLUSTER.tls())
             }
             SharedRefusal::AccessBlockMoved { kind, thing } => {
                 let detail = format!(
-                    "The plan deletes {thing} and creates the same again. Between these steps its clients would have \
-                     other rights. If only the address of the block has changed, write this, with both addresses:\n\n  \
-                     moved {{\n    from = etcd_{kind}.<old>\n    to   = etcd_{kind}.<new>\n  }}\n\n\
-                     If both addresses are the same, an earlier apply was cut off. Then run `terraform state rm` with \
-                     the address, and apply again.\n\n\
-                     With `count`, the numbers change if one is added or removed before others. Use `for_each` with \
-                     the names as keys. Then write such a block for each number."
+                    "The plan deletes {thing} and creates it again. Between these two steps, clients would have different permissions. If only the \
+                     Terraform address of the block has changed, write this block with the old and the new address:\n\n  moved {{\n    from = \
+                     etcd_{kind}.<old>\n    to   = etcd_{kind}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
+                     that case run `terraform state rm` with the address, and apply again.\n\nWith `count`, the indexes shift when you add or remove \
+                     an element that is not the last. Use `for_each` with the names as keys, and write a `moved` block for each index."
                 );
-                Diagnostic::error(format!("A block etcd_{kind} has another address"), detail)
+                Diagnostic::error(format!("The address of an etcd_{kind} block changed without a `moved` block"), detail)
             }
             SharedRefusal::NoTunnels { name } => {
-                let detail = "Its SSH server forwards no connections. Then the provider needs bash there, and \
-                     `MaxSessions 4` or more. Nothing was changed. Provide both, or write `AllowTcpForwarding local` \
-                     into its sshd_config. Then run the command again.";
+                let detail = "The SSH server there does not forward TCP connections. Without forwarding, the provider needs bash on the server, and \
+                    `MaxSessions 4` or more. Nothing was changed. Provide both, or write `AllowTcpForwarding local` into the server's sshd_config. \
+                    Then run the command again.";
                 Diagnostic::error(format!("etcd on server {name} could not be reached over SSH"), detail)
             }
             SharedRefusal::ServerAccessDenied { name, error } => {
                 let detail = format!(
-                    "The provider doesn't know what is on it. Nothing was changed.\n\n{error}.\n\n\
-                     If the login failed, correct the user and the credentials in `ssh`, or the server's authorized \
-                     keys. To continue without this server, give it another machine's addresses, or take it out of \
-                     the configuration. Or set ETCD_ALLOW_UNREACHABLE=true for this command."
+                    "The provider has no SSH access to server {name}, so it can't check the server's state. Nothing was changed.\n\n{error}.\n\nIf \
+                     the login failed, correct the user and the credentials in `ssh`, or the server's authorized keys. To continue without this \
+                     server, give it the addresses of a different machine, remove it from the configuration, or set ETCD_ALLOW_UNREACHABLE=true for \
+                     this command."
                 );
                 Diagnostic::error(format!("No access to server {name}"), detail).at(SERVER.ssh())
             }
             SharedRefusal::ClusterUnreached { cluster, errors } => {
                 let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
                 let detail = format!(
-                    "So nothing is known of the cluster, and nothing was changed. Check the user and the credentials \
-                     in the provider's `ssh`, and that this machine reaches the servers:\n\n{}\n\n\
-                     If all of these machines are gone for good, set `allow_unreachable = true` in the provider's \
-                     configuration. Or set ETCD_ALLOW_UNREACHABLE=true in its environment. Then run the command again.",
+                    "The provider can't check the state of the cluster. Nothing was changed. Check the user and the credentials in the provider's \
+                     `ssh`, and check that the machine that runs Terraform can reach the servers:\n\n{}\n\nIf all of these machines are permanently \
+                     lost, set `allow_unreachable = true` in the provider's configuration, or ETCD_ALLOW_UNREACHABLE=true in the environment. Then \
+                     run the command again.",
                     each.join("\n")
                 );
                 let summary = format!("No server of the cluster {cluster} could be reached");

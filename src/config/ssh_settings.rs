@@ -86,7 +86,8 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// A path has the contents of a file. They are not repeated.
-    #[error("ssh.{name} (or {variable}) has the contents of a file, and needs its path{}", if **name == SSH.private_key_file() { ". The text of a key belongs in ssh.private_key (or ETCD_SSH_PRIVATE_KEY)" } else { "" })]
+    #[error("ssh.{name} (or {variable}) has the contents of a file, but must be the path of the \
+        file{}", if **name == SSH.private_key_file() { ". The text of a key belongs in ssh.private_key (or ETCD_SSH_PRIVATE_KEY)" } else { "" })]
     NoPath {
         /// The attribute of `ssh`.
         name: Box<Field<String>>,
@@ -144,7 +145,7 @@ impl SshConfig {
         word(&mut self.config_file, "ETCD_SSH_CONFIG_FILE");
         word(&mut self.host_key_checking, "ETCD_SSH_HOST_KEY_CHECKING");
         if self.port.is_none() {
-            self.port = parsed("ETCD_SSH_PORT", "no port number", &variable)?.map(NonZeroU16::get);
+            self.port = parsed("ETCD_SSH_PORT", "not a port number", &variable)?.map(NonZeroU16::get);
         }
         if self.agent.is_none() {
             self.agent = parsed("ETCD_SSH_AGENT", "neither true nor false", &variable)?;
@@ -342,8 +343,8 @@ impl SshConfig {
             return Err(ConfigError::OpenSsh {
                 host,
                 detail: format!(
-                    "RevokedHostKeys is {file}, and the provider can't read such a list. Write each of its keys as a line `@revoked * <key>` into \
-                     your known_hosts file. Then set `RevokedHostKeys none` for this host"
+                    "RevokedHostKeys is {file}, but the provider can't read such a list. Write each key of that list as a line `@revoked * <key>` \
+                     into your known_hosts file. Then set `RevokedHostKeys none` for this host"
                 ),
             });
         }
@@ -365,7 +366,7 @@ impl SshConfig {
         if jumps > MOST_JUMPS {
             return Err(ConfigError::OpenSsh {
                 host: said.host,
-                detail: "its ProxyJump leads back to itself".to_owned(),
+                detail: "the ProxyJump of this host forms a loop".to_owned(),
             });
         }
         let user = user.or(said.user).unwrap_or_else(|| "root".to_owned());

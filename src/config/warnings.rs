@@ -164,8 +164,8 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let needed = quorum(voters);
                 let detail = format!(
-                    "{well} of its {voters} members are healthy, and {needed} are needed. Nothing can be written. \
-                     Bring these back:{down}\n\n`terraform apply` starts members that were stopped. {}",
+                    "{well} of its {voters} members are healthy, and a quorum needs {needed}. The cluster accepts no writes. Bring these members \
+                     back:{down}\n\n`terraform apply` starts members that were stopped. {}",
                     kind.lost_for_good()
                 );
                 let summary = format!("The {} {name} has no quorum", kind.cluster());
@@ -178,14 +178,13 @@ impl From<Warning<'_>> for Diagnostic {
                 apart,
             } => {
                 let detail = format!(
-                    "One part has {}, and the other part has {}. Each has a leader and accepts writes, so their data \
-                     differs. That happens after `--force-new-cluster` or a restore on one server. No apply joins \
-                     them: you have to choose whose data stays. Follow \"A cluster that is split\" in the guide on \
-                     troubleshooting.",
+                    "One part of the cluster has {}, and the other part has {}. Each part has a leader and accepts writes, so their data differs. \
+                     This happens after `--force-new-cluster` or a restore on one server. An apply can't merge the parts: you have to choose which \
+                     part's data to keep. See \"Split brain\" in the guide \"Troubleshooting\".",
                     Vec::from_iter(listed).join(", "),
                     apart.join(", ")
                 );
-                Diagnostic::warning(code, format!("The {} {name} is split", kind.cluster()), detail)
+                Diagnostic::warning(code, format!("The {} {name} has a split brain", kind.cluster()), detail)
                     .at(MEMBER.cluster())
             }
             Warning::Alarm {
@@ -199,8 +198,8 @@ impl From<Warning<'_>> for Diagnostic {
                     None => format!("\n  the member with the ID {id:x}: {alarm}"),
                 });
                 let detail = format!(
-                    "etcd has raised:{}\n\nWith NOSPACE the cluster refuses writes: {} With CORRUPT the data of \
-                     members differ: see the guide on troubleshooting.",
+                    "etcd has raised these alarms:{}\n\nWith NOSPACE, the cluster refuses writes: {} With CORRUPT, the members hold different data: \
+                     see the guide \"Troubleshooting\".",
                     lines.collect::<String>(),
                     kind.full_database()
                 );
@@ -218,8 +217,8 @@ impl From<Warning<'_>> for Diagnostic {
                     format!("\n  its certificate for {purpose}: {end}")
                 });
                 let detail = format!(
-                    "The member on server {server} has expired certificates, and others of the cluster may have them \
-                     too:{}\n\nNew connections fail until they are renewed, also those of this provider. {}",
+                    "The member on server {server} has expired certificates, and other members may have too:{}\n\nUntil the certificates are \
+                     renewed, new connections fail, including those of this provider. {}",
                     lines.collect::<String>(),
                     kind.renews()
                 );
@@ -234,34 +233,33 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let advice = advice.map_or_else(String::new, |advice| format!("\n{advice}"));
                 let detail =
-                    format!("Its service starts it again and again. The last lines of its log:\n{log}{advice}");
-                let summary = format!("{} on server {server} ends again and again", kind.process());
+                    format!("The process exits after each start, and its service keeps restarting it. The last lines of its log:\n{log}{advice}");
+                let summary = format!("{} on server {server} is in a crash loop", kind.process());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::MemberCutOff { server } => {
-                let summary = format!("The member on server {server} knows no leader");
-                let detail = "It runs, but serves no clients, and the cluster tolerates one failure less. It may not reach the other \
-                     members. If a NAT has lost its connections, it comes back by itself within about 90 s. Otherwise check the \
-                     network and the firewalls. The data source `etcd_cluster_status` shows which members reach each other.";
+                let summary = format!("The member on server {server} has no leader");
+                let detail = "The member runs but serves no clients, so the cluster tolerates one failure less. The member may be cut off from the \
+                    other members. If a NAT has dropped its connections, the member reconnects by itself within about 90 s. Otherwise check the \
+                    network and the firewalls. The data source `etcd_cluster_status` shows which members reach each other.";
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::MembersStillRun { what, server, cluster } => {
                 let summary = format!("The last members of cluster {cluster} still run");
                 let detail = format!(
-                    "The plan deletes all members of the cluster. It did not know whether the cluster stays. So this \
-                     delete left {what} on server {server} running, with its data. If this run destroys the cluster \
-                     too, that stops it. If another block of your configuration has the member, that block takes it \
-                     over. In both cases you need to do nothing. If not, destroy the cluster."
+                    "The plan deletes all members of the cluster, and the provider could not tell whether the cluster itself is destroyed too. So \
+                     this delete left {what} on server {server} running, with its data. You need to do nothing if this run also destroys the \
+                     cluster, which stops the member, or if a different block of your configuration manages the member and takes it over. Otherwise, \
+                     destroy the cluster to stop the member."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::OwnedByAnother { what, server } => {
                 let summary = format!("The {what} on server {server} was not removed");
                 let detail = format!(
-                    "The {what} on server {server} belongs to another resource object, which a later create made. So \
-                     this delete changed nothing on the server. If your configuration still has the resource, you \
-                     need to do nothing. If not, add it again and apply: it takes over the running {what}. Then \
-                     remove it."
+                    "A Terraform resource that was created later now owns the {what} on server {server}, so this delete changed nothing on the \
+                     server. If your configuration still has that resource, you need to do nothing. Otherwise, add the resource again and apply: it \
+                     takes over the running {what}. Then remove the resource."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
@@ -273,13 +271,14 @@ impl From<Warning<'_>> for Diagnostic {
                 // A server without a configuration is looked at in the default place.
                 let unseen = match kind {
                     Kind::Etcd => {
-                        " A new machine's volume at a `data_dir` of your own is not seen here: if it is mounted, an apply goes on with it."
+                        " This check does not see a volume at a custom `data_dir` of a new machine: if that volume is mounted, an apply continues \
+                         with its data."
                     }
                     Kind::K3s => "",
                 };
                 let detail = format!(
-                    "All its servers were reached, and no data of a member was found on them.{unseen} A cluster that may \
-                     have had a quorum is never founded again by itself. {ways}."
+                    "The provider reached all servers of the cluster, and none of them has member data.{unseen} A cluster that may have had a quorum \
+                     is never bootstrapped again automatically. {ways}."
                 );
                 let summary = format!("No server has data of the {} {name}", kind.cluster());
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
@@ -292,49 +291,50 @@ impl From<Warning<'_>> for Diagnostic {
                     Kind::K3s => "a previous k3s",
                 };
                 let detail = format!(
-                    "Data of {previous} was set aside ({}). The new cluster does not have it. If you want it back, \
-                     see \"Back from data that was set aside\" in {}. If not, delete it.",
+                    "Data of {previous} was moved aside ({}). The new cluster does not have that data. To get it back, see \"Recover data that was \
+                     moved aside\" in {}. If you don't need the data, delete it.",
                     places.collect::<Vec<_>>().join("; "),
                     kind.recovery_guide()
                 );
-                let summary = format!("The cluster {cluster} is founded empty");
+                let summary = format!("The cluster {cluster} is bootstrapped without the earlier data");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
             Warning::ServerNotObserved { name, what, error } => {
-                let summary = format!("Server {name} could not be observed");
+                let summary = format!("The state of server {name} could not be read");
                 Diagnostic::warning(code, summary, format!("{what} {error}")).at(CLUSTER.servers().entry(name))
             }
             Warning::ServerUnreached { name, what, error } => {
                 let detail = format!(
-                    "{error}. {what} A refresh uses the addresses in the state. If the configuration has others, the \
-                     apply uses those."
+                    "{error}. {what} A refresh uses the addresses in the state. If the configuration has different addresses, the apply uses the new \
+                     ones."
                 );
                 Diagnostic::warning(code, format!("Server {name} can't be reached"), detail).at(SERVER.ssh())
             }
             Warning::ServerClockFarOff { server, what } => {
                 let summary = format!("The clock of server {server} is far off");
-                let detail = format!("An apply changes its member only if that still answers: {what}.");
+                let detail = format!("An apply changes the member on this server only if the member still responds. The cause of this warning is \
+                    that {what}.");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::ProviderNotConfigured => {
-                let detail = "The provider's configuration depends on something that is not known yet. So the plan uses what \
-                     the state has, and the apply looks at the servers. To see them in the plan, apply first what \
-                     the provider's configuration depends on (`-target`).";
-                Diagnostic::warning(code, "No server was looked at", detail)
+                let detail = "The provider's configuration depends on a value that is not known yet. So the plan relies on the state, and only the \
+                    apply checks the servers. To check the servers in the plan, first apply the resources that the provider's configuration depends \
+                    on (`-target`).";
+                Diagnostic::warning(code, "The plan did not check any server", detail)
             }
             Warning::LinkServicesStopped { server, stopped } => {
                 let summary = format!("Services of server {server} are stopped");
                 let detail = format!(
-                    "Members find each other by these services: {}. They do not run, or one of their files is damaged. `terraform apply` repairs and \
-                     starts them.",
+                    "The members need these services to reach each other: {}. The services are not running, or one of their files is damaged. \
+                     `terraform apply` repairs and starts them.",
                     stopped.join(", ")
                 );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(server))
             }
             Warning::LinkKeysDue { server } => {
-                let summary = format!("The keys of server {server} for links are to be replaced");
-                let detail = "They are a year old, or their replacement was not finished. If `terraform apply` reaches all \
-                     servers with links, it replaces them.";
+                let summary = format!("The SSH link keys of server {server} are due for rotation");
+                let detail = "The keys of the SSH links that `outbound_only` servers use are a year old, or their rotation was not finished. \
+                    `terraform apply` rotates the keys if it reaches all servers that have links.";
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(server))
             }
             Warning::AuthorityEnded {
@@ -346,19 +346,19 @@ impl From<Warning<'_>> for Diagnostic {
                 runs,
             } => {
                 let way = match given {
-                    true => format!("Give the certificate of another authority in {at}, with its key, and apply."),
-                    false => "Set `tls.ca_rotation` to another text, and apply.".to_owned(),
+                    true => format!("Put the certificate of a new CA into {at}, provide its private key, and apply."),
+                    false => "Set `tls.ca_rotation` to a new value, and apply.".to_owned(),
                 };
                 let restart = match runs {
-                    true => " All members are restarted at once: they can't connect to each other before.",
+                    true => " That apply restarts all members at once, because they can't connect to each other until they have restarted.",
                     false => "",
                 };
                 let detail = format!(
-                    "The authority {subject} for {kind}s ended at {end}. No member and no client trusts its \
-                     certificates, and it can sign no others. {way}{restart}"
+                    "The {kind} CA {subject} expired at {end}. No member and no client trusts the certificates that it signed, and it can't sign new \
+                     ones. {way}{restart}"
                 );
                 let severity = if given { Severity::Error } else { Severity::Warning };
-                let said = Diagnostic::warning(code, "A certificate authority has ended", detail).at(at.clone());
+                let said = Diagnostic::warning(code, "A CA has expired", detail).at(at.clone());
                 Diagnostic { severity, ..said }
             }
             Warning::AuthorityEndsSoon {
@@ -371,82 +371,76 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let what = match given {
                     true => format!(
-                        "Give the certificate of another authority in {at}. Add its key to that of the old one, one PEM \
-                         block after the other"
+                        "Put the certificate of a new CA into {at}. Append its private key to the key of the old CA, one PEM block after the other"
                     ),
-                    false => "Set `tls.ca_rotation` to another text".to_owned(),
+                    false => "Set `tls.ca_rotation` to a new value".to_owned(),
                 };
                 let detail = format!(
-                    "The authority {subject} for {kind}s ends at {end}, in {days} days. All certificates that it \
-                     signed end with it. {what}, and apply three times. Members are restarted one at a time in the \
-                     first and the third."
+                    "The {kind} CA {subject} expires at {end}, in {days} days. All certificates that it signed expire with it. {what}, and apply \
+                     three times. The first and the third apply each do a rolling restart of the members."
                 );
-                Diagnostic::warning(code, "A certificate authority ends soon", detail).at(at.clone())
+                Diagnostic::warning(code, "A CA expires soon", detail).at(at.clone())
             }
             Warning::AuthorityInCommon { reason, severity } => {
                 let detail = format!(
-                    "Peers and clients have an authority in common: {reason}. Every client could act as a member of \
-                     the cluster. Make two authorities that have nothing in common. Or give each intermediate \
-                     authority alone, without the one that signed it: members trust an intermediate authority as it \
-                     is."
+                    "Peers and clients have a CA in common: {reason}. Every client could act as a member of the cluster. Use two unrelated CAs. Or \
+                     configure only the two intermediate CAs, without the CA that signed them: members trust an intermediate CA directly."
                 );
-                let said = Diagnostic::warning(code, "Peers and clients need authorities of their own", detail);
+                let said = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
                 Diagnostic { severity, ..said }.at(CLUSTER.tls().client_ca_certificate())
             }
             Warning::AuthorityOfUnknownIssuer { client, peer } => {
                 let detail = format!(
-                    "{} signed {}, the authority for clients. The plan was not given the certificate of {}. If {}, \
-                     the authority for peers, signed that one, every client can act as a member of the cluster. Use \
-                     an authority for peers that can sign no other authorities (`pathlen:0`).",
+                    "{} signed {}, the client CA. The configuration does not include the certificate of {}. If {}, the peer CA, signed that \
+                     certificate, every client can act as a member of the cluster. Use a peer CA that can't sign other CAs (`pathlen:0`).",
                     client.issuer, client.subject, client.issuer, peer.subject
                 );
-                Diagnostic::warning(code, "Clients may lead to the authority for peers", detail)
+                Diagnostic::warning(code, "Client certificates may chain to the peer CA", detail)
                     .at(CLUSTER.tls().peer_ca_certificate())
             }
             Warning::SnapshotMayBeOld { member, revision } => {
                 let detail = format!(
-                    "The member on {member} knew no leader when it was asked. The snapshot holds what that member has, up \
-                     to revision {revision}; others may have more."
+                    "The member on {member} had no leader when the snapshot was taken. The snapshot holds that member's data, up to revision \
+                     {revision}. Other members may have newer data."
                 );
-                Diagnostic::warning(code, "The snapshot may be old", detail).at(SNAPSHOT.member())
+                Diagnostic::warning(code, "The snapshot may be out of date", detail).at(SNAPSHOT.member())
             }
             Warning::BastionRelayMayChange { home, relay, way } => {
                 let detail = format!(
-                    "Terraform reaches server {home} through its link to {relay}, which may be a new machine after this apply. A new machine has \
-                     no link, and the apply would wait for {home} in vain. {way}."
+                    "Terraform reaches server {home} through the SSH link that {home} keeps to server {relay}, and {relay} may be a new machine \
+                     after this apply. A new machine has no link, so the apply would wait for {home} until it times out. {way}."
                 );
-                Diagnostic::warning(code, format!("Terraform may lose its way to server {home}"), detail)
+                Diagnostic::warning(code, format!("Terraform may lose SSH access to server {home}"), detail)
             }
             Warning::EarlierSnapshotsStay { file, count } => {
                 let detail = format!(
-                    "The folder of {file} has {count} snapshots from before this cluster was founded empty. They are those of an earlier cluster \
-                     with the same name, so `keep` and `max_age` do not apply to them. Move or delete them when you no longer need them."
+                    "The directory of {file} has {count} snapshots from before this cluster was bootstrapped empty. They belong to an earlier \
+                     cluster with the same name, so `keep` and `max_age` do not apply to them. Move or delete them when you no longer need them."
                 );
-                Diagnostic::warning(code, "Snapshots of an earlier cluster stay", detail)
+                Diagnostic::warning(code, "Snapshots of an earlier cluster are kept", detail)
             }
             Warning::SnapshotRevisionDropped { newest, before, taken } => {
                 let choice = match taken {
                     true => {
-                        "`newest` is that snapshot. If you need the earlier data, write the older one's path into `restore.snapshot_file`."
+                        "`newest` is the latest snapshot. If you need the earlier data, write the path of the older snapshot into `restore.snapshot_file`."
                     }
-                    false => "It is of an empty cluster, so `newest` is the last snapshot that has data.",
+                    false => "The latest snapshot is of an empty cluster, so `newest` is the last snapshot that has data.",
                 };
                 let detail = format!(
-                    "The latest snapshot, {newest}, has a lower revision than the older {before}. So the cluster was founded again or restored \
-                     between the two. {choice}"
+                    "The latest snapshot, {newest}, has a lower revision than the older snapshot {before}. So the cluster was bootstrapped again or \
+                     restored between the two. {choice}"
                 );
                 Diagnostic::warning(
                     code,
-                    "The latest snapshot is of another cluster than older ones",
+                    "The latest snapshot is from a different cluster than older snapshots",
                     detail,
                 )
             }
             Warning::OldSnapshotsStay { file, error } => {
                 let detail = format!(
-                    "{file} is stored. Older snapshots next to it could not be deleted: {error}. The next snapshot tries \
-                     again."
+                    "The new snapshot {file} is stored, but older snapshots next to it could not be deleted: {error}. The next snapshot tries again."
                 );
-                Diagnostic::warning(code, "Old snapshots stay", detail).at(SNAPSHOT.directory())
+                Diagnostic::warning(code, "Old snapshots could not be deleted", detail).at(SNAPSHOT.directory())
             }
         }
     }
@@ -455,7 +449,7 @@ impl From<Warning<'_>> for Diagnostic {
 pub(crate) fn of_failure_domains(warning: &FailureDomainWarning) -> Diagnostic {
     Diagnostic::warning(
         warning.into(),
-        "This cluster is weaker than it looks",
+        "This cluster is less fault-tolerant than it looks",
         warning.to_string(),
     )
 }

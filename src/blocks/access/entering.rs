@@ -80,7 +80,7 @@ impl Cluster<'_> {
     pub async fn enter_to_refresh(&self) -> Result<Api, AccessError> {
         if self.connections.session(self.model.token()).seen.has_no_quorum() {
             return Err(AccessError::NoQuorum(
-                "the refresh of its members found none".to_owned(),
+                "the refresh of the members showed that the cluster has no quorum".to_owned(),
             ));
         }
         let (shared, began) = (self.shared().map_err(AccessError::NoQuorum)?, Instant::now());
@@ -151,7 +151,7 @@ impl Cluster<'_> {
 
     async fn try_until(&self, deadline: Instant) -> Result<Api, String> {
         let tried = timeout_at(deadline, self.try_to_enter()).await;
-        tried.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+        tried.unwrap_or_else(|_| Err("no response in time".to_owned()))
     }
 
     /// Over the connection that another block has made, if its member still answers. An attempt that ends meanwhile counts for this block too.
@@ -174,7 +174,7 @@ impl Cluster<'_> {
     }
 
     async fn connect(&self) -> Result<Api, String> {
-        let mut why = "there is no server".to_owned();
+        let mut why = "the cluster has no server".to_owned();
         let etcd_client = borrow(self.connections, &self.model, &self.topology, QUESTION * 3).await?;
         let etcd_client = &etcd_client;
         let asked = self.model.servers.keys().map(|name| async move {

@@ -94,7 +94,7 @@ pub(super) fn changed(
     }
 }
 
-const REPAIR: &str = " etcd itself stores keys, users and roles, so a majority of the members has to run. Bring the members back, and run the command again.";
+const REPAIR: &str = " etcd itself stores keys, users and roles, so the cluster needs a quorum. Bring the members back, and run the command again.";
 const ORDER: &str = " If this apply creates the members, check that the block has `depends_on = [etcd_member.<name>]`.";
 
 /// Builds the response to a delete. If the cluster does not answer, the resource is forgotten only if the cluster goes too, or may go.
@@ -114,9 +114,8 @@ pub fn deleted((kind, what): (&str, &str), request: ApplyRequest, outcome: Resul
             ClusterPlan::Stays => {
                 failed.detail += &format!(
                     " This run does not destroy the cluster {cluster}, so the resource stays in the state. Bring a majority of the members back, and \
-                     run the command again.\n\n\
-                     To give the resource up on purpose, run `terraform state rm` with its address. It then remains in etcd, until you run this on \
-                     a server of the cluster:\n\n  {command}"
+                     run the command again.\n\nTo stop managing the resource instead, run `terraform state rm` with its address. It then remains in \
+                     etcd until you run this on a server of the cluster:\n\n  {command}"
                 );
                 failed
             }

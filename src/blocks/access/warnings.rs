@@ -47,60 +47,61 @@ impl From<Warning<'_>> for Diagnostic {
         let code: &'static str = (&warning).into();
         let (summary, detail) = match warning {
             Warning::NotObserved { what, why } => (
-                format!("{what} could not be looked at"),
+                format!("{what} could not be refreshed"),
                 format!("Keeping the last known state. {why}"),
             ),
             Warning::NotRefreshed { cluster, why } => (
                 format!("The keys, users and roles of the cluster {cluster} were not refreshed"),
                 format!(
-                    "No member of a quorum answered ({why}). etcd reads them only while a majority of its members runs. The state keeps their last \
+                    "No member of a quorum answered ({why}). etcd reads keys, users and roles only while it has a quorum. The state keeps their last \
                      known values, so this plan shows no drift for them. Bring the members back, and run `terraform plan` again."
                 ),
             ),
             Warning::Left { what, why } => (
                 format!("{what} was left in the cluster's data"),
-                format!("{why} This run destroys the cluster too, so Terraform forgets the resource. Data that is set aside still contains it."),
+                format!("{why} This run destroys the cluster too, so Terraform forgets the resource. Member data that is moved aside still contains it."),
             ),
             Warning::MayRemain { what, why, command } => (
                 format!("{what} may remain in etcd"),
                 format!(
-                    "{why} The provider can't tell whether this run destroys the cluster for good, so Terraform forgets the resource. If the cluster \
-                     stays or is restored, a key can still be read, and a user can still log in. To remove it, run this on a server when the \
-                     cluster has a quorum:\n\n  {command}"
+                    "{why} The provider can't tell whether this run destroys the cluster permanently, so Terraform forgets the resource. If the \
+                     cluster stays or is restored, a key can still be read, and a user can still log in. To remove it from etcd, run this on a \
+                     server when the cluster has a quorum:\n\n  {command}"
                 ),
             ),
             Warning::DeclaredTwice { kind, thing } => (
                 format!("Two blocks manage {thing}"),
                 format!(
-                    "Each apply takes it from one etcd_{kind} block and gives it to the other, and removing either block can delete it from etcd. \
+                    "Each apply moves the ownership from one etcd_{kind} block to the other, and removing either block can delete {thing} from etcd. \
                      Run `terraform state rm` with the address of one block, and remove that block from the configuration."
                 ),
             ),
             Warning::KeyTaken { key } => (
                 format!("The key {key:?} was taken from another etcd_key"),
-                "The provider's note in etcd named another owner. The key now belongs to this resource, whose destroy deletes it. If another \
-                 configuration manages the key too, run `terraform state rm` for one of the two resources, and remove its block. If an apply was \
-                 interrupted, or the state was lost or restored, there is nothing to do."
+                "The provider's ownership record in etcd named a different resource. The key now belongs to this resource, and destroying this \
+                 resource deletes the key. If a different configuration manages the key too, run `terraform state rm` for one of the two resources, \
+                 and remove its block. If an apply was interrupted, or the state was lost or restored, there is nothing to do."
                     .to_owned(),
             ),
             Warning::KeyDiffers { key } => (
-                format!("The key {key:?} has another value in etcd"),
-                "The cluster was restored, recovered or replaced, and its value differs from the one in Terraform. The value in etcd may be an \
-                 application's, so it was not overwritten. Run `terraform plan` to see the difference, and `terraform apply` to write the \
-                 configured value. With `ignore_changes`, the value in etcd stays."
+                format!("The key {key:?} has a different value in etcd"),
+                "The cluster was restored, recovered or replaced, and the key's value in etcd differs from the value in Terraform. An application \
+                 may have written the value in etcd, so it was not overwritten. Run `terraform plan` to see the difference, and `terraform apply` to \
+                 write the configured value. With `ignore_changes`, the value in etcd stays."
                     .to_owned(),
             ),
             Warning::KeyNotWritten { key } => (
                 format!("The key {key:?} is missing in etcd, and was not written"),
-                "The configuration ignores changes of its value, and the state has no exact copy of that value. Run `terraform apply` again to \
+                "The configuration ignores changes of the key's value, and the state has no exact copy of that value. Run `terraform apply` again to \
                  create the key with the configured value."
                     .to_owned(),
             ),
             Warning::PermissionNotText { cluster, role } => (
-                format!("The role {role:?} has a permission that can't be given to Terraform"),
+                format!("The role {role:?} has a permission that Terraform can't represent"),
                 format!(
-                    "Its key is not UTF-8 in normal form C, or has characters that control a terminal. The state shows the permission without a \
-                     key, and the next change of the role revokes it. `sudo etcdctl-{cluster} role get` on a server lists the permissions of a role."
+                    "The key of the permission is not UTF-8 in normal form C, or has characters that control a terminal. The state shows the \
+                     permission without a key, and the next change of the role revokes the permission. `sudo etcdctl-{cluster} role get` on a server \
+                     lists the permissions of a role."
                 ),
             ),
         };

@@ -20,11 +20,11 @@ use crate::plugin::value::Value;
 attributes! {
     /// The action's own attributes.
     struct Arguments as COMPACT {
-        /// Values that were replaced or deleted before this revision are removed.
+        /// The revision to compact to. Values that were replaced or deleted before this revision are removed.
         revision: i64,
-        /// How many of the latest revisions stay. Either this or `revision`.
+        /// How many of the latest revisions to keep. Set either `keep` or `revision`.
         keep: i64,
-        /// Whether to wait until the database has removed it, so that a defragmentation frees the space. Default: true.
+        /// Whether to wait until the compacted values are physically removed from the database, so that a defragmentation frees their space. Default: true.
         physical: bool [default(true)],
     }
 }
@@ -55,7 +55,7 @@ impl Compact {
 async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physical: bool) -> Result<(), Diagnostic> {
     let (invocation, progress) = (backend.invocation, backend.progress);
     let current = seen.api.revision(QUESTION).await;
-    let current = current.map_err(|error| invocation.trouble("can't be asked", format!("{error}.")))?;
+    let current = current.map_err(|error| invocation.trouble("can't be queried", format!("{error}.")))?;
     let refused = |why: String| {
         Diagnostic::error("Nothing was compacted", format!("{why}."))
             .at(attribute(history))
@@ -69,7 +69,7 @@ async fn compact(backend: &Members<'_>, seen: &Survey, history: History, physica
     };
     match seen.api.compact(revision, physical, invocation.remaining()).await {
         Ok(()) => progress.say(format!(
-            "values that were replaced before revision {revision} are removed. The cluster is at {current}"
+            "compacted the history before revision {revision}. The cluster is at revision {current}"
         )),
         // An earlier compaction did it, perhaps by this action.
         Err(error) if error.is_compacted() => {
@@ -93,11 +93,11 @@ fn history_of(config: &Value) -> Result<History, Diagnostic> {
         (None, Some(keep)) if keep >= 0 => Ok(History::Keep(keep)),
         (Some(_), Some(_)) | (None, None) => Err(Diagnostic::error(
             "Set either revision or keep",
-            "`revision` removes values that were replaced before it. `keep` is the number of revisions that stay.",
+            "`revision` compacts the history before that revision. `keep` is the number of latest revisions to keep.",
         )),
-        (Some(_), None) => Err(Diagnostic::error("No such revision", "Revisions begin at 1.").at(COMPACT.revision())),
+        (Some(_), None) => Err(Diagnostic::error("Invalid revision", "Revisions begin at 1.").at(COMPACT.revision())),
         (None, Some(_)) => {
-            Err(Diagnostic::error("keep is not valid", "The number can't be negative.").at(COMPACT.keep()))
+            Err(Diagnostic::error("Invalid keep", "`keep` can't be negative.").at(COMPACT.keep()))
         }
     }
 }
@@ -111,7 +111,7 @@ impl Action for Compact {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "Removes values that were replaced or deleted before a revision.",
+            description: "Compacts the key history: removes values that were replaced or deleted before a revision.",
             attributes: invocation::attributes_with(COMPACT.attributes()),
         }
     }

@@ -46,7 +46,7 @@ impl Backend for Members<'_> {
 
     async fn move_leader_to(&self, survey: &Survey, id: u64) {
         match self.transfer_leadership(survey, id).await {
-            Ok(()) => self.progress.say(format!("{} leads now", name_of(survey, id))),
+            Ok(()) => self.progress.say(format!("{} is now the leader", name_of(survey, id))),
             Err(error) => tracing::debug!(error = error.detail, "the leader could not be moved"),
         }
     }
@@ -68,7 +68,7 @@ impl Backend for Members<'_> {
             .map_err(|error| failed(error.to_string()))?;
         let before = api.status(QUESTION).await.map_err(|error| failed(error.to_string()))?;
         progress.say(format!(
-            "{name}: {}, of which {} are in use",
+            "{name}: the database has {}, of which {} are in use",
             size(before.db_size.unwrap_or(0)),
             size(before.db_size_in_use.unwrap_or(0))
         ));
@@ -102,7 +102,7 @@ async fn serves_again(
             (Err(error), _) | (_, Err(error)) => error.to_string(),
         };
         if invocation.remaining().is_zero() {
-            return Err(format!("it was defragmented, and does not serve requests yet: {last}"));
+            return Err(format!("it was defragmented, but does not serve requests yet: {last}"));
         }
         let waited = invocation.connections.pause(Duration::from_millis(100)).await;
         waited.map_err(|error| error.to_string())?;
@@ -121,7 +121,7 @@ impl Action for Defragment {
             .input("The servers whose members are defragmented. Default: all.");
         Schema {
             version: 0,
-            description: "Rewrites the members' databases without their free space, one after the other, the leader last.",
+            description: "Defragments the members' databases to release their free space, one member at a time, with the leader last.",
             attributes: invocation::attributes_with(vec![servers]),
         }
     }

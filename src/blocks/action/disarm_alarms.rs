@@ -61,7 +61,7 @@ impl DisarmAlarms {
 
 async fn raised(invocation: &Invocation<'_>, seen: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
     let alarms = seen.api.alarms(QUESTION).await;
-    alarms.map_err(|error| invocation.trouble("can't be asked", format!("{error}.")))
+    alarms.map_err(|error| invocation.trouble("can't be queried", format!("{error}.")))
 }
 
 async fn disarm(
@@ -84,13 +84,13 @@ async fn disarm(
                 Alarm::NoSpace => room(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
                 Alarm::Corrupt if *id == UNKNOWN_MEMBER => Err(
-                    "the members' data differ, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint hashkv, on each server). Disarm the alarm with \
-                     `corrupt = true`. Then replace the others one by one"
+                    "the members hold different data, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint \
+                     hashkv, on each server). Disarm the alarm with `corrupt = true`. Then replace the other members one at a time"
                         .to_owned(),
                 ),
                 Alarm::Corrupt => Err(format!(
-                    "the data of the member on {name} differ from the others'. Destroy that member and create it again: it then fetches the data \
-                     from the others. After that, set `corrupt = true`"
+                    "the data of the member on {name} differs from that of the other members. Destroy that member and create it again, so that it \
+                     gets its data from the other members. Then run this action with `corrupt = true`"
                 )),
             };
         match fit {
@@ -126,10 +126,10 @@ fn whose(id: u64) -> String {
 async fn room(etcd_client: &EtcdClient<'_>, name: &str) -> Result<(), String> {
     let metrics = etcd_client.metrics(name, QUESTION).await;
     let metrics =
-        metrics.map_err(|error| format!("the member on {name} does not say how large its database is: {error}"))?;
+        metrics.map_err(|error| format!("the member on {name} does not report the size of its database: {error}"))?;
     match (metrics.db_size, metrics.quota) {
         (Some(size), Some(quota)) => has_room(name, size, quota),
-        _ => Err(format!("the member on {name} does not say how large its database is")),
+        _ => Err(format!("the member on {name} does not report the size of its database")),
     }
 }
 
@@ -142,7 +142,7 @@ impl Action for DisarmAlarms {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "Disarms alarms whose reason is gone, so that the cluster accepts writes again.",
+            description: "Disarms alarms whose cause is resolved, so that the cluster accepts writes again.",
             attributes: invocation::attributes_with(DISARM.attributes()),
         }
     }

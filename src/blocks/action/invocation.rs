@@ -50,7 +50,7 @@ impl<'a> Invocation<'a> {
         let Some(topology) = topology else {
             if !diagnostics.has_errors() {
                 diagnostics.push(unread(
-                    "Some of its values are not known yet. Apply the cluster first.".to_owned(),
+                    "Some values of the cluster are not known yet. Apply the cluster first.".to_owned(),
                 ));
             }
             return Err(diagnostics);
@@ -74,8 +74,8 @@ impl<'a> Invocation<'a> {
             .await
             .map_err(|why| {
                 self.trouble(
-                    "can't be asked",
-                    format!("No server of the cluster gave this action access to etcd: {why}."),
+                    "can't be queried",
+                    format!("The action could not connect to etcd through any server of the cluster: {why}."),
                 )
             })
             .map_err(|error| error.coded(Some(Code::ActionUnreached.into())))
@@ -117,15 +117,16 @@ impl<'a> Invocation<'a> {
             Obstacle::Refused(name, refusal) => self.trouble("was not restarted completely", format!("The member on {name}: {refusal}.")),
             Obstacle::Unfinished(name) => {
                 let detail = format!(
-                    "An earlier change of the cluster was interrupted. Finish it before {name} is restarted: run `terraform apply`, then this action."
+                    "An earlier change of the cluster was interrupted, and has to be finished before {name} is restarted. Run `terraform apply`, and \
+                     then this action."
                 );
                 self.trouble("was not restarted completely", detail)
             }
             Obstacle::Unsafe(why) => self.trouble("was not defragmented completely", format!("{why}.")),
             Obstacle::NoRoom { server, free, needed } => {
                 let detail = format!(
-                    "The member on {server} was not defragmented: its disk has {} free, and the new copy of the database needs {}. A full disk \
-                     would end etcd. Free space on that disk or enlarge it, and run this action again. To defragment only the other members, name \
+                    "The member on {server} was not defragmented: its disk has {} free, but the new copy of the database needs {}. etcd would exit \
+                     on a full disk. Free space on that disk or enlarge it, and run this action again. To defragment only the other members, name \
                      them in `servers`.",
                     size(free),
                     size(needed)
@@ -160,7 +161,7 @@ impl<'a> Invocation<'a> {
     pub(super) fn stopped(&self) -> Diagnostic {
         self.trouble(
             "has an unfinished action",
-            "Stopped on request. Completed steps stay. Invoke the action again.",
+            "The action was stopped on request. Completed steps are not undone. Invoke the action again.",
         )
         .coded(Some(Obstacle::<Diagnostic>::Stopped.code()))
     }

@@ -19,7 +19,7 @@ use crate::plugin::value::Value;
 attributes! {
     /// The action's own attributes.
     struct Arguments as MOVE {
-        /// The server whose member is to lead. Default: the healthy voting member that has applied most of the log.
+        /// The server whose member is to become the leader. Default: the healthy voting member that has applied most of the log.
         server: String,
     }
 }
@@ -60,11 +60,11 @@ async fn to(backend: &Members<'_>, seen: &Survey, wanted: Option<&str>) -> Resul
     let chosen = successor(&members(seen), seen.leader, wanted).map_err(refused)?;
     let from = name_of(seen, seen.leader);
     let Some(id) = chosen else {
-        progress.say(format!("{from} leads already"));
+        progress.say(format!("{from} is already the leader"));
         return Ok(());
     };
     backend.transfer_leadership(seen, id).await?;
-    progress.say(format!("{} leads now, {from} did before", name_of(seen, id)));
+    progress.say(format!("the leadership moved from {from} to {}", name_of(seen, id)));
     Ok(())
 }
 
@@ -89,7 +89,7 @@ impl Action for MoveLeader {
             && !known.contains_key(name)
         {
             let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
-            let detail = format!("The cluster has no server {name:?}. It has: {known}.");
+            let detail = format!("The cluster has no server {name:?}. Its servers are: {known}.");
             diagnostics.push(Diagnostic::error("No such server", detail).at(MOVE.server()));
         }
         diagnostics

@@ -36,7 +36,7 @@ impl Snapshot {
         progress: &Progress,
     ) -> Result<Diagnostics, Diagnostics> {
         let invocation = Invocation::of(&self.connections, config)?;
-        let unread = |text: String| Diagnostic::error("The snapshot can't be read", text);
+        let unread = |text: String| Diagnostic::error("The snapshot's configuration can't be read", text);
         let wanted = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
         let place = wanted
             .place()
@@ -51,7 +51,7 @@ impl Snapshot {
             recipients: wanted.age_recipients.clone(),
             stop: &context.stop,
             progress: &|step| match step {
-                Step::From(member) => progress.say(format!("taking it from the member on {member}")),
+                Step::From(member) => progress.say(format!("taking the snapshot from the member on {member}")),
                 Step::Written(written, total) => {
                     let lines = written / LINE_EVERY;
                     if said.swap(lines, Ordering::Relaxed) < lines {
@@ -63,8 +63,8 @@ impl Snapshot {
         let taken = tokio::time::timeout(invocation.remaining(), taking.take()).await;
         let taken = taken.map_err(|_| {
             invocation.trouble(
-                "has no snapshot",
-                "The snapshot was not complete in time. Raise the action's `timeout`.",
+                "was not backed up in time",
+                "The snapshot did not finish in time. Raise the action's `timeout`.",
             )
         })?;
         let taken = taken.map_err(|error| explain(&error, &invocation.model.name, &place))?;
@@ -85,7 +85,7 @@ impl Snapshot {
             )
             .await;
         for file in pruned.iter().flat_map(|pruned| &pruned.gone) {
-            progress.say(format!("{file} is old and is deleted"));
+            progress.say(format!("deleted the old snapshot {file}"));
         }
         Ok(warnings(&taken, &pruned))
     }

@@ -42,11 +42,11 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<Issued, Diagno
     let client = CERTIFICATE.cluster().certificate_authorities().client();
     let name = text(CERTIFICATE.cluster().name()).unwrap_or_default();
     let at = |what: String| {
-        Diagnostic::error(format!("No certificate for a client of {name}"), what).at(CERTIFICATE.cluster())
+        Diagnostic::error(format!("A client certificate for the cluster {name} can't be issued"), what).at(CERTIFICATE.cluster())
     };
     let Some(certificate) = text(client.certificate()) else {
         return Err(at(
-            "The cluster has no certificate authority for clients, so it takes clients without certificates."
+            "The cluster has no client CA, so it accepts clients without certificates."
                 .to_owned(),
         ));
     };

@@ -21,7 +21,7 @@ pub fn validate(config: &Value) -> Diagnostics {
         diagnostics.push(at(
             CERTIFICATE.cluster().any(),
             "The cluster has no TLS",
-            "Its clients need no certificates: `tls.enabled` is false.",
+            "`tls.enabled` is false, so clients of this cluster need no certificates.",
         ));
     }
 
@@ -29,7 +29,7 @@ pub fn validate(config: &Value) -> Diagnostics {
         && before >= lifetime
         && !config.get(CERTIFICATE.lifetime()).is_unknown()
     {
-        let text = "It has to be shorter than `lifetime`: every apply would issue another certificate.";
+        let text = "`renew_before` has to be shorter than `lifetime`. Otherwise every apply would issue a new certificate.";
         diagnostics.push(at(CERTIFICATE.renew_before().any(), "Invalid renew_before", text));
     }
     diagnostics

@@ -25,14 +25,14 @@ attributes! {
     /// The data source.
     struct Read as KEYS {
         cluster: ClusterModel [like(AUTH.cluster().attribute())],
-        /// The one key to read. Set this or `prefix`.
+        /// The single key to read. Set either `key` or `prefix`.
         key: String,
-        /// Reads all keys that begin so; `""` for all keys. They may be 10,000 keys with 2 MiB in all.
+        /// The prefix of the keys to read. `""` reads all keys. The limit is 10,000 keys and 2 MiB in total.
         prefix: String,
-        /// The values by their whole keys. A key that does not exist is not in the map. A value that can't be a string is null here, and is in
+        /// The values, by their full keys. A key that does not exist is not in the map. A value that can't be a Terraform string is null here, and is in
         /// `values_base64`.
         values: BTreeMap<String, String> [computed, verbatim],
-        /// The values of the same keys in base64, whatever their bytes are.
+        /// The values in base64, by their full keys. This works for arbitrary bytes.
         values_base64: BTreeMap<String, String> [computed, verbatim],
         /// The revision of the cluster at which all keys were read.
         revision: i64 [computed],
@@ -85,7 +85,7 @@ fn name<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> 
 fn range(config: &Value) -> Result<KeyRange, Diagnostic> {
     let detail = "Set either `key`, which can't be empty, or `prefix`.";
     KeyRange::new(config.known(KEYS.key()), config.known(KEYS.prefix()), None)
-        .map_err(|_| Diagnostic::error("It is not clear which keys to read", detail).at(KEYS.key()))
+        .map_err(|_| Diagnostic::error("Invalid `key` or `prefix`", detail).at(KEYS.key()))
 }
 
 #[async_trait]

@@ -25,27 +25,27 @@ const AT_ONCE: time::Duration = time::Duration::minutes(15);
 attributes! {
     /// The data source.
     struct Listing as SNAPSHOTS {
-        /// `s3://bucket/folder` with all folders below it, or one folder on this machine.
+        /// Where to look for snapshots: `s3://bucket/folder` with everything below it, or one directory on the machine that runs Terraform.
         directory: String [required, check(check_directory)],
         /// The name of the cluster that the snapshots were taken from.
         cluster_name: String [required],
         /// Up to 1000 snapshots, the newest first.
         snapshots: Vec<Stored> [computed],
-        /// The first of `snapshots`. Those of an empty cluster are passed over if an older one has data. Null if there is none.
+        /// The newest of `snapshots`. Snapshots of an empty cluster are skipped if an older snapshot has data. Null if there is no snapshot.
         newest: Stored [computed],
     }
 
     /// One snapshot.
     struct Stored as STORED {
-        /// Its path, for `restore.snapshot_file`.
+        /// The path of the snapshot, for `restore.snapshot_file`.
         file: String [computed, verbatim],
-        /// When it was taken, in RFC 3339.
+        /// When the snapshot was taken, in RFC 3339.
         taken_at: String [computed],
-        /// The revision of the newest change in it.
+        /// The revision of the newest change in the snapshot.
         revision: i64 [computed],
         /// The size of the file in bytes.
         size: i64 [computed],
-        /// Whether a restore needs the provider's `age_identity`.
+        /// Whether the snapshot is encrypted, so that a restore needs the provider's `age_identity`.
         encrypted: bool [computed],
     }
 }
@@ -100,7 +100,7 @@ impl DataSource for Snapshots {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "Lists the snapshots of a cluster in a bucket, or in a folder on the machine that runs Terraform.",
+            description: "Lists the snapshots of a cluster in a bucket, or in a directory on the machine that runs Terraform.",
             attributes: SNAPSHOTS.attributes(),
         }
     }

@@ -21,17 +21,17 @@ const WITHIN: Duration = Duration::from_secs(30);
 attributes! {
     /// The ephemeral resource.
     struct Kubeconfig as KUBECONFIG {
-        /// Its cluster: `etcd_k3s_cluster.<name>`.
+        /// The k3s cluster: `etcd_k3s_cluster.<name>`.
         cluster: K3sClusterModel [required, nested(vec![
-            K3S_CLUSTER.name().input("Its name.").required(),
-            K3S_CLUSTER.servers().input("Its servers by name.").required(),
+            K3S_CLUSTER.name().input("The name of the cluster.").required(),
+            K3S_CLUSTER.servers().input("The servers of the cluster, by name.").required(),
         ])],
-        /// The server that it is read from, and that `kubectl` connects to. Either `etcd_k3s_server.<name>.id`, which is not known before k3s is
-        /// there, or a key of the cluster's `servers`.
+        /// The server that the kubeconfig is read from, and that `kubectl` connects to. Either `etcd_k3s_server.<name>.id`, which is unknown until k3s is
+        /// installed, or a key of the cluster's `servers`.
         server: String [required],
-        /// The address that it connects to.
+        /// The URL of the API server in the kubeconfig.
         url: String [computed],
-        /// The whole of it, in YAML.
+        /// The complete kubeconfig, in YAML.
         kubeconfig: String [computed, sensitive],
     }
 }
@@ -52,10 +52,10 @@ impl K3sKubeconfig {
         let given = config.known(KUBECONFIG.server()).unwrap_or_default();
         let name = given.rsplit('/').next().unwrap_or(given);
         let failed = |detail: String| {
-            Diagnostic::error(format!("There is no kubeconfig from server {name}"), detail).at(KUBECONFIG.server())
+            Diagnostic::error(format!("The kubeconfig can't be read from server {name}"), detail).at(KUBECONFIG.server())
         };
         let Some(server) = cluster.servers.get(name) else {
-            return Err(failed("It is not a server of the cluster.".to_owned()));
+            return Err(failed("The cluster's `servers` has no server of this name.".to_owned()));
         };
         let host = self
             .connections
@@ -64,8 +64,8 @@ impl K3sKubeconfig {
             .map_err(|error| failed(error.to_string()).coded(Some(Code::ServerUnreached.into())))?;
         let text = kubeconfig(&host).await.map_err(|error| failed(error.to_string()))?;
         let Some(text) = text else {
-            let detail = "/etc/rancher/k3s/k3s.yaml is not there: k3s has not run. If this apply installs k3s, let this \
-                 block wait for it: server = etcd_k3s_server.<name>.id.";
+            let detail = "/etc/rancher/k3s/k3s.yaml does not exist, so k3s has not run on the server. If this apply installs k3s, make this block \
+                wait for it: server = etcd_k3s_server.<name>.id.";
             return Err(failed(detail.to_owned()).coded(Some(Code::KubeconfigMissing.into())));
         };
         let address = server.ssh_address();
@@ -86,7 +86,7 @@ impl Ephemeral for K3sKubeconfig {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "The administrator's access to a k3s cluster, for kubectl and other providers. It is read from a server and stored nowhere.",
+            description: "The administrator's kubeconfig of a k3s cluster, for kubectl and other providers. It is read from a server and stored nowhere.",
             attributes: KUBECONFIG.attributes(),
         }
     }

@@ -28,8 +28,8 @@ impl Function for PeerFlows {
     }
 
     fn description(&self) -> &'static str {
-        "Returns a map with one entry for each connection that the members need. A plan knows its keys before any machine exists, so \
-         `for_each` of a firewall rule can take it."
+        "Returns a map with one entry for each connection that the members need. The keys are known in the plan before any machine exists, so the \
+         map works in `for_each` of a firewall rule."
     }
 
     fn parameters(&self) -> Vec<Parameter> {
@@ -55,8 +55,8 @@ impl Function for K3sFlows {
     }
 
     fn description(&self) -> &'static str {
-        "Returns the same as `peer_flows`, for the servers of an `etcd_k3s_cluster`: etcd, the Kubernetes API, the kubelet, and flannel's \
-         WireGuard."
+        "Returns a map like that of `peer_flows`, with the connections that the servers of an `etcd_k3s_cluster` need: etcd, the Kubernetes API, the \
+         kubelet, and flannel's WireGuard."
     }
 
     fn parameters(&self) -> Vec<Parameter> {
@@ -83,7 +83,7 @@ impl Function for K3sFlows {
         Some(Parameter {
             name: "options",
             r#type: Type::Map(Box::new(Type::Bool)),
-            description: "`{ remote_agents = true }` for a cluster that has `remote_agents`.",
+            description: "Options. Pass `{ remote_agents = true }` for a cluster that has `remote_agents`.",
             may_be_unknown: false,
         })
     }
@@ -95,7 +95,7 @@ impl Function for AccessFlows {
     }
 
     fn summary(&self) -> &'static str {
-        "The connections of clients and of SSH to the servers, for firewalls"
+        "The client and SSH connections to the servers, for firewalls"
     }
 
     fn description(&self) -> &'static str {
@@ -212,7 +212,7 @@ fn checked(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, Function
         if let (Some((viewer, _)), Value::Null, false) =
             (elsewhere, server.get(SERVER.public_address()), is_outbound_only(server))
         {
-            let message = format!("the server {name:?} has no public_address, and {viewer} is in another network");
+            let message = format!("the server {name:?} has no public_address, but {viewer} is in a different network and has to connect to it");
             return Err(wrong(0, message));
         }
     }

@@ -32,8 +32,8 @@ impl Function for InitialCluster {
     }
 
     fn description(&self) -> &'static str {
-        "Returns etcd's `initial-cluster` as `viewer` needs it, sorted by name. Its own peer URL and those of its network have private addresses. \
-         All others have public ones."
+        "Returns etcd's `initial-cluster` for the server `viewer`, sorted by name. The peer URLs of `viewer` and of the servers in its network have \
+         private addresses. All other peer URLs have public addresses."
     }
 
     fn parameters(&self) -> Vec<Parameter> {
@@ -58,12 +58,12 @@ impl Function for PeerAddresses {
     }
 
     fn summary(&self) -> &'static str {
-        "The addresses that one server uses for the others"
+        "The addresses that one server uses for the other servers"
     }
 
     fn description(&self) -> &'static str {
-        "Returns a map of server names to the addresses that `viewer` uses for them. They are private for itself and its network, and public for all \
-         others."
+        "Returns a map of server names to the addresses that `viewer` uses for them: private addresses for itself and its network, and public \
+         addresses for all other servers."
     }
 
     fn parameters(&self) -> Vec<Parameter> {
@@ -102,12 +102,12 @@ impl Function for TopologyDiagram {
     }
 
     fn summary(&self) -> &'static str {
-        "A picture of the servers and of the addresses that they use for each other"
+        "A diagram of the servers and of the addresses that they use for each other"
     }
 
     fn description(&self) -> &'static str {
-        "Returns a picture of the servers, and of the addresses that they use for each other. `mermaid` is a Mermaid flowchart. `svg` is an image \
-         that needs nothing else."
+        "Returns a diagram of the servers, and of the addresses that they use for each other. `mermaid` is a Mermaid flowchart. `svg` is a \
+         self-contained image."
     }
 
     fn parameters(&self) -> Vec<Parameter> {
@@ -140,8 +140,8 @@ fn servers_parameter() -> Parameter {
     Parameter {
         name: "servers",
         r#type: Type::Dynamic,
-        description: "The servers by name. Use `etcd_server` objects, or objects with `network` and `private_address`. They can also have \
-                      `public_address` and `peer_port`. A `name` has to be the key.",
+        description: "The servers by name. Use `etcd_server` objects, or objects with `network` and `private_address`. The objects can also have \
+            `public_address` and `peer_port`. If an object has a `name`, it has to equal the key.",
         may_be_unknown: false,
     }
 }

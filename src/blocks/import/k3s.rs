@@ -71,7 +71,7 @@ impl FoundServer {
 pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Found, Diagnostics> {
     let name = &given.cluster;
     if given.adopted_from.is_some() {
-        let problem = "A k3s that was installed by other means is not adopted: leave adopted_from out.";
+        let problem = "The provider can't adopt a k3s that was installed by other means. Leave adopted_from out.";
         return Err(refused(name, problem));
     }
     let servers = ask_all(connections, name, &given.servers, |host| async move {
@@ -109,8 +109,8 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
         [id] => id.clone(),
         [] => {
             return Err(format!(
-                "None of the servers {} has /etc/etcd-k3s/{name}/id, so this provider made no k3s cluster {name:?} there. \
-                 `terraform apply` makes a new one, without an import. A k3s that was installed by other means is not adopted.",
+                "None of the servers {} has /etc/etcd-k3s/{name}/id, so this provider created no k3s cluster {name:?} there. To create a new \
+                 cluster, run `terraform apply` without an import. The provider can't adopt a k3s that was installed by other means.",
                 names()
             ));
         }
@@ -125,8 +125,8 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
     };
     let Some(token) = servers.values().find_map(|server| server.token.as_ref()) else {
         return Err(format!(
-            "None of the servers {} has k3s of this cluster, or its token. If k3s never ran there, nothing is lost: run this on each server, then \
-             `terraform apply` without an import.\n\n  {}",
+            "None of the servers {} has the k3s installation or the token of this cluster. If k3s never ran there, no data is lost: run this command \
+             on each server, and then `terraform apply` without an import.\n\n  {}",
             names(),
             unit::put_away(name)
         ));
@@ -235,7 +235,7 @@ mod tests {
         assert!(
             together("main", &given(), &none)
                 .unwrap_err()
-                .contains("made no k3s cluster")
+                .contains("created no k3s cluster")
         );
         let two = BTreeMap::from([
             ("a1".to_owned(), server("x", "10.0.0.11")),

@@ -109,7 +109,7 @@ where
         match outcome {
             Ok(answer) => drop(found.insert(server, answer)),
             Err(error) => {
-                let problem = format!("Server {server} could not be asked: {error}");
+                let problem = format!("Server {server} could not be queried: {error}");
                 diagnostics.append(hindered(Code::ImportUnreached, name, &problem));
             }
         }
@@ -213,9 +213,9 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         [token] => token.clone(),
         [] => {
             return Err(format!(
-                "None of the servers {} has /etc/etcd/{name}/token, so this provider made no cluster {name:?} there. A new \
-                 one is made by `terraform apply`, without an import. One that was made by other means is imported with \
-                 adopted_from, the service that runs its members.",
+                "None of the servers {} has /etc/etcd/{name}/token, so this provider created no cluster {name:?} there. To create a new cluster, run \
+                 `terraform apply` without an import. To import a cluster that was created by other means, set adopted_from to the service that runs \
+                 its members.",
                 names()
             ));
         }
@@ -244,8 +244,8 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
     let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
     let Some(domain) = host.strip_prefix(&format!("{server}.")) else {
         return Err(format!(
-            "The member on server {server} has the peer URL {url:?}. The peer URL of a member of this provider has the member's name in it. Is the \
-             key of each server its name?"
+            "The member on server {server} has the peer URL {url:?}, but this provider puts the member's name into each peer URL. Check that the key \
+             of each server in `servers` is the server's name."
         ));
     };
     let authority = |kind: &'static str| {
@@ -265,8 +265,8 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         .any(several)
     {
         return Err(
-            "Its members trust more than one authority: these were being replaced when the state was lost. No file records which \
-             step the replacement had reached, so such a cluster can't be imported. Restore a backup of the state."
+            "The members trust more than one CA, because a CA rotation was in progress when the state was lost. No file records which step the \
+             rotation had reached, so the cluster can't be imported. Restore a backup of the state."
                 .to_owned(),
         );
     }

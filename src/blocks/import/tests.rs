@@ -55,7 +55,7 @@ fn servers_that_make_no_cluster_are_refused_with_a_reason() {
     };
     let url = "https://a1.main.etcd.internal:2380";
     let none = said([("a1", member(None, url)), ("b1", member(None, url))]);
-    assert!(none.contains("made no cluster \"main\" there"), "{none}");
+    assert!(none.contains("created no cluster \"main\" there"), "{none}");
     let two = said([("a1", member(Some("t"), url)), ("b1", member(Some("u"), url))]);
     assert!(two.contains("a1 has t, b1 has u"), "{two}");
     let literal = said([

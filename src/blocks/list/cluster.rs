@@ -26,7 +26,7 @@ const QUESTION: Duration = Duration::from_secs(15);
 attributes! {
     /// The `config` of the list.
     struct Query as QUERY {
-        /// The servers to look at, by name, with the arguments of `etcd_server`.
+        /// The servers to search, by name, with the arguments of `etcd_server`.
         servers: BTreeMap<String, ServerModel> [required],
     }
 }
@@ -81,7 +81,7 @@ impl List for Clusters {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "The clusters of this provider whose members are on these servers.",
+            description: "Lists the clusters of this provider that have members on the given servers.",
             attributes: QUERY.attributes(),
         }
     }
@@ -89,7 +89,7 @@ impl List for Clusters {
     async fn list(&self, context: &Context, request: ListRequest, findings: &Findings) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         let Some(servers) = request.config.known(QUERY.servers()) else {
-            return Diagnostic::error("No servers", "Say which servers to look at.")
+            return Diagnostic::error("`servers` is missing", "Set `servers` to the servers that the query should search.")
                 .at(QUERY.servers())
                 .into();
         };

@@ -20,17 +20,17 @@ impl OlderState {
         let code: &'static str = (&self).into();
         let evidence = match self {
             Self::Token(servers) => format!(
-                "The servers {} share a cluster token that neither state nor configuration has, as after a restore or a recovery.",
+                "The servers {} share a cluster token that is in neither the state nor the configuration. This happens after a restore or a recovery.",
                 servers.join(", ")
             ),
             Self::Authorities(servers) => format!(
-                "The servers {} trust only CAs that neither state nor configuration has, as after a CA rotation. An apply would have them trust \
-                 the retired CA again.",
+                "The servers {} trust only CAs that are in neither the state nor the configuration. This happens after a CA rotation. An apply would \
+                 make these servers trust the retired CA again.",
                 servers.join(", ")
             ),
             Self::Voters(members) => format!(
-                "These members vote in the cluster, and neither state nor configuration has their servers: {}. This apply would remove the rules \
-                 by which the other servers reach them.",
+                "These members vote in the cluster, but their servers are in neither the state nor the configuration: {}. This apply would remove \
+                 the rules by which the other servers reach them.",
                 members.join(", ")
             ),
         };

@@ -46,10 +46,10 @@ pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, cha
     };
     let (leaving, coming) = (list(&before, &after), list(&after, &before));
     let detail = format!(
-        "This plan removes {leaving}, adds {coming}, and changes {change}. Terraform removes members first. The members that stay are too few to \
-         restart with a quorum, and {coming} can't join before they have restarted. Nothing was changed. Change the servers in one apply, and \
-         {change} in the next. If the change follows from the new server, add {coming} in one apply and remove {leaving} in the next; if {leaving} \
-         is down, remove it first."
+        "This plan removes {leaving}, adds {coming}, and changes {change}. Terraform removes members first. The remaining members are too few for a \
+         rolling restart without quorum loss, and {coming} can't join until they have restarted. Nothing was changed. Change the servers in one \
+         apply, and {change} in the next. If the new server itself causes the change, add {coming} in one apply and remove {leaving} in the next; if \
+         {leaving} is down, remove it first."
     );
     Some(two_applies(detail))
 }
@@ -63,7 +63,7 @@ pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, cha
     let coming = servers(planned).into_iter().find(joins)?;
     let detail = format!(
         "A new member joins on {coming}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. Nothing was \
-         changed. Put {change} back and apply, so that {coming} joins. Make the change in the next apply."
+         changed. Revert {change} and apply, so that {coming} joins. Then make the change in the next apply."
     );
     (!is_told_to_destroy() && session.once.claim_message("two applies")).then(|| two_applies(detail))
 }

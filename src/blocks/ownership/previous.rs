@@ -21,17 +21,15 @@ pub fn how_to_keep(kind: Kind, name: &str, servers: &BTreeMap<String, ServerMode
         text + "    " + name + " = " + &arguments(server) + "\n"
     });
     let ssh = match servers.values().any(|server| server.ssh.is_some()) {
-        true => " Add its `ssh` to each server that has one.",
+        true => " If a server has an `ssh` attribute, add it to that server's entry.",
         false => "",
     };
     format!(
-        "\n\nIf the cluster's resources got other addresses in the configuration, write a block for each of them, and apply:\n\n\
-         moved {{\n  from = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\n\n\
-         If its state was lost, import it. Write these blocks, and apply.{ssh} The guide \"Adopting a Cluster\" says more.\n\n\
-         locals {{\n  to_import = {{\n{each}  }}\n}}\n\
-         import {{\n  to = {cluster}.<label>\n  id = jsonencode({{ name = {name:?}, servers = local.to_import }})\n}}\n\
-         import {{\n  for_each = local.to_import\n  to       = {member}.<label>[each.key]\n  \
-         id       = jsonencode({{ cluster = {name:?}, server = each.key, servers = local.to_import }})\n}}"
+        "\n\nIf the Terraform addresses of the cluster's resources changed, write a `moved` block for each resource, and apply:\n\nmoved {{\n  from \
+         = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\n\nIf the Terraform state was lost, import the cluster: write these blocks, and apply.{ssh} \
+         See the guide \"Adopt an existing cluster\".\n\nlocals {{\n  to_import = {{\n{each}  }}\n}}\nimport {{\n  to = {cluster}.<label>\n  id = \
+         jsonencode({{ name = {name:?}, servers = local.to_import }})\n}}\nimport {{\n  for_each = local.to_import\n  to       = \
+         {member}.<label>[each.key]\n  id       = jsonencode({{ cluster = {name:?}, server = each.key, servers = local.to_import }})\n}}"
     )
 }
 

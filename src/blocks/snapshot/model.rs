@@ -34,8 +34,8 @@ impl SnapshotModel {
 pub fn schema() -> Schema {
     Schema {
         version: 0,
-        description: "A snapshot of an etcd cluster in a bucket, or on the machine that runs Terraform. It is taken from one healthy member through the \
-                      SSH connection to its server, and checked.",
+        description: "A snapshot of an etcd cluster in a bucket, or on the machine that runs Terraform. The provider takes it from one healthy \
+            member over SSH, and verifies it.",
         attributes: remember_cluster(SNAPSHOT.attributes()),
     }
 }
@@ -64,7 +64,7 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     match (path.is_null(), directory.is_null()) {
         (true, true) => wrong(
             SNAPSHOT.path().any(),
-            "One of path and directory has to say where the snapshot goes.",
+            "Set either `path` or `directory` to say where the snapshot is stored.",
         ),
         (false, false) => wrong(SNAPSHOT.directory().any(), "Only one of path and directory can be set."),
         _ => {}
@@ -72,7 +72,7 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     if !path.is_null() && !config.get(SNAPSHOT.max_age()).is_null() {
         wrong(
             SNAPSHOT.max_age().any(),
-            "It works only with `directory`, since `path` holds a single snapshot.",
+            "`max_age` works only with `directory`, since `path` holds a single snapshot.",
         );
     }
     let is_local = path
@@ -82,7 +82,7 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     if is_local && config.known(SNAPSHOT.age_recipients()).is_some() {
         wrong(
             SNAPSHOT.age_recipients().any(),
-            "Only snapshots for a bucket are encrypted. Use a path that begins with s3://.",
+            "Only snapshots in a bucket can be encrypted. Use a path that begins with s3://, or remove `age_recipients`.",
         );
     }
     if path
@@ -91,13 +91,13 @@ pub fn validate_place(config: &Value, diagnostics: &mut Diagnostics) {
     {
         wrong(
             SNAPSHOT.path().any(),
-            "`path` names a folder. For a folder, use `directory`.",
+            "`path` names a directory. Use `directory` instead.",
         );
     }
     if !path.is_null() && !keep.is_null() && !keep.is_unknown() {
         wrong(
             SNAPSHOT.keep().any(),
-            "It works only with `directory`, since `path` holds a single snapshot.",
+            "`keep` works only with `directory`, since `path` holds a single snapshot.",
         );
     }
 }

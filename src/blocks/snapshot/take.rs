@@ -75,19 +75,19 @@ pub struct Taken {
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
     /// No member could be asked.
-    #[error("no member of the cluster could be asked: {0}")]
+    #[error("no member of the cluster could be queried: {0}")]
     Unreached(String),
     /// No member is fit for it.
     #[error("{0}")]
     Refused(SnapshotRefusal),
     /// The member did not send all of it.
-    #[error("the member on {member} did not send all of it: {source}")]
+    #[error("the member on {member} did not send the whole snapshot: {source}")]
     Api { member: String, source: ApiError },
     #[error("{path} can't be written: {source}")]
     File { path: String, source: std::io::Error },
     /// It would not fit on the disk.
     #[error(
-        "the member on {member} announces {announced} bytes, and only {free} are free where {path} is to be. Nothing was written"
+        "the snapshot from the member on {member} has {announced} bytes, but the disk for {path} has only {free} bytes free. Nothing was written"
     )]
     NoRoom {
         member: String,

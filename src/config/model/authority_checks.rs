@@ -86,7 +86,7 @@ fn try_out(kind: Field<Authority>, certificate: &str, planned: &Value, now: Offs
     });
     let unfit = trial::unfit(certificate, &requests.collect::<Vec<_>>(), now)?;
     let detail = format!(
-        "etcd would reject the certificates that this CA signs: {unfit}. Nothing was changed on any server. Give another CA certificate, or leave \
+        "etcd would reject the certificates that this CA signs: {unfit}. Nothing was changed on any server. Use a different CA certificate, or leave \
          the attribute out to have the provider create a CA."
     );
     Some(Diagnostic::error(format!("The {kind} CA can't be used"), detail).coded(Some(Code::AuthorityUnfit.into())))
@@ -249,25 +249,25 @@ pub fn key(
         Ok(_) => return None,
         Err(Some(error)) => sentence(&error),
         Err(None) => flaw.map_or_else(
-            || "It is not in PEM form.".to_owned(),
-            |flaw| format!("It can't be read: {flaw}."),
+            || "The key is not in PEM form.".to_owned(),
+            |flaw| format!("The key can't be read: {flaw}."),
         ),
     };
     let (given, summary) = match attribute {
-        Some(attribute) => (attribute.to_string(), "A key of the member does not fit"),
+        Some(attribute) => (attribute.to_string(), "A CA key of the member does not match its CA"),
         None => (
             format!("The provider's certificate_authorities.{name}.{kind}_private_key"),
-            "A key of the provider's configuration does not fit",
+            "A CA key in the provider's configuration does not match its CA",
         ),
     };
     let way = match next {
         Some(_) => {
-            "The authorities are being replaced, so write both keys there, one PEM block after the other. Then apply again."
+            "The CAs are being rotated, so set it to the keys of both the old and the new CA, one PEM block after the other. Then apply again."
         }
-        None => "Write the key of that authority there, and apply again.",
+        None => "Set it to the private key of that CA, and apply again.",
     };
     let text = format!(
-        "{given} does not fit the authority for {kind}s of the cluster {name}. {why} Nothing was changed. {way}"
+        "{given} does not match the {kind} CA of the cluster {name}. {why} Nothing was changed. {way}"
     );
     let diagnostic = Diagnostic::error(summary, text).coded(Some(Code::AuthorityKeyMismatch.into()));
     Some(match attribute {

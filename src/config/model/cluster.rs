@@ -143,8 +143,8 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
                     Diagnostic::error(
                         "A server's key is not its name",
                         format!(
-                            "The server under the key {key:?} is named {:?}. Use the name as the key, since members and \
-                             addresses are looked up by it.",
+                            "The server under the key {key:?} is named {:?}. Use the server's name as its key, since members and addresses are \
+                             looked up by name.",
                             server.name.as_str()
                         ),
                     )

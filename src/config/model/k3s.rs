@@ -91,22 +91,23 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
     if let Some(server) = topology.servers().values().find(|server| server.outbound_only)
         && has_etcd(block) == Some(false)
     {
-        let detail = "Pods and agents can't reach an API server there. With a datastore, give this server only an etcd_member. Leave it out of the k3s cluster.";
+        let detail = "Pods and agents can't reach an API server on an outbound_only server. With a `datastore`, run only an etcd_member on this \
+            server, and leave the server out of the k3s cluster.";
         let place = at
             .join(K3S_CLUSTER.servers())
             .key(server.name.as_str())
             .join(SERVER.outbound_only());
-        diagnostics.push(Diagnostic::error("An outbound_only server in a k3s cluster", detail).at(place));
+        diagnostics.push(Diagnostic::error("A k3s cluster with a datastore can't have an outbound_only server", detail).at(place));
         return None;
     }
     let mut servers = topology.servers().values();
     if let Some(server) = servers.find(|server| server.public_name().is_some()) {
-        let detail = "k3s servers need an IP address as public_address: Kubernetes gives it to nodes and pods.";
+        let detail = "The public_address of a k3s server must be an IP address, because Kubernetes passes it to nodes and pods.";
         let place = at
             .join(K3S_CLUSTER.servers())
             .key(server.name.as_str())
             .join(SERVER.public_address());
-        diagnostics.push(Diagnostic::error("A name as address in a k3s cluster", detail).at(place));
+        diagnostics.push(Diagnostic::error("A k3s server can't have a DNS name as public_address", detail).at(place));
         return None;
     }
     let remote_agents = block.get(K3S_CLUSTER.remote_agents());
@@ -170,7 +171,7 @@ pub fn translation(
                         .key(server.as_str())
                         .join(server::field(field)),
                 };
-                let summary = "These addresses can't be translated";
+                let summary = "The member addresses of these servers can't be translated";
                 diagnostics.push(Diagnostic::error(summary, error.to_string()).at(path));
             }
             None
@@ -247,6 +248,6 @@ mod tests {
         let mut diagnostics = Diagnostics::new();
         assert!(topology(&cluster, &Path::root(), &mut diagnostics).is_none());
         let said: Vec<&str> = diagnostics.iter().map(|one| one.summary.as_str()).collect();
-        assert_eq!(said, ["An outbound_only server in a k3s cluster"]);
+        assert_eq!(said, ["A k3s cluster with a datastore can't have an outbound_only server"]);
     }
 }

@@ -18,8 +18,8 @@ pub enum KeyError {
     Certificate(#[from] CertificateError),
     /// A private key is needed and not there.
     #[error(
-        "the private key of the authority for {0} is needed to issue a certificate, and is missing. Give it to the provider \
-         (certificate_authorities) or to the member ({1})"
+        "a certificate can't be issued, because the private key of the CA for {0} is missing. Set the key in the provider (certificate_authorities) \
+         or in the member ({1})"
     )]
     NoKey(&'static str, &'static str),
 }

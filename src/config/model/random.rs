@@ -12,7 +12,7 @@ use crate::plugin::diagnostics::Diagnostic;
 /// If the machine gives none.
 pub fn random_text() -> Result<String, Diagnostic> {
     let bytes =
-        random::bytes().map_err(|error| Diagnostic::error("The system gave no random numbers", error.to_string()))?;
+        random::bytes().map_err(|error| Diagnostic::error("The operating system returned no random numbers", error.to_string()))?;
     Ok(HEXLOWER.encode(&bytes))
 }
 
@@ -22,5 +22,5 @@ pub fn random_text() -> Result<String, Diagnostic> {
 /// If the machine gives no random text.
 pub fn fresh_incarnation() -> Result<Incarnation, Diagnostic> {
     let text = random_text()?;
-    Incarnation::parse(&text).ok_or_else(|| Diagnostic::error("The system gave no random numbers", text))
+    Incarnation::parse(&text).ok_or_else(|| Diagnostic::error("The operating system returned no random numbers", text))
 }

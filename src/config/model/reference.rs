@@ -8,9 +8,9 @@ use crate::plugin::schema::{Attribute, Remembered};
 attributes! {
     /// The attributes next to a remembered `cluster`.
     pub struct Reference as REFERENCE {
-        /// `cluster` as a plan shows it: its name, its number of servers, and a digest of the object.
+        /// A summary of the write-only `cluster` that plans can show: the cluster's name, its number of servers, and a digest of the object.
         cluster_revision: String [computed, use_state],
-        /// The value of `cluster` from a state of an older provider version, until the next refresh. Null otherwise.
+        /// The value of `cluster` from a state that an older provider version wrote, until the next refresh. Null otherwise.
         cluster_carried_over: String [computed, sensitive, verbatim],
     }
 }

@@ -13,7 +13,7 @@ use crate::plugin::value::Value;
 attributes! {
     /// `etcd_auth`. Users and roles have these attributes too.
     pub struct Auth as AUTH {
-        /// The cluster: `etcd_cluster.<name>`. Private keys are left out, and are in no state here.
+        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this block.
         cluster: ClusterModel [required, nested(inputs_of_clients())],
         /// The cluster's name.
         id: String [computed, use_state],
@@ -22,62 +22,62 @@ attributes! {
     /// `etcd_user`.
     pub struct User as USER {
         cluster: ClusterModel [like(AUTH.cluster().attribute())],
-        /// Its name. A client with a certificate of this common name is this user.
+        /// The name of the user. A client whose certificate has this common name logs in as this user.
         name: String [required, requires_replace],
-        /// The names of its roles. `root` allows everything.
+        /// The names of the user's roles. The role `root` allows everything.
         roles: BTreeSet<String>,
-        /// A password, for clients that have no certificate of this name. Never stored. Without it, only such a certificate identifies the user.
-        /// Needs `password_wo_version`.
+        /// The user's password, for clients that have no certificate with the user's name. Never stored. Without a password, the user can log in only with
+        /// such a certificate. Needs `password_wo_version`.
         password_wo: String [sensitive, write_only, check(password)],
-        /// Raise it to set another password.
+        /// The version of `password_wo`. Raise it to set a new password.
         password_wo_version: i64,
-        /// Cluster and name: `<cluster>/<name>`.
+        /// The ID of the user: `<cluster>/<name>`.
         id: String [computed, use_state],
     }
 
     /// `etcd_role`.
     pub struct Role as ROLE {
         cluster: ClusterModel [like(AUTH.cluster().attribute())],
-        /// Its name.
+        /// The name of the role.
         name: String [required, requires_replace],
-        /// Its permissions. Everything else is forbidden.
+        /// The permissions of the role. All other access is denied.
         permissions: BTreeSet<Permission>,
-        /// Cluster and name: `<cluster>/<name>`.
+        /// The ID of the role: `<cluster>/<name>`.
         id: String [computed, use_state],
     }
 
     /// `etcd_key`.
     pub struct Key as KEY {
         cluster: ClusterModel [like(AUTH.cluster().attribute())],
-        /// The key. Keys that begin with `terraform-provider-etcd/` belong to the provider.
+        /// The name of the key. Keys that begin with `terraform-provider-etcd/` are reserved for the provider.
         key: String [required, requires_replace, check(key)],
-        /// The key's value, which plans and the state show. Set this, `value_base64`, `value_wo` or `value_base64_wo`. A refresh gives null
-        /// and `value_base64` if etcd has bytes that can't be a string.
+        /// The key's value, which plans and the state show. Set one of `value`, `value_base64`, `value_wo` and `value_base64_wo`. If etcd has bytes that
+        /// can't be a Terraform string, a refresh sets `value` to null and fills `value_base64`.
         value: String,
-        /// The key's value in base64, for any bytes. Null while `value` has the value. Sensitive, since a refresh may put a secret of
-        /// `value` here.
+        /// The key's value in base64, for arbitrary bytes. Null while `value` is set. Sensitive, since a refresh may move a secret from `value` to this
+        /// attribute.
         value_base64: String [or_computed, sensitive, check(base64)],
-        /// The key's value, if that is a secret. Never stored. Needs `value_wo_version`.
+        /// The key's value, for secrets. Never stored. Needs `value_wo_version`.
         value_wo: String [sensitive, write_only],
-        /// The key's value in base64, if that is a secret. Never stored. Needs `value_wo_version`.
+        /// The key's value in base64, for secrets. Never stored. Needs `value_wo_version`.
         value_base64_wo: String [sensitive, write_only, check(base64)],
         /// Raise this number to write `value_wo` or `value_base64_wo` again.
         value_wo_version: i64,
         /// The revision of the key's last change.
         revision: i64 [computed],
-        /// Cluster and key: `<cluster>/<key>`.
+        /// The ID of the key: `<cluster>/<key>`.
         id: String [computed, use_state],
     }
 
     /// An element of `permissions`.
     pub struct Permission as PERMISSION {
-        /// `read`, `write` or `readwrite`. Deleting is writing, and watching is reading.
+        /// The access to grant: `read`, `write` or `readwrite`. Deleting counts as writing, and watching as reading.
         access: String [required],
-        /// One key; with `range_end` the first one of a range.
+        /// The single key that the permission covers or, with `range_end`, the first key of a range.
         key: String,
-        /// All keys that begin so; `""` for all keys.
+        /// The prefix of the keys that the permission covers. `""` covers all keys.
         prefix: String,
-        /// The first key that is no longer in the range from `key` on.
+        /// The exclusive end of the range that begins at `key`.
         range_end: String,
     }
 }
@@ -86,7 +86,8 @@ fn key(value: &Value) -> Option<Diagnostic> {
     let is_unfit = value
         .as_str()
         .is_some_and(|key| key.is_empty() || key.starts_with("terraform-provider-etcd/"));
-    let detail = "A key can't be empty, and the provider keeps its lock and its notes under \"terraform-provider-etcd/\". Choose another key.";
+    let detail = "A key can't be empty, and can't begin with \"terraform-provider-etcd/\", where the provider keeps its lock and its ownership \
+        records. Choose a different key.";
     is_unfit.then(|| Diagnostic::error("This key can't be managed", detail))
 }
 
@@ -112,7 +113,7 @@ pub fn name_of(block: &Value) -> &Value {
 }
 
 fn password(value: &Value) -> Option<Diagnostic> {
-    (value.as_str() == Some("")).then(|| Diagnostic::error("An empty password", "Leave it out for a user without one."))
+    (value.as_str() == Some("")).then(|| Diagnostic::error("The password is empty", "For a user without a password, leave `password_wo` out."))
 }
 
 #[cfg(test)]

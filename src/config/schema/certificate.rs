@@ -10,24 +10,25 @@ attributes! {
     pub struct Certificate as CERTIFICATE {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(cluster_inputs(true))],
-        /// Its subject's common name: the client's user, if etcd's authentication is on. Leave it out for a client of etcd's HTTP gateway, such as
-        /// Patroni. With access control, the gateway refuses certificates that have one, and such a client logs in with a password.
+        /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the client's user. Leave it out for a client
+        /// of etcd's HTTP gateway, such as Patroni: with authentication enabled, the gateway refuses certificates that have a common name, and such a
+        /// client logs in with a password.
         common_name: String,
-        /// How long it is valid, such as `720h`, from `1m` to `3650d`. Default: a year.
+        /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: a year.
         lifetime: String [check(|value| LIFETIME.check(value, "Invalid lifetime"))],
-        /// How long before its expiry the next apply issues another one: less than `lifetime`. Default: a third of it.
+        /// How long before the certificate expires an apply issues a new one. Must be less than `lifetime`. Default: a third of `lifetime`.
         renew_before: String [check(|value| RENEWAL.check(value, "Invalid renew_before"))],
-        /// The private key of your own authority for clients, in PEM. Needed if the provider does not have it.
+        /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not have it.
         client_ca_private_key_wo: String [sensitive, write_only],
-        /// The private key of your own authority for clients, in PEM. Needed if the provider does not have it.
+        /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not have it.
         client_ca_private_key: String [sensitive],
         /// The certificate in PEM.
         certificate_pem: String [computed, verbatim],
-        /// Its private key in PEM.
+        /// The private key of the certificate, in PEM.
         private_key_pem: String [computed, sensitive],
-        /// The certificate authority that the client has to trust, in PEM.
+        /// The CA certificate that the client has to trust, in PEM.
         ca_pem: String [computed, verbatim],
-        /// When it expires, in RFC 3339.
+        /// When the certificate expires, in RFC 3339.
         expires_at: String [computed],
     }
 }
@@ -38,7 +39,7 @@ pub fn resource_attributes() -> Vec<Attribute> {
 }
 
 pub fn ephemeral_attributes() -> Vec<Attribute> {
-    let lifetime = "How long it is valid, such as `2h`, from `1m` to `3650d`. Default: `24h`.";
+    let lifetime = "How long the certificate is valid, such as `2h`, from `1m` to `3650d`. Default: `24h`.";
     vec![
         CERTIFICATE.cluster().attribute().nested(cluster_inputs(false)),
         CERTIFICATE.common_name().attribute(),
@@ -54,14 +55,14 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
 fn cluster_inputs(write_only: bool) -> Vec<Attribute> {
     let key = AUTHORITY
         .private_key()
-        .input("Its private key in PEM. It goes into no state here.");
+        .input("The private key of the CA, in PEM. It is not stored in the state of this block.");
     let client = AUTHORITIES.client().as_input().nested(vec![
         AUTHORITY.certificate().as_input(),
         Attribute { write_only, ..key }.sensitive(),
         AUTHORITY
             .trusted()
-            .input("The authorities that clients must trust, in PEM."),
+            .input("The CA certificates that clients must trust, in PEM."),
     ]);
-    let text = "Its certificate authority for clients.";
+    let text = "The client CA of the cluster.";
     inputs([CLUSTER.certificate_authorities().input(text).nested(vec![client])])
 }

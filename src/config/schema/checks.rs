@@ -32,19 +32,19 @@ pub(super) fn age_recipients(value: &Value) -> Option<Diagnostic> {
     let all = value.as_list()?;
     let good = |one: &Value| one.is_unknown() || one.as_str().is_some_and(is_recipient);
     // The value is not repeated: it may be the private key.
-    let text = "It needs one or more public keys that begin with age1. `age-keygen -y KEY_FILE` prints the public key.";
+    let text = "`age_recipients` needs one or more public keys that begin with age1. `age-keygen -y KEY_FILE` prints the public key.";
     (all.is_empty() || !all.iter().all(good)).then(|| Diagnostic::error("Invalid age_recipients", text))
 }
 
 pub(crate) fn port(value: &Value) -> Option<Diagnostic> {
-    let text = "It has to be a whole number from 1 to 65535.";
+    let text = "The port has to be a whole number from 1 to 65535.";
     whole_number(value, 1..=65535, "Invalid port", text)
 }
 
 /// The value is not repeated: it may be a private key.
 pub(crate) fn path(value: &Value) -> Option<Diagnostic> {
     let text =
-        "It has the contents of a file, and the path of the file is needed. Take `file(…)` away from around the path.";
+        "The value is the contents of a file, but must be the path of the file. Remove `file(…)` from around the path.";
     input::is_no_path(value.as_str()?).then(|| Diagnostic::error("Invalid path", text))
 }
 

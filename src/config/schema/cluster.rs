@@ -19,15 +19,16 @@ attributes! {
     /// `etcd_cluster`, or the `cluster` of another block.
     #[derive(Clone, Debug, Deserialize)]
     pub struct ClusterModel as CLUSTER {
-        /// Its name: lower case letters, digits and hyphens. Files, the service and the names of members contain it.
+        /// The name of the cluster: lower case letters, digits and hyphens. It is part of the names of files, of the service and of the members.
         pub name: String [required, requires_replace],
-        /// Its servers by name: a map of `etcd_server` objects (or of objects with the same attributes). Maps of several modules can be merged.
+        /// The servers of the cluster, by name: a map of `etcd_server` objects (or of objects with the same attributes). Maps of several modules can be
+        /// merged.
         pub servers: BTreeMap<String, ServerModel> [required],
-        /// How connections are secured. By default the cluster makes two certificate authorities of its own.
+        /// The TLS settings of the cluster. By default the cluster uses mTLS, and creates its own peer CA and client CA.
         pub tls: Option<TlsModel>,
-        /// Sets it apart from every other cluster: etcd's `initial-cluster-token`. Default: random.
+        /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. Default: random.
         pub token: Option<String> [or_computed, use_state],
-        /// The domain of its members' names, which only its own servers know. Default: `<name>.etcd.internal`.
+        /// The domain of the members' host names, which only the cluster's own servers resolve. Default: `<name>.etcd.internal`.
         domain: String [or_computed, use_state, requires_replace],
         /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight measured, 100 at least.
         pub heartbeat_interval: Option<u32> [or_computed, use_state],
@@ -35,46 +36,45 @@ attributes! {
         pub election_timeout: Option<u32> [or_computed, use_state],
         /// Whether a plan that destroys the cluster is refused. Set it to false and apply before `terraform destroy`. Default: false.
         deletion_protection: bool,
-        /// The checks of new servers before anything is changed. Each check can be switched off.
+        /// The checks that run on new servers before anything is changed. Each check can be switched off.
         pub preflight: Option<PreflightModel> [nested(preflight())],
-        /// Founds the cluster from a snapshot, as a new cluster with a token of its own. It has an effect only when the cluster is created.
+        /// Restores the cluster from a snapshot, as a new cluster with its own token. Takes effect only when the cluster is created.
         pub restore: Option<RestoreModel>,
-        /// Recovers a cluster whose quorum is lost for good, from one member that is left. The result is a new cluster under the old name. Refused
-        /// while there may be a quorum. See the guide on disaster recovery.
+        /// Recovers from permanent quorum loss, with the data of one surviving member. The result is a new cluster under the old name. Refused while the
+        /// cluster may still have a quorum. See "Recover from quorum loss" in the guide "Disaster recovery".
         recovery: RecoveryModel,
-        /// The snapshot that it was founded from. Null for a cluster that was founded empty.
+        /// The snapshot that the cluster was restored from. Null for a cluster that was bootstrapped empty.
         restored: Restored [computed, use_state],
-        /// When it was founded without data, in RFC 3339. Snapshots from before are those of an earlier cluster, and no retention deletes them. Its
-        /// members compact their history and keep 8 hours, unless their `config` has a compaction option. Null
-        /// for a cluster that was restored, made by other means, or founded by an earlier build.
+        /// When the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an earlier cluster, and no retention deletes them. The
+        /// members of such a cluster compact their history and keep 8 hours, unless their `config` has a compaction option. Null for a cluster that was
+        /// restored, created by other means, or bootstrapped by an earlier provider version.
         pub founded_empty_at: Option<String> [computed],
-        /// The name.
+        /// The name of the cluster.
         id: String [computed, use_state],
-        /// Each server's view, by the server's name.
+        /// The URLs of each server's member and the peer addresses that the server uses, by the server's name.
         members: BTreeMap<String, View> [computed, use_state],
-        /// Where clients reach the members. Known in the plan if the servers' addresses are.
+        /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
         endpoints: Endpoints [computed, use_state, verbatim],
-        /// The losses that it tolerates when all its members run.
+        /// The losses of servers and networks that the cluster tolerates when all its members run.
         failure_domains: FailureDomains [computed, use_state, verbatim],
-        /// For each server that is `outbound_only`: the servers that take its links. Null if there is no such server.
+        /// For each `outbound_only` server, the servers that it keeps SSH links to. Null if there is no such server.
         links: BTreeMap<String, Vec<String>> [computed],
-        /// The servers that found the cluster together. None for a cluster that was made by other means.
+        /// The servers of the initial members, which bootstrap the cluster together. None for a cluster that was created by other means.
         pub founders: Option<Vec<String>> [computed, use_state],
-        /// The service that ran its members before this provider took them over, such as `etcd.service`. Null for a cluster that this provider
-        /// made.
+        /// The service that ran the members before this provider adopted them, such as `etcd.service`. Null for a cluster that this provider created.
         pub adopted_from: Option<String> [computed, use_state],
-        /// The state of its founding. `prepared`: every server got its permit; the create ends with this, before the members start. `founded`: a
-        /// refresh saw that a quorum had data, or may have had it on machines that are gone. It is never founded again. `stranded`: there never
-        /// was a quorum, and the next apply issues new permits.
+        /// The bootstrap state of the cluster. `prepared`: every server has its one-time bootstrap permit; the create ends in this state, before the
+        /// members start. `founded`: a refresh saw that a quorum had data, or may have had data on machines that are gone, and the cluster is never
+        /// bootstrapped again. `stranded`: there never was a quorum, and the next apply issues new permits.
         founding: String [computed, use_state],
-        /// Its certificate authorities. Private keys that it made itself are kept here and nowhere else.
+        /// The CAs of the cluster. The private keys of CAs that the cluster created are stored here and nowhere else.
         pub certificate_authorities: Option<Authorities> [computed, use_state, verbatim],
-        /// How far the authorities have been replaced. `trusting`: members start to trust both. `trusted`: all do. `issuing`: the new ones start to
-        /// issue the certificates. `issued`: they have issued all. Null if nothing is being replaced.
+        /// The step that a CA rotation has reached. `trusting`: the members start to trust both the old and the new CAs. `trusted`: all members trust both.
+        /// `issuing`: the new CAs start to issue the certificates. `issued`: the new CAs have issued all certificates. Null if no rotation is in progress.
         rotation: String [computed],
-        /// The measurements of the preflight when servers were added. Null if there are none.
+        /// The network measurements that the preflight took when servers were added. Null if there are none.
         measured: Measured [computed, use_state],
-        /// By server: the addresses of its connections, if a NAT changes them. Only etcd 3.4 needs them, as `egress_addresses`.
+        /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them, as `egress_addresses`.
         source_addresses: BTreeMap<String, Vec<String>> [computed, use_state],
         timeouts: Timeouts [like(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long to wait for servers. Default: `1m`."),
@@ -86,32 +86,32 @@ attributes! {
     /// The attribute `tls`.
     #[derive(Clone, Debug, Default, Deserialize)]
     pub struct TlsModel as TLS {
-        /// Whether connections between members and of clients use TLS with client certificates. Default: true.
+        /// Whether peer and client connections use mTLS. Default: true.
         pub enabled: Option<bool>,
-        /// The certificate of your own authority for peers, in PEM; it must sign nothing else. Its key is given to the provider
-        /// (`certificate_authorities`) or to the members (`peer_ca_private_key_wo`).
+        /// The certificate of your own peer CA, in PEM. This CA must sign nothing else. Set its private key in the provider (`certificate_authorities`) or
+        /// in the members (`peer_ca_private_key_wo`).
         pub peer_ca_certificate: Option<String>,
-        /// The certificate of your own authority for clients, in PEM. Its key is given to the provider (`certificate_authorities`) or to the
-        /// members (`client_ca_private_key_wo`).
+        /// The certificate of your own client CA, in PEM. Set its private key in the provider (`certificate_authorities`) or in the members
+        /// (`client_ca_private_key_wo`).
         pub client_ca_certificate: Option<String>,
-        /// Any text, such as a date. Another one replaces the authorities that the cluster made itself, in three applies: see the guide on TLS.
+        /// Any text, such as a date. Changing it rotates the CAs that the cluster created, in three applies: see the guide "TLS".
         pub ca_rotation: Option<String>,
-        /// Certificates that no member accepts any more: each in PEM, or its serial number in hexadecimal. A change restarts the members, one at a
-        /// time.
+        /// Revoked certificates, which no member accepts: each in PEM, or as its serial number in hexadecimal. A change causes a rolling restart.
         pub revoked: Option<Vec<Option<String>>>,
-        /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews them, so apply at least twice
-        /// in that time. A change restarts no member. Default: as long as their authority.
+        /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews them, so apply at least twice in
+        /// that time. A change restarts no member. Default: until their CA expires.
         pub certificate_lifetime: Option<String> [check(|value| MEMBER_LIFETIME.check(value, "Invalid certificate_lifetime"))],
-        /// Further DNS names and IP addresses in the certificates that members show to clients, as for a load balancer. A change restarts no member.
+        /// Additional DNS names and IP addresses in the certificates that members present to clients, such as those of a load balancer. A change restarts
+        /// no member.
         pub extra_names: Option<Vec<Option<String>>> [check(extra_names)],
     }
 
     /// The attribute `certificate_authorities`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct Authorities as AUTHORITIES {
-        /// The authority for connections between members; it signs nothing else.
+        /// The peer CA, for connections between members. It signs nothing else.
         pub peer: Authority [computed],
-        /// The authority for connections of clients.
+        /// The client CA, for connections of clients.
         pub client: Authority [computed],
     }
 
@@ -119,22 +119,22 @@ attributes! {
     #[derive(Clone, Default, Serialize, Deserialize)]
     #[serde(default)]
     pub struct Authority as AUTHORITY {
-        /// Its certificate in PEM.
+        /// The certificate of the CA, in PEM.
         pub certificate: String [computed],
-        /// Its private key in PEM.
+        /// The private key of the CA, in PEM.
         pub private_key: Option<String> [computed, sensitive],
-        /// The authorities that members and clients have to trust, in PEM. During a rotation these are the old one and the new one.
+        /// The CA certificates that members and clients have to trust, in PEM. During a rotation these are the old CA and the new CA.
         pub trusted: Option<String> [computed],
-        /// The certificate that takes its place in a rotation.
+        /// The certificate of the new CA during a rotation.
         pub next_certificate: Option<String> [computed],
-        /// The private key of that one.
+        /// The private key of the new CA during a rotation.
         pub next_private_key: Option<String> [computed, sensitive],
     }
 
     /// The attribute `preflight`.
     #[derive(Clone, Debug, Default, Deserialize)]
     pub struct PreflightModel as PREFLIGHT {
-        /// The place for the members' data, if they have a `data_dir` of their own. Default: `/var/lib/etcd/<cluster>`.
+        /// The data directory that the preflight checks. Set it if the members have a custom `data_dir`. Default: `/var/lib/etcd/<cluster>`.
         pub data_dir: Option<String> [check(checks::path)],
     } + {
         /// By the names of the checks.
@@ -145,30 +145,30 @@ attributes! {
     /// The attribute `restore`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RestoreModel {
-        /// The snapshot: a file on this machine, or `s3://bucket/key`. If it is encrypted, the provider needs `age_identity`.
+        /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. If it is encrypted, the provider needs `age_identity`.
         pub snapshot_file: String [required, check(checks::path)],
-        /// The number by which the revision is raised. Everything before it is marked as compacted. So clients that watch the cluster notice that
-        /// it went back, and Kubernetes needs that. Give more than the revisions that were lost, such as `1000000000`, and `1000000000000000` at
-        /// most. Needs etcd 3.6, or a later release of 3.5. Default: not at all.
+        /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that watch the cluster notice the
+        /// rollback. Kubernetes needs that. Use a number above the count of lost revisions, such as `1000000000`, and `1000000000000000` at most. Needs
+        /// etcd 3.6, or a later release of 3.5. Default: the revision is not raised.
         pub bump_revision: Option<u64> [check(bump_revision)],
     }
 
     /// The attribute `restored`.
     pub struct Restored as RESTORED {
-        /// The SHA-256 of the file, in hexadecimal.
+        /// The SHA-256 of the snapshot file, in hexadecimal.
         sha256: String [computed],
-        /// The revision of the newest change in it.
+        /// The revision of the newest change in the snapshot.
         revision: i64 [computed],
-        /// Its size in bytes.
+        /// The size of the snapshot in bytes.
         size: i64 [computed],
     }
 
     /// The attribute `recovery`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RecoveryModel as RECOVERY {
-        /// The server whose member's data the cluster continues with. It stays in `servers`.
+        /// The surviving server, whose member's data the recovered cluster keeps. It must stay in `servers`.
         pub survivor: String [required],
-        /// The servers that are gone for good, and are in `servers` no longer.
+        /// The servers that are permanently lost. They must no longer be in `servers`.
         pub lost: BTreeSet<String> [required, of_type(Type::List(Box::new(Type::String)))],
         /// Confirms the loss, with the text that the error shows if it is missing: `<cluster> goes on from <survivor>, and what only <lost> had is
         /// lost`.
@@ -177,42 +177,43 @@ attributes! {
 
     /// The attribute `endpoints`.
     pub struct Endpoints as ENDPOINTS {
-        /// The URLs for a client outside of the cluster's networks: those of the servers with a public address that accept connections.
+        /// The URLs for a client outside the cluster's networks. They are the URLs of the servers that have a public address and accept connections.
         public: Vec<String> [computed],
-        /// By network, the URLs for a client in it: private addresses for its own servers, and public ones for the others.
+        /// The URLs for a client inside each network, by network: private addresses for the servers of that network, and public addresses for all other
+        /// servers.
         by_network: BTreeMap<String, Vec<String>> [computed],
-        /// Lines for `/etc/hosts` of a client outside. With them, `etcdctl --cluster` and clients that follow the member list reach the members by
-        /// their names. A server whose public address is a name has no line.
+        /// Lines for `/etc/hosts` of a client outside the cluster's networks. With these lines, `etcdctl --cluster` and clients that follow the member list
+        /// reach the members by name. A server whose public address is a DNS name has no line.
         hosts: String [computed],
-        /// By network, the same lines for a client in it.
+        /// Lines for `/etc/hosts` of a client inside each network, by network.
         hosts_by_network: BTreeMap<String, String> [computed],
     }
 
     /// An element of `members`.
     pub struct View as VIEW {
-        /// The peer URL of its member, the same everywhere.
+        /// The peer URL of the server's member, which is the same on every server.
         peer_url: String [computed],
-        /// The client URL of its member.
+        /// The client URL of the server's member.
         client_url: String [computed],
-        /// The address that it uses for each server, as its /etc/hosts has it, such as `a1 10.0.0.11, b1 203.0.113.21`.
+        /// The address that this server uses for each server, as written in its /etc/hosts, such as `a1 10.0.0.11, b1 203.0.113.21`.
         peers: String [computed],
-        /// The same addresses by the name of each server.
+        /// The address that this server uses for each server, as a map by server name.
         addresses: BTreeMap<String, String> [computed],
-        /// Its own `initial-cluster`: the peer URLs with the addresses that it uses.
+        /// The `initial-cluster` of this server: the peer URLs, with the addresses that this server uses.
         initial_cluster: String [computed],
     }
 
     /// The attribute `failure_domains`.
     pub struct FailureDomains as FAILURE_DOMAINS {
-        /// How many members vote.
+        /// The number of voting members.
         voters: i64 [computed],
-        /// How many of them are needed to write.
+        /// The number of voting members that are needed for writes.
         quorum: i64 [computed],
-        /// How many servers may be lost.
+        /// The number of servers that can fail without quorum loss.
         failures_tolerated: i64 [computed],
-        /// The networks that may be lost, one at a time, with a quorum left.
+        /// The networks that can fail, one at a time, without quorum loss.
         expendable_networks: Vec<String> [computed],
-        /// The networks without which there is no quorum.
+        /// The networks whose failure causes quorum loss.
         critical_networks: Vec<String> [computed],
     }
 
@@ -220,23 +221,23 @@ attributes! {
     pub struct Measured as MEASURED {
         /// The longest round trip between two servers, in ms.
         longest_round_trip_ms: f64 [computed],
-        /// Every directed pair that was tried.
+        /// The measurements for each tested pair of servers, one entry for each direction.
         links: Vec<MeasuredPair> [computed],
     }
 
     /// An element of `measured.links`.
     pub struct MeasuredPair as MEASURED_PAIR {
-        /// The server that connected.
+        /// The server that opened the connection.
         from: String [computed],
-        /// The server that it connected to.
+        /// The server that was connected to.
         to: String [computed],
-        /// Where: address and port.
+        /// The address and port that were connected to.
         address: String [computed],
-        /// The address that it came from, as the other one saw it. Null where that runs etcd already.
+        /// The source address of the connection, as the server `to` saw it. Null if `to` already runs etcd.
         source_address: String [computed],
-        /// A round trip, in ms.
+        /// The round-trip time, in ms.
         round_trip_ms: f64 [computed],
-        /// How many of a hundred packets were lost, of a few dozen.
+        /// The packet loss in percent, measured over a few dozen packets.
         loss_percent: f64 [computed],
     }
 }
@@ -262,7 +263,8 @@ fn extra_names(value: &Value) -> Option<Diagnostic> {
 }
 
 fn bump_revision(value: &Value) -> Option<Diagnostic> {
-    let text = "It has to be a whole number from 1 to 1000000000000000: etcd counts no further than 2^63. Leave it out to keep the revision as it is in the snapshot.";
+    let text = "`bump_revision` has to be a whole number from 1 to 1000000000000000, because etcd's revisions end at 2^63. Leave it out to keep the \
+        snapshot's revision.";
     checks::whole_number(value, 1..=1_000_000_000_000_000, "Invalid bump_revision", text)
 }
 
@@ -279,22 +281,22 @@ pub fn inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
 pub fn inputs_with_authority(authority: Vec<Attribute>) -> Vec<Attribute> {
     let peer = AUTHORITIES
         .peer()
-        .input("The authority for connections between members.");
+        .input("The peer CA, for connections between members.");
     let both = [peer, AUTHORITIES.client().as_input()].map(|one| one.nested(authority.clone()));
     inputs([
-        CLUSTER.token().input("Its token."),
-        CLUSTER.domain().input("The domain of its members' names."),
-        CLUSTER.founded_empty_at().input("When it was founded empty."),
+        CLUSTER.token().input("The token of the cluster."),
+        CLUSTER.domain().input("The domain of the members' host names."),
+        CLUSTER.founded_empty_at().input("When the cluster was bootstrapped empty."),
         CLUSTER
             .certificate_authorities()
-            .input("Its certificate authorities, without their keys.")
+            .input("The CAs of the cluster, without their private keys.")
             .nested(both.into()),
     ])
 }
 
 /// The same with certificates. Keys would get into the block's state.
 pub fn inputs_without_keys() -> Vec<Attribute> {
-    let trusted = "The authorities that members and clients must trust, in PEM.";
+    let trusted = "The CA certificates that members and clients must trust, in PEM.";
     inputs_with_authority(vec![
         AUTHORITY.certificate().as_input(),
         AUTHORITY.trusted().input(trusted),
@@ -304,7 +306,7 @@ pub fn inputs_without_keys() -> Vec<Attribute> {
 /// The same for a block that also reaches members before they are adopted.
 pub fn inputs_of_clients() -> Vec<Attribute> {
     let mut all = inputs_without_keys();
-    all.push(CLUSTER.adopted_from().input("The service that ran its members before."));
+    all.push(CLUSTER.adopted_from().input("The service that ran the members before this provider adopted them."));
     let snapshot = [RESTORED.sha256().as_input(), RESTORED.revision().as_input()];
     all.push(
         CLUSTER

@@ -27,10 +27,10 @@ pub fn validate(source: &Value, at: &Path) -> Diagnostics {
     };
     let text = match user(url) {
         Some((user, _)) if user.contains(':') => {
-            format!("Plans and states show url, so it can't have a password. Write the password in {PASSWORD}.")
+            format!("Plans and states show `url`, so it must not contain a password. Write the password in {PASSWORD}.")
         }
         None if !password.is_null() => {
-            format!("{PASSWORD} is the password of a user, and url has none. Write https://<user>@…")
+            format!("{PASSWORD} is set, but `url` has no user name. Write https://<user>@…")
         }
         _ => return Diagnostics::new(),
     };

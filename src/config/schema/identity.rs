@@ -5,15 +5,15 @@ use crate::plugin::declare::attributes;
 attributes! {
     /// A cluster, or something in it. Each resource has some of these attributes.
     pub struct Identity as IDENTITY {
-        /// Its name.
+        /// The name of the cluster.
         name: String [required],
-        /// The name of its cluster.
+        /// The name of the cluster.
         cluster: String [required],
-        /// The name of its server.
+        /// The name of the server.
         server: String [required],
-        /// For an import, which needs it: the servers by name, in JSON, with the arguments of `etcd_server`.
+        /// The servers of the cluster by name, in JSON, with the arguments of `etcd_server`. Required for an import.
         servers: String,
-        /// For the import only: the service that runs the members, if another tool made the cluster. An example is `etcd.service`.
+        /// The service that runs the members of a cluster that a different tool created, such as `etcd.service`. Used only for an import.
         adopted_from: String,
     }
 }

@@ -29,115 +29,118 @@ attributes! {
     /// `etcd_member`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct MemberModel as MEMBER {
-        /// Its cluster: `etcd_cluster.<name>`.
+        /// The cluster of the member: `etcd_cluster.<name>`.
         pub cluster: ClusterModel [required, nested(cluster_inputs())],
-        /// The server that it runs on: a key of the cluster's `servers`.
+        /// The server that the member runs on: a key of the cluster's `servers`.
         pub server: String [required, requires_replace],
         /// The version of etcd, such as `3.6.5`.
         pub version: String [required],
-        /// Whether an older minor `version` may have etcd downgrade the whole cluster: from 3.6 to 3.5, or from 3.7 to 3.6. Going back from an upgrade
-        /// that has not reached all members needs no downgrade. Default: false.
+        /// Whether setting an older minor `version` may downgrade the whole cluster: from 3.6 to 3.5, or from 3.7 to 3.6. Rolling back an upgrade that has
+        /// not reached all members needs no downgrade. Default: false.
         pub allow_downgrade: Option<bool>,
-        /// Where the binaries come from. Default: the official release of `version`, which the server fetches itself. The checksums of known
-        /// releases come with the provider.
+        /// The source of the etcd binaries. Default: the official release of `version`, which the server downloads itself. The provider contains the
+        /// checksums of known releases.
         pub binary: Option<BinaryModel>,
-        /// Its data directory. Default: `/var/lib/etcd/<cluster>`.
+        /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`.
         pub data_dir: Option<String> [or_computed, use_state, requires_replace, check(checks::path)],
-        /// Further options of etcd by their flags' names, without dashes in front, such as `{ "quota-backend-bytes" = "8589934592" }`.
+        /// Additional etcd options by the names of their flags, without leading dashes, such as `{ "quota-backend-bytes" = "8589934592" }`.
         pub config: Option<BTreeMap<String, String>>,
-        /// When the member is destroyed, `keep_data` (the default) renames its data directory. `delete_data` deletes it, and the `snapshots` on the
-        /// server.
+        /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory. `delete_data` deletes the data directory and
+        /// the `snapshots` on the server.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::on_destroy(value, "keep_data", "delete_data"))],
-        /// How long before their expiry the next apply replaces certificates, without a restart. A duration such as `720h`, from `0s` to `182d`.
-        /// At most half of `tls.certificate_lifetime` counts. Default: `60d`.
+        /// How long before the member's certificates expire an apply renews them, without a restart. A duration such as `720h`, from `0s` to `182d`. It is
+        /// capped at half of `tls.certificate_lifetime`. Default: `60d`.
         pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEWAL.check(value, "Invalid renew_before"))],
-        /// `net.ipv4.tcp_retries2` of its server, 3 to 15. It is how often Linux sends unacknowledged data again before it closes the connection.
-        /// With `5` that takes some 15 seconds instead of 15 minutes. After that, members with silent connections connect again. It applies to the
-        /// whole server and all its connections. Default: unchanged.
+        /// The value of `net.ipv4.tcp_retries2` on the member's server, from 3 to 15: how often Linux retransmits unacknowledged data before it closes a
+        /// connection. With `5`, a connection that stops responding is closed after about 15 seconds instead of 15 minutes, and the member then reconnects.
+        /// The setting applies to all connections of the server. Default: unchanged.
         pub tcp_retries2: Option<i64> [check(tcp_retries2)],
-        /// Snapshots that the server takes of its own member by a systemd timer. They don't need the machine that runs Terraform. Default: none.
+        /// Scheduled snapshots that the server takes of its own member, with a systemd timer. They don't need the machine that runs Terraform. Default:
+        /// none.
         pub snapshots: Option<ScheduledModel>,
-        /// Serves `/metrics` and `/health` without TLS and without a login. A change restarts the member. Default: only at the client port.
+        /// A separate listener that serves `/metrics` and `/health` without TLS and without a login. A change restarts the member. Default: they are served
+        /// only at the client port.
         pub metrics: Option<MetricsModel>,
         /// The member as an entry of Prometheus' `static_configs` or `file_sd_configs`. Null without `metrics`.
         scrape_target: ScrapeTarget [computed],
-        /// The private key of your own authority for peers, in PEM. Never stored.
+        /// The private key of your own peer CA, in PEM. Never stored.
         peer_ca_private_key_wo: String [sensitive, write_only],
-        /// The private key of your own authority for clients, in PEM. Never stored.
+        /// The private key of your own client CA, in PEM. Never stored.
         client_ca_private_key_wo: String [sensitive, write_only],
-        /// Cluster and server: `<cluster>/<server>`.
+        /// The ID of the resource: `<cluster>/<server>`.
         id: String [computed, use_state],
         /// etcd's ID of the member, in hexadecimal.
         pub member_id: Option<String> [computed, use_state],
         /// etcd's ID of the cluster, in hexadecimal: the same for all its members.
         cluster_id: String [computed, use_state],
-        /// Its peer URL, the same text on every server.
+        /// The peer URL of the member, which is the same on every server.
         peer_url: String [computed, use_state],
-        /// Its client URL.
+        /// The client URL of the member.
         client_url: String [computed, use_state],
-        /// Its own `initial-cluster`: the peer URLs with the addresses that it uses.
+        /// The `initial-cluster` of the member: the peer URLs, with the addresses that its server uses.
         initial_cluster: String [computed, use_state],
-        /// Its configuration file, as it is on the server.
+        /// The member's configuration file, as it is on the server.
         configuration: String [computed, use_state, verbatim],
-        /// The state of its service: `running`, `stopped` or `failed`. `restarting`: it ends again and again. `silent`: it runs and does not
-        /// answer, though the others have a quorum. `learner`: the member runs and does not vote yet.
+        /// The state of the member's service: `running`, `stopped` or `failed`. `restarting`: etcd is in a crash loop. `silent`: etcd runs but does not
+        /// respond, though the other members have a quorum. `learner`: the member runs but does not vote yet.
         service: String [computed, use_state],
-        /// The version that runs.
+        /// The version of etcd that is running.
         running_version: String [computed, use_state],
-        /// The SHA-256 of its program `etcd`, as the last apply left it. Another program there shows in `drift`.
+        /// The SHA-256 of the `etcd` binary that the last apply left on the server. A different binary shows in `drift`.
         pub binary_sha256: Option<String> [computed, use_state],
-        /// Differences on the server since the last apply, by file or part. Those with an attribute of their own are not here. Each value begins
-        /// with a code. Empty if there are none. The next apply repairs them.
+        /// Changes on the server since the last apply, by file or component. Changes that a separate attribute shows are not listed. Each value begins with
+        /// a code. Empty if there is no drift. The next apply repairs the drift.
         drift: BTreeMap<String, String> [computed],
-        /// When its certificates expire, in RFC 3339. Null without TLS.
+        /// When the member's certificates expire, in RFC 3339. Null without TLS.
         certificate_expiry: Certificates [computed, use_state, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().any()]))],
-        /// The serial numbers of its certificates in hexadecimal, for `tls.revoked` of the cluster. Null without TLS.
+        /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null without TLS.
         pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state, nested(CERTIFICATES.attributes())],
-        /// Every certificate that was issued to its server and has not expired, also those that others have replaced: its expiry by its serial number.
+        /// The expiry of every unexpired certificate that was issued to this server, by serial number. Certificates that were since replaced are included.
         pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state],
-        /// What its last change did to its process, and in a plan what this one will do: `no restart`, `restarts:` with the reasons, `starts` or
-        /// `joins again`. It begins with a count of the changes. If it is unknown in a plan, the member may restart. Null until the first change.
+        /// What the last change did to the etcd process or, in a plan, what the planned change will do: `no restart`, `restarts:` with the reasons,
+        /// `starts` or `joins again`. The value begins with a count of the changes. If it is unknown in a plan, the member may restart. Null until the
+        /// first change.
         last_change: String [computed, use_state],
         timeouts: Timeouts [like(timeouts::attribute(&[
-            (TIMEOUTS.create(), "How long founding may take. Default: `5m`."),
+            (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m`."),
             (TIMEOUTS.update(), "How long a change may take. Default: `5m`."),
-            (TIMEOUTS.delete(), "How long leaving may take. Default: `2m`."),
+            (TIMEOUTS.delete(), "How long the member may take to leave the cluster. Default: `2m`."),
         ]))],
     }
 
     /// One fact about each certificate of a member.
     pub struct Certificates as CERTIFICATES {
-        /// Of the certificate that it shows to peers that connect to it.
+        /// The value for the certificate that the member presents on incoming peer connections.
         peer: String [computed],
-        /// Of the certificate that it shows to peers that it connects to.
+        /// The value for the certificate that the member presents on outgoing peer connections.
         peer_client: String [computed],
-        /// Of the certificate that it shows to clients.
+        /// The value for the certificate that the member presents to clients.
         client: String [computed],
-        /// Of the certificate of etcd's user root on its server.
+        /// The value for the certificate of etcd's user root on the member's server.
         operator: String [computed],
     }
 
     /// The attribute `binary`.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct BinaryModel as BINARY {
-        /// A file `etcd`, or a folder with it, that is on the server already. No other user than root may be able to change it.
+        /// The path of an `etcd` binary, or of a directory with it, that is already on the server. Only root may be able to change it.
         pub host_path: Option<String> [check(checks::path)],
-        /// A local file `etcd`, or a folder with `etcd`, `etcdctl` and `etcdutl`, that is copied to the server.
+        /// The path of a local `etcd` binary, or of a directory with `etcd`, `etcdctl` and `etcdutl`, that is copied to the server.
         pub upload: Option<String> [check(checks::path)],
-        /// An archive (`.tar.gz`) that the server fetches itself.
+        /// The URL of an etcd archive (`.tar.gz`) that the server downloads itself.
         pub url: Option<String>,
         url_password_wo: String [like(DOWNLOAD.url_password_wo().attribute())],
-        /// A SHA-256 in hexadecimal: of the archive, or of the program `etcd` with `upload` and `host_path`. `url` needs it for versions that the
-        /// provider carries no checksum of.
+        /// The SHA-256 of the archive or, with `upload` and `host_path`, of the `etcd` binary, in hexadecimal. Required with `url` for versions whose
+        /// checksum the provider does not contain.
         pub sha256: Option<String>,
     }
 
     /// The attribute `metrics`.
     #[derive(Clone, Copy, Debug, Deserialize)]
     pub struct MetricsModel as METRICS {
-        /// `loopback` (the default) for a collector on the server itself, or `private` for the server's private address.
+        /// Where the metrics are served: `loopback` (the default) for a collector on the server itself, or `private` for the server's private address.
         pub listen: Listen [default("loopback"), check(listen)],
-        /// The TCP port, 1024 or higher. Default: 2381.
+        /// The TCP port for the metrics, 1024 or higher. Default: 2381.
         pub port: u16 [default(METRICS_PORT), check(metrics_port)],
     }
 
@@ -145,19 +148,20 @@ attributes! {
     pub struct ScrapeTarget as SCRAPE_TARGET {
         /// The address and port of `metrics`.
         targets: Vec<String> [computed],
-        /// `cluster`, `instance` (the server's name) and `network`.
+        /// The labels of the target: `cluster`, `instance` (the server's name) and `network`.
         labels: BTreeMap<String, String> [computed],
     }
 
     /// The attribute `snapshots`.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct ScheduledModel as SCHEDULED {
-        /// The times, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. They are in the server's time zone, unless the
-        /// expression ends with one. A snapshot begins up to a minute later at random, so that the members don't all do it at once.
+        /// When to take snapshots, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. Times are in the server's time zone,
+        /// unless the expression ends with a time zone. Each snapshot starts after a random delay of up to a minute, so that the members don't all take
+        /// theirs at once.
         pub schedule: String [required, check(schedule)],
-        /// How many stay on the server. The oldest are deleted when another one is in place. Default: 24.
+        /// How many snapshots are kept on the server. The oldest are deleted after a new snapshot is stored. Default: 24.
         pub keep: Option<u32> [default(i64::from(KEEP)), check(keep_on_server)],
-        /// The folder on the server that they go to, root's alone. Default: `/var/lib/etcd-snapshots/<cluster>`.
+        /// The directory for the snapshots on the server, which only root can access. Default: `/var/lib/etcd-snapshots/<cluster>`.
         pub directory: Option<String> [or_computed, check(checks::path)],
         /// A bucket of an S3-compatible store that the server copies each snapshot to. Default: none.
         pub s3: Option<BucketModel>,
@@ -166,27 +170,29 @@ attributes! {
     /// The attribute `snapshots.s3`.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct BucketModel as BUCKET {
-        /// Where the store answers: `https://`, a name or an address, and a port if it is not 443. Without the bucket's name.
+        /// The URL of the S3 store: `https://`, a name or an address, and a port if it is not 443. Without the bucket's name.
         pub endpoint: String [required, check(|value| part(value, Part::Endpoint))],
-        /// The bucket. It has to be there.
+        /// The name of the bucket, which must exist.
         pub bucket: String [required, check(|value| part(value, Part::Name))],
-        /// The store's region. Default: `us-east-1`.
+        /// The region of the S3 store. Default: `us-east-1`.
         pub region: Option<String> [default(REGION), check(|value| part(value, Part::Region))],
-        /// The folder in the bucket. Each server writes to a folder of its own name in there. Default: `etcd`.
+        /// The directory (key prefix) in the bucket. Each server writes to a subdirectory with its own name. Default: `etcd`.
         pub folder: Option<String> [default(FOLDER), check(|value| part(value, Part::Folder))],
-        /// The ID of the key. Default: the instance profile of a server on Amazon EC2.
+        /// The S3 access key ID. Default: the instance profile of a server on Amazon EC2.
         pub access_key: Option<String> [check(|value| part(value, Part::AccessKey))],
-        /// The key itself. Neither plan nor state has it. On the servers only root can read it.
+        /// The S3 secret access key. It is in neither plan nor state. On the servers only root can read it.
         secret_key_wo: String [sensitive, write_only],
-        /// Raise it when `secret_key_wo` is another one: Terraform does not see that by itself. Default: 1.
+        /// The version of `secret_key_wo`. Raise it when the key changes, since Terraform can't detect that change. Default: 1.
         secret_key_wo_version: i64 [default(1)],
-        /// How many snapshots of each server stay in the bucket, 1 to 100000. The key has to be allowed to list and to delete then. Default: all.
+        /// How many snapshots of each server are kept in the bucket, from 1 to 100000. If it is set, the access key needs permission to list and delete
+        /// objects. Default: all.
         pub keep: Option<u32> [check(keep_in_bucket)],
-        /// Older snapshots of this server are deleted in the bucket after a new one is stored. A duration such as `30d`. Default: no limit.
+        /// The age beyond which this server's snapshots are deleted from the bucket, after a new snapshot is stored. A duration such as `30d`. Default: no
+        /// limit.
         pub max_age: Option<String> [check(checks::max_age)],
-        /// Public keys of age (`age1…`). The server encrypts each copy for them, and needs the program `age`. Default: not encrypted.
+        /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age` binary. Default: not encrypted.
         pub age_recipients: Option<Vec<String>> [check(checks::age_recipients)],
-        /// The authority that signed the store's certificate, in PEM. Default: the authorities that the server knows.
+        /// The CA that signed the S3 store's certificate, in PEM. Default: the CAs that the server trusts.
         pub ca_certificate: Option<String> [check(checks::contents)],
     } + {
         /// The key: while a change is made only, as neither plan nor state has it.
@@ -220,38 +226,38 @@ fn cluster_inputs() -> Vec<Attribute> {
     ];
     let both = [AUTHORITIES.peer(), AUTHORITIES.client()].map(|one| one.as_input().nested(authority.clone()));
     cluster::inputs([
-        CLUSTER.token().input("Its token."),
-        CLUSTER.domain().input("The domain of its members' names."),
+        CLUSTER.token().input("The token of the cluster."),
+        CLUSTER.domain().input("The domain of the members' host names."),
         CLUSTER.heartbeat_interval().input("etcd's heartbeat interval in ms."),
         CLUSTER.election_timeout().input("etcd's election timeout in ms."),
-        CLUSTER.founded_empty_at().input("When it was founded empty."),
-        CLUSTER.founders().input("The servers that found the cluster."),
+        CLUSTER.founded_empty_at().input("When the cluster was bootstrapped empty."),
+        CLUSTER.founders().input("The servers of the initial members, which bootstrap the cluster."),
         CLUSTER
             .source_addresses()
-            .input("Addresses that connections of servers came from, if they are not the servers' own."),
+            .input("The source addresses of the servers' outgoing connections, if they are not the servers' own addresses."),
         CLUSTER
             .adopted_from()
-            .input("The service that ran its members before this provider did."),
+            .input("The service that ran the members before this provider adopted them."),
         CLUSTER
             .certificate_authorities()
-            .input("Its certificate authorities. Private keys are write-only: never in this resource's state.")
+            .input("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(both.into()),
     ])
 }
 
 fn tcp_retries2(value: &Value) -> Option<Diagnostic> {
-    let text = "It has to be a whole number from 3 to 15. With fewer, Linux would close connections over a link that loses packets. Its default \
-                is 15.";
+    let text = "`tcp_retries2` has to be a whole number from 3 to 15. With fewer retries, Linux would close connections on a network that loses \
+        packets. The default of Linux is 15.";
     checks::whole_number(value, 3..=15, "Invalid tcp_retries2", text)
 }
 
 fn listen(value: &Value) -> Option<Diagnostic> {
     let wrong = from_value::<Listen>(value).is_err();
-    wrong.then(|| Diagnostic::error("Invalid metrics", "It has to be \"loopback\" or \"private\"."))
+    wrong.then(|| Diagnostic::error("Invalid metrics", "`listen` has to be \"loopback\" or \"private\"."))
 }
 
 fn metrics_port(value: &Value) -> Option<Diagnostic> {
-    let text = "It has to be a whole number from 1024 to 65535.";
+    let text = "`port` has to be a whole number from 1024 to 65535.";
     checks::whole_number(value, 1024..=65535, "Invalid metrics", text)
 }
 
@@ -266,13 +272,13 @@ fn schedule(value: &Value) -> Option<Diagnostic> {
 }
 
 fn keep_on_server(value: &Value) -> Option<Diagnostic> {
-    let text = "It has to be a whole number, 1 at least.";
+    let text = "`keep` has to be a whole number, 1 at least.";
     checks::whole_number(value, 1..=i64::from(u32::MAX), "Invalid keep", text)
 }
 
 /// The script reads 200 answers of the store, and each lists up to 1000 objects.
 fn keep_in_bucket(value: &Value) -> Option<Diagnostic> {
-    let text = "It has to be a whole number from 1 to 100000. For more, have the store delete old objects.";
+    let text = "`keep` has to be a whole number from 1 to 100000. To keep more, let the store itself delete old objects.";
     checks::whole_number(value, 1..=100_000, "Invalid bucket for snapshots", text)
 }
 

@@ -9,7 +9,7 @@ use crate::plugin::field::Field;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-const INVALID: &str = "Invalid time-out";
+const INVALID: &str = "Invalid timeout";
 
 attributes! {
     /// Each block describes the operations that it has.

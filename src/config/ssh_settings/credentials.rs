@@ -126,8 +126,8 @@ impl SshConfig {
                 // ssh's configuration may allow named keys alone, and this machine have none of them.
                 Some(none) if none.is_empty() && said.is_some() && self.identities_only.is_none() => {}
                 Some(none) if none.is_empty() => {
-                    let problem = "not possible with the agent unless a key is named. Give private_key_file: an OpenSSH private key, a public key, or a \
-                                   key with its .pub file next to it";
+                    let problem = "not possible with the agent unless a key is named. Set private_key_file to an OpenSSH private key, a public key, \
+                        or a key with its .pub file next to it";
                     return Err(wrong("ssh.identities_only", true, problem));
                 }
                 only => {

@@ -101,7 +101,7 @@ fn ask(file: &str, asked: &Asked, option: Option<&str>) -> Result<String, Config
         detail,
     };
     let output = ssh.arg("--").arg(&asked.host).output();
-    let output = output.map_err(|error| failed(format!("the program ssh can't be started: {error}")))?;
+    let output = output.map_err(|error| failed(format!("the ssh binary can't be started: {error}")))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(failed(one_line(said.trim())));

@@ -17,7 +17,7 @@ attributes! {
         pub(super) port: Option<u16> [check(checks::port)],
         /// A private key in PEM or OpenSSH form. Environment: `ETCD_SSH_PRIVATE_KEY`.
         pub(super) private_key: Option<String> [sensitive],
-        /// A file with a private key, or with a public key whose private key the agent has. `~` is your home. Environment:
+        /// The path of a private key, or of a public key whose private key is in the agent. `~` is your home directory. Environment:
         /// `ETCD_SSH_PRIVATE_KEY_FILE`.
         pub(super) private_key_file: Option<String>,
         /// The passphrase of the private key. Environment: `ETCD_SSH_PRIVATE_KEY_PASSPHRASE`.
@@ -27,30 +27,30 @@ attributes! {
         /// Whether to ask the ssh-agent at `SSH_AUTH_SOCK`. Default: true if there is an agent and no key or password is given. Also true if the
         /// given key is a public one. Environment: `ETCD_SSH_AGENT`.
         pub(super) agent: Option<bool>,
-        /// Whether the agent may offer only the key that `private_key` or `private_key_file` names, and none of its others. Default: true where
-        /// that is a public key, false otherwise. Environment: `ETCD_SSH_IDENTITIES_ONLY`.
+        /// Whether the agent may offer only the key that `private_key` or `private_key_file` names. Default: true if that key is a public key, false
+        /// otherwise. Environment: `ETCD_SSH_IDENTITIES_ONLY`.
         pub(super) identities_only: Option<bool>,
-        /// The known host keys. Default: `~/.ssh/known_hosts` and `/etc/ssh/ssh_known_hosts`. Environment: `ETCD_SSH_KNOWN_HOSTS_FILE`.
+        /// The file with the known host keys. Default: `~/.ssh/known_hosts` and `/etc/ssh/ssh_known_hosts`. Environment: `ETCD_SSH_KNOWN_HOSTS_FILE`.
         pub(super) known_hosts_file: Option<String>,
-        /// A configuration file of OpenSSH's client, such as `~/.ssh/config`. It gives what neither `ssh` nor the server's `ssh` sets. Environment:
-        /// `ETCD_SSH_CONFIG_FILE`.
+        /// An OpenSSH client configuration file, such as `~/.ssh/config`. It supplies the settings that neither the provider's nor the server's `ssh` sets.
+        /// Environment: `ETCD_SSH_CONFIG_FILE`.
         pub(super) config_file: Option<String>,
-        /// `strict` (the default): a host key has to be in `known_hosts_file` or given as `ssh.host_key` of the server. `accept_new`: the first key
-        /// seen is believed and pinned in the server's state, and so is that of its bastion. Environment: `ETCD_SSH_HOST_KEY_CHECKING`.
+        /// How host keys are checked. `strict` (the default): a host key has to be in `known_hosts_file` or in `ssh.host_key` of the server. `accept_new`:
+        /// the first key that a server or its bastion presents is trusted and pinned in the server's state. Environment: `ETCD_SSH_HOST_KEY_CHECKING`.
         pub(super) host_key_checking: Option<String>,
         /// How long one attempt to connect may take, from `2s` to `1h`, such as `15s` (the default).
         pub(super) connect_timeout: Option<String>,
-        /// How often the provider sends a keep-alive message, from `2s` to `1h`, such as `15s` (the default). It closes the connection after three
-        /// without an answer.
+        /// How often the provider sends a keep-alive message, from `2s` to `1h`, such as `15s` (the default). The provider closes the connection after
+        /// three unanswered messages.
         pub(super) keep_alive: Option<String>,
         /// How the user becomes root.
         pub(super) sudo: Option<SudoConfig>,
         /// Name or IP address of the bastion.
         pub(super) host: Option<String> [required],
-        /// Its host key, as a line such as `ssh-ed25519 AAAA…`. Only this key is right then.
+        /// The bastion's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
         pub(super) host_key: Option<String>,
-        /// A machine to jump over. It never gets the password of `ssh`. It gets the key and agent of `ssh` only if it has no credentials of its
-        /// own.
+        /// A bastion (jump host) for all connections. It never gets the password of `ssh`. It gets the key and agent of `ssh` only if it has no credentials
+        /// of its own.
         pub(super) bastion: Option<Box<SshConfig>>,
     } + {
         #[serde(skip)]

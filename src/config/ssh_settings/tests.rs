@@ -45,7 +45,7 @@ fn a_wrong_value_is_named() {
             .err()
             .unwrap()
             .to_string()
-            .contains("no port number")
+            .contains("not a port number")
     );
 }
 

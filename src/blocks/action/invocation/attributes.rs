@@ -16,7 +16,7 @@ attributes! {
         cluster: ClusterModel [required, nested(inputs_of_clients())],
         // Only some actions have it, and each describes it.
         servers: Vec<String>,
-        /// How long all of it may take, from `1s` to `7d`. Default: `10m`.
+        /// How long the whole action may take, from `1s` to `7d`. Default: `10m`.
         timeout: String [check(timeouts::check)],
     }
 }
@@ -41,7 +41,7 @@ pub(in crate::blocks::action) fn validate(config: &Value) -> Diagnostics {
         for name in named.iter().filter_map(Value::as_str) {
             if !known.contains_key(name) {
                 let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
-                let detail = format!("The cluster has no server {name:?}. It has: {known}.");
+                let detail = format!("The cluster has no server {name:?}. Its servers are: {known}.");
                 diagnostics.push(Diagnostic::error("No such server", detail).at(COMMON.servers()));
             }
         }

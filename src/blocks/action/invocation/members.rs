@@ -73,7 +73,7 @@ impl Members<'_> {
         let failed = |why: String| {
             invocation.trouble(
                 "did not get a new leader",
-                format!("{from} did not hand over to {name}: {why}."),
+                format!("{from} did not transfer the leadership to {name}: {why}."),
             )
         };
         // Only the leader accepts the request.
@@ -99,7 +99,7 @@ impl Members<'_> {
                 return Err(failed(error.to_string()));
             }
             if Instant::now() >= until {
-                return Err(failed("it does not lead yet".to_owned()));
+                return Err(failed("the new leader has not taken over yet".to_owned()));
             }
             let waited = invocation.connections.pause(Duration::from_millis(100)).await;
             waited.map_err(|_| invocation.stopped())?;

@@ -40,7 +40,7 @@ impl Reboots<'_> {
         asked.map_err(|error| {
             self.failed(
                 name,
-                &format!("the reboot was asked for, and may not have begun: {error}"),
+                &format!("the reboot was requested, but may not have begun: {error}"),
             )
         })?;
         let mut last = "it has not begun to reboot".to_owned();
@@ -54,10 +54,10 @@ impl Reboots<'_> {
                 Ok(Ok((_, now))) if now.boot != before.boot => return Ok(()),
                 Ok(Ok(_)) => {}
                 Ok(Err(why)) => last = why,
-                Err(_) => "it does not answer".clone_into(&mut last),
+                Err(_) => "it does not respond".clone_into(&mut last),
             }
         }
-        Err(self.failed(name, &format!("it was told to reboot, and is not back in time: {last}")))
+        Err(self.failed(name, &format!("it was told to reboot, but did not come back in time: {last}")))
     }
 
     async fn allowed(&self, name: &str, answering: &BTreeSet<String>) -> Result<(Host, Machine), Diagnostic> {
@@ -96,8 +96,8 @@ impl Reboots<'_> {
 
     fn failed(&self, name: &str, why: &str) -> Diagnostic {
         let detail = format!(
-            "Server {name}: {why}. No further machine is rebooted. Look at its console. When `terraform plan` finds it again, invoke this action with \
-             the remaining `servers`."
+            "Server {name}: {why}. No further machine is rebooted. Check the console of {name}. When `terraform plan` reaches the server again, \
+             invoke this action with the remaining `servers`."
         );
         self.invocation
             .trouble("was not rebooted completely", detail)

@@ -29,8 +29,8 @@ use crate::plugin::value::Value;
 
 /// The names of a certificate's file, its attribute, and what it is for in a sentence.
 const FILES: [(&str, Field<String>, &str); 3] = [
-    ("peer", CERTIFICATES.peer(), "peers that dial it"),
-    ("peer-client", CERTIFICATES.peer_client(), "peers that it dials"),
+    ("peer", CERTIFICATES.peer(), "incoming peer connections"),
+    ("peer-client", CERTIFICATES.peer_client(), "outgoing peer connections"),
     ("server", CERTIFICATES.client(), "clients"),
 ];
 
@@ -201,16 +201,16 @@ impl<'a> Seen<'a> {
         let no_quorum = || {
             look.no_quorum
                 .as_ref()
-                .map(|why| format!("no quorum confirms a read through it: {why}"))
+                .map(|why| format!("a linearizable read through it failed: {why}"))
         };
         let status = look.status.as_ref();
         // It takes part as another one, so it is not counted as this one.
         let copied = status.and_then(|status| copied(name.as_str(), status.member_id, &self.names));
         let unhealthy = copied.map(|damage| damage.to_string());
         let unhealthy = unhealthy.or_else(|| look.status_error.clone()).or_else(no_quorum);
-        let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it knows no leader".to_owned()));
+        let unhealthy = unhealthy.or_else(|| no_leader.map(|_| "it has no leader".to_owned()));
         let apart = id.is_some() && self.agreed.is_some_and(|agreed| look.has_quorum_without(agreed.leader));
-        let unhealthy = unhealthy.or_else(|| apart.then(|| "it has a quorum of its own".to_owned()));
+        let unhealthy = unhealthy.or_else(|| apart.then(|| "it has a separate quorum (split brain)".to_owned()));
         let certificates = FILES.iter().filter_map(|(file, _, purpose)| {
             let end = parse(look.server.certificates.get(*file)?).ok()?.not_after;
             Some((

@@ -173,7 +173,7 @@ fn the_first_member_does_not_speak_for_the_others() {
     assert_eq!(state.get("healthy_voters"), &Value::from(2_i64));
     assert_eq!(state.get("leader").as_str(), Some("b1"));
     let error = state.at(&["members", "a1", "error"]).as_str();
-    assert_eq!(error, Some("it has a quorum of its own"));
+    assert_eq!(error, Some("it has a separate quorum (split brain)"));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn without_a_quorum_each_member_has_its_own_error() {
     assert_eq!(state.get("voters"), &Value::from(2_i64), "by a member's own list");
     assert_eq!(state.get("has_quorum").as_bool(), Some(false));
     let error = state.at(&["members", "b1", "error"]).as_str();
-    assert_eq!(error, Some("it knows no leader"));
+    assert_eq!(error, Some("it has no leader"));
 }
 
 proptest! {

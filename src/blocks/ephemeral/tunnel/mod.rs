@@ -35,18 +35,18 @@ attributes! {
     struct TunnelObject as TUNNEL {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(inputs_of_clients())],
-        /// How long to wait for a healthy member, at first and with every connection, from `1s` to `7d`. Default: `30s`.
+        /// How long to wait for a healthy member, when the tunnel opens and for each connection, from `1s` to `7d`. Default: `30s`.
         timeout: String [check(timeouts::check)],
-        /// Whether to listen at a socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use the socket. Every user of the
+        /// Whether to listen on a Unix socket instead of a port on 127.0.0.1. Only the user who runs Terraform can use the socket, while every user of the
         /// machine can connect to the port. Default: false.
         unix_socket: bool,
-        /// Where to connect to, such as `127.0.0.1:40123`, or the path of the socket.
+        /// The local address of the tunnel, such as `127.0.0.1:40123`, or the path of the socket.
         address: String [computed],
-        /// The same as an endpoint of etcd, such as `https://127.0.0.1:40123` or `unix:///tmp/etcd-tunnel-x1y2z3/localhost`.
+        /// The local address of the tunnel as an etcd endpoint, such as `https://127.0.0.1:40123` or `unix:///tmp/etcd-tunnel-x1y2z3/localhost`.
         endpoint: String [computed],
         /// A name for which every member's certificate is valid, if a client needs one. Null without TLS.
         server_name: String [computed],
-        /// The certificate authority that the client has to trust, in PEM. Null without TLS.
+        /// The CA certificate that the client has to trust, in PEM. Null without TLS.
         ca_pem: String [computed, verbatim],
     }
 }
@@ -88,7 +88,7 @@ impl Tunnel {
         let guard = ended.clone().drop_guard();
         let healthy = tokio::select! {
             healthy = forward.first_look() => healthy,
-            () = context.stop.cancelled() => return Err(trouble("No tunnel", "Stopped on request.".to_owned()).into()),
+            () = context.stop.cancelled() => return Err(trouble("The tunnel was not opened", "The run was stopped on request.".to_owned()).into()),
         };
         if let Err(why) = healthy {
             // A plan opens it too, perhaps the one that is to bring the members back.

@@ -21,11 +21,10 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::Unanswered { why } => {
                 let detail = format!(
-                    "No member of a quorum answers ({why}). The tunnel is open, and its connections wait for one. If \
-                     members are created in the same apply, let the tunnel wait for them: depends_on = \
-                     [etcd_member.<name>]."
+                    "No member of a quorum answers ({why}). The tunnel is open, and its connections wait for a healthy member. If members are \
+                     created in the same apply, make the tunnel wait for them: depends_on = [etcd_member.<name>]."
                 );
-                Diagnostic::warning(code, "No member answers the tunnel now", detail).at(TUNNEL.cluster())
+                Diagnostic::warning(code, "The tunnel reaches no healthy member yet", detail).at(TUNNEL.cluster())
             }
             Warning::OpenToAll { cluster } => {
                 let detail = format!(

@@ -56,7 +56,7 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
     let cluster_error = |problem: String| hindered(Code::AdoptionClusterUnfit, name, &problem);
     if service == format!("etcd-{name}.service") {
         return Err(cluster_error(format!(
-            "The provider's own service for this cluster would also be called {service}. Give the cluster another name."
+            "The provider's own service for this cluster would also be called {service}. Give the cluster a different name."
         )));
     }
     let mut models = BTreeMap::new();
@@ -68,7 +68,7 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
     let tls = seen.values().any(|one| one.foreign_member.tls);
     if seen.values().any(|one| one.foreign_member.tls != tls) {
         return Err(cluster_error(
-            "Some of its members use TLS, and others don't. Change all of them to the same first.".to_owned(),
+            "Some members use TLS, and others don't. First configure all members the same way.".to_owned(),
         ));
     }
     let mut cluster = describe(given, service, &seen);
@@ -91,7 +91,7 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
     for (server, one) in &seen {
         if let Some(other) = one.sight.token.as_ref().filter(|other| **other != token) {
             return Err(cluster_error(format!(
-                "Server {server} belongs to a cluster of the same name with the token {other:?}. Give this cluster another name."
+                "Server {server} belongs to a cluster of the same name with the token {other:?}. Give this cluster a different name."
             )));
         }
     }
@@ -127,7 +127,7 @@ async fn on_servers(
         let refuse = |why: &str| refused(name, &format!("Server {server}: {why}."));
         match outcome {
             Err(error) => {
-                let errors = refuse(&format!("it could not be asked: {error}"));
+                let errors = refuse(&format!("it could not be queried: {error}"));
                 diagnostics.append(errors.coded(Code::ImportUnreached.into()));
             }
             Ok((keys, sight)) => match sight.member(service, &models[&server]) {
@@ -245,7 +245,7 @@ async fn ask(
 /// The member list, confirmed by a quorum.
 async fn listed(answers: &BTreeMap<String, Answer>) -> Result<Vec<Member>, String> {
     let Some(answer) = answers.values().find(|answer| !answer.status.is_learner) else {
-        return Err("None of its members votes.".to_owned());
+        return Err("The cluster has no voting member among these servers.".to_owned());
     };
     let asked = match answer.api.confirm_quorum(READ).await {
         Ok(()) => answer.api.members(READ).await,
@@ -255,13 +255,13 @@ async fn listed(answers: &BTreeMap<String, Answer>) -> Result<Vec<Member>, Strin
         if error.needs_user() {
             AUTHENTICATION.to_owned()
         } else {
-            format!("It has no quorum, or does not give its member list: {error}.")
+            format!("The cluster has no quorum, or does not return its member list: {error}.")
         }
     })
 }
 
-const AUTHENTICATION: &str = "Access control is on in it (etcdctl auth enable), and the provider has no certificate of its user root. Give the \
-                              private key of its authority for clients to the provider (certificate_authorities). The provider then issues one.";
+const AUTHENTICATION: &str = "The cluster has authentication (RBAC) enabled (etcdctl auth enable), and the provider has no certificate for the user \
+    root. Set the private key of the cluster's client CA in the provider (certificate_authorities), so that the provider can issue that certificate.";
 
 /// The obstacles to adopting the members one at a time.
 fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
@@ -279,25 +279,25 @@ fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<Stri
     }
     for (server, status) in statuses {
         if !status.has_leader() {
-            problems.push(format!("The member on server {server} knows no leader."));
+            problems.push(format!("The member on server {server} has no leader."));
         }
         if status.is_learner {
             problems.push(format!("The member on server {server} is a learner. Promote it first."));
         }
         if !status.errors.is_empty() {
             problems.push(format!(
-                "The member on server {server} says: {}.",
+                "The member on server {server} reports: {}.",
                 status.errors.join(", ")
             ));
         }
     }
     let ids: BTreeSet<u64> = statuses.values().map(|status| status.member_id).collect();
     if ids.len() < statuses.len() {
-        problems.push("Two of these servers are the same member: is each reached at its own address?".to_owned());
+        problems.push("Two of these servers are the same member. Check that each server has its own address.".to_owned());
     }
     for member in members.iter().filter(|member| !ids.contains(&member.id)) {
         problems.push(format!(
-            "It has a member {:x} ({}, {}) that runs on none of these servers. Give its server too, or remove it with etcdctl.",
+            "The cluster has a member {:x} ({}, {}) that runs on none of these servers. Add its server to `servers`, or remove the member with etcdctl.",
             member.id,
             if member.name.is_empty() { "never started" } else { &member.name },
             member.peer_urls.join(",")

@@ -55,12 +55,12 @@ fn unhealthy_and_unlisted_members_are_named() {
     };
     assert!(said([status(1), learner], &members[..2]).contains("server b1 is a learner"));
     let alone = Status { leader: 0, ..status(2) };
-    assert!(said([status(1), alone], &members[..2]).contains("server b1 knows no leader"));
+    assert!(said([status(1), alone], &members[..2]).contains("server b1 has no leader"));
     let full = Status {
         errors: vec!["NOSPACE".into()],
         ..status(2)
     };
-    assert!(said([status(1), full], &members[..2]).contains("server b1 says: NOSPACE"));
+    assert!(said([status(1), full], &members[..2]).contains("server b1 reports: NOSPACE"));
     let other = Status {
         cluster_id: 0xd,
         ..status(2)

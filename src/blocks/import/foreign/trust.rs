@@ -61,13 +61,13 @@ pub(super) async fn look(
     let mut authorities: [BTreeMap<String, String>; 2] = Default::default();
     for (server, files) in read {
         let files = files.map_err(|error| {
-            let problem = format!("Server {server} could not be asked: {error}.");
+            let problem = format!("Server {server} could not be queried: {error}.");
             hindered(Code::ImportUnreached, name, &problem)
         })?;
         let ([peer, client, certificate, key], unreadable) = files;
         if !unreadable.is_empty() {
             let problem = format!(
-                "Server {server}: {} can't be read as the user that the member runs as. Let that user or its groups read it.",
+                "Server {server}: the user that the member runs as can't read {}. Give that user or one of its groups read access.",
                 unreadable.join(", ")
             );
             return Err(hindered(Code::AdoptionMemberUnfit, name, &problem));
@@ -75,7 +75,7 @@ pub(super) async fn look(
         for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
             let Some((fingerprint, text)) = file.as_deref().and_then(authority) else {
                 let problem = format!(
-                    "Server {server}: its member's trusted-ca-file for {what} has to be the certificate of exactly one authority. Correct that first."
+                    "Server {server}: the member's trusted-ca-file for {what} has to contain exactly one CA certificate. Correct that file first."
                 );
                 return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
             };
@@ -88,7 +88,7 @@ pub(super) async fn look(
     for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&authorities) {
         let [certificate] = all.values().collect::<Vec<_>>()[..] else {
             let problem =
-                format!("Its members trust different authorities for {kind}s. All have to trust the same one.");
+                format!("The members trust different {kind} CAs. All members have to trust the same CA.");
             return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
         };
         let authority = object!(AUTHORITY {

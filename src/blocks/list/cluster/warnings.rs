@@ -16,7 +16,7 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::ServerSkipped { name, why } => {
                 let summary = format!("Server {name} was skipped");
-                let detail = format!("Clusters on it are not listed. {why}");
+                let detail = format!("Clusters on this server are not listed. {why}");
                 Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry(name))
             }
             // A path of the managed resource means nothing in the list's own configuration.

@@ -22,27 +22,27 @@ impl From<Finding<'_>> for Diagnostic {
         let diagnostic = match finding {
             Finding::MayBeReplaced { cluster, risk } => {
                 let detail = format!(
-                    "{} Read the plan: if it replaces these instances, don't apply it as it is. Replace one in each apply, with \
-                     `terraform apply -replace=<instance>`. If the instances stay, or all keep their data volumes, no data is lost. {GUIDE}",
+                    "{} Read the plan: if it replaces these instances, don't apply it as it is. Replace one instance in each apply, with `terraform \
+                     apply -replace=<instance>`. If the instances stay, or all keep their data volumes, no data is lost. {GUIDE}",
                     count(&risk, "may get new machines in this plan")
                 );
-                let summary = format!("This plan may end the quorum of the cluster {cluster}");
+                let summary = format!("This plan may cause quorum loss in the cluster {cluster}");
                 Diagnostic::warning(code, summary, detail)
             }
             Finding::Protected { cluster, risk } => {
                 let detail = format!(
-                    "{} The cluster has `deletion_protection`. Nothing was changed. Replace one instance in each apply, with \
-                     `terraform apply -replace=<instance>`. If all keep their data volumes, set `deletion_protection = false` for \
-                     this apply. {GUIDE}",
-                    count(&risk, "get new machines, by their `instance_id`")
+                    "{} The cluster has `deletion_protection`, so the plan is refused. Nothing was changed. Replace one instance in each apply, with \
+                     `terraform apply -replace=<instance>`. If all instances keep their data volumes, set `deletion_protection = false` for this \
+                     apply. {GUIDE}",
+                    count(&risk, "get new machines, according to their `instance_id`")
                 );
-                let summary = format!("This plan would end the quorum of the cluster {cluster}");
+                let summary = format!("This plan would cause quorum loss in the cluster {cluster}");
                 Diagnostic::error(summary, detail).coded(Some(code))
             }
             Finding::AreNew { cluster, servers } => {
                 let detail = format!(
-                    "These servers have nothing of the cluster, as after a new installation: {}. Their members are missing, so the \
-                     cluster tolerates fewer failures. Replace no further machine until `terraform apply` has brought them back.",
+                    "These servers have none of the cluster's files, as after a reinstallation: {}. Their members are missing, so the cluster \
+                     tolerates fewer failures. Replace no further machine until `terraform apply` has brought these members back.",
                     servers.join(", ")
                 );
                 Diagnostic::warning(code, format!("The cluster {cluster} has lost members"), detail)
@@ -56,7 +56,7 @@ fn count(risk: &Risk, what: &str) -> String {
     let absent = match risk.absent.is_empty() {
         true => String::new(),
         false => format!(
-            " These have no data, are down, are not reached, or leave: {}.",
+            " These servers have no data, are down, are unreachable, or are being removed: {}.",
             risk.absent.join(", ")
         ),
     };
@@ -68,7 +68,7 @@ fn count(risk: &Risk, what: &str) -> String {
         ),
     };
     format!(
-        "These servers {what}: {}.{absent} That leaves {} of {} members, and a quorum is {}.{repair}",
+        "These servers {what}: {}.{absent} That leaves {} of {} members, and a quorum needs {}.{repair}",
         risk.replaced.join(", "),
         risk.servers - risk.replaced.len() - risk.absent.len(),
         risk.servers,

@@ -53,8 +53,8 @@ impl AuthResource {
         let without = cluster.without_root().await;
         if !without.is_empty() {
             return Err(AccessError::Cluster(format!(
-                "root's certificate (operator.crt) is missing next to those of the members on {}. Without it the provider could no longer query \
-                 these members. Apply the members first: a plan shows the missing file as their drift",
+                "the certificate of etcd's user root (operator.crt) is missing on {}. Without it, the provider could no longer query these members \
+                 once authentication is enabled. Apply the members first: a plan shows the missing file as their drift",
                 without.join(", ")
             )));
         }
@@ -96,8 +96,8 @@ fn needs_tls(block: &Value) -> Diagnostics {
     if block.known(AUTH.cluster().tls().enabled()) != Some(false) {
         return Diagnostics::new();
     }
-    let detail = "Without TLS, clients have no certificates. Every client would need a password, sent unencrypted, and so would this provider. \
-                  Access control is for clusters with TLS.";
+    let detail = "Without TLS, clients have no certificates. Every client, including this provider, would need a password and would send it \
+        unencrypted. Use etcd_auth (RBAC) only on a cluster with TLS.";
     Diagnostic::error("Access control needs TLS", detail)
         .at(AUTH.cluster())
         .into()
@@ -112,8 +112,8 @@ impl Resource for AuthResource {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "Switches access control of a cluster on while this resource exists. A client may then do only what the roles of its user \
-                          allow.",
+            description: "Enables authentication and role-based access control (RBAC) on a cluster while this resource exists. A client may then do \
+                only what the roles of its user allow.",
             attributes: remember_cluster(AUTH.attributes()),
         }
     }

@@ -97,8 +97,8 @@ impl Resource for ClientCertificateResource {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "A certificate for a client of etcd, with its key. Both are in the state: the ephemeral resource of the same name keeps \
-                          them out of it.",
+            description: "A certificate for a client of etcd, with its private key. Both are stored in the state. To keep them out of the state, use \
+                the ephemeral resource of the same name.",
             attributes: remember_cluster(resource_attributes()),
         }
     }

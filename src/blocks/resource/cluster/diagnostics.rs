@@ -54,7 +54,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
     }
     diagnostics.append(preflight::diagnostics(cluster, &done.verdict));
     for (name, why) in &done.not_brought {
-        let text = format!("The snapshot could not be copied to it: {why}. The cluster was not founded.");
+        let text = format!("The snapshot could not be copied to the server: {why}. The cluster was not restored.");
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
     }
     diagnostics.append(
@@ -64,7 +64,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
             .collect(),
     );
     for (name, Failure { why, .. }) in &done.failed {
-        let text = format!("The addresses of its peers could not be written there: {why}");
+        let text = format!("The peer addresses could not be written to the server: {why}");
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
     }
     diagnostics
@@ -95,17 +95,18 @@ fn left_by_previous_cluster(cluster: &ClusterName, tokens: &[(&str, &str)]) -> D
     for (server, token) in tokens {
         let _ = writeln!(
             detail,
-            "Server {server} has a member of another cluster of this name, whose token is {token:?}."
+            "Server {server} has a member of a different cluster with the same name, whose token is {token:?}."
         );
     }
     let command = Layout::new(cluster, None).map(|layout| put_away::command(&layout));
     let _ = write!(
         detail,
-        "\nThat can be this cluster as it was before its `recovery`. If that member is still in use, give the server another machine's addresses. \
-         If it is not, run on its server as root:\n\n  {}\n\nThen apply again. The member's data is set aside there, and not deleted.",
+        "\nThat cluster may be this cluster as it was before a `recovery`. If that member is still in use, give the server the addresses of a \
+         different machine. Otherwise, run this as root on the server:\n\n  {}\n\nThen apply again. The command moves the member's data aside, and \
+         does not delete it.",
         command.unwrap_or_default()
     );
-    let summary = format!("Servers belong to another cluster that is called {cluster}");
+    let summary = format!("Servers belong to a different cluster that is also named {cluster}");
     Diagnostic::error(summary, detail).at(CLUSTER.servers())
 }
 
@@ -128,7 +129,7 @@ fn refusals(
         for reason in reasons {
             let _ = writeln!(detail, "Server {server} {reason}.");
         }
-        detail.push_str("A cluster is founded on all of its servers or on none: nothing was changed on any server.");
+        detail.push_str("A cluster is bootstrapped on all of its servers or on none, so nothing was changed on any server.");
         if std::mem::take(&mut is_there) {
             detail.push_str(&how_to_keep(Kind::Etcd, cluster.as_str(), servers));
         }
@@ -137,7 +138,7 @@ fn refusals(
             Some(founding::FoundingRefusal::PortTaken(..)) => at.join(SERVER.peer_port()),
             _ => at,
         };
-        let error = Diagnostic::error(format!("Cluster {cluster} can't be founded"), detail).at(at);
+        let error = Diagnostic::error(format!("Cluster {cluster} can't be bootstrapped"), detail).at(at);
         diagnostics.push(error.coded(reasons.first().map(Into::into)));
     }
     diagnostics
@@ -153,14 +154,13 @@ fn vacating(
     let cluster = &before.cluster.name;
     let mut detail = String::from("Nothing was changed on any server.\n\n");
     for (name, refusal) in refused {
-        let _ = writeln!(detail, "Server {name} can't leave: {refusal}.");
+        let _ = writeln!(detail, "Server {name} can't be removed: {refusal}.");
     }
     let _ = write!(
         detail,
-        "\nA member leaves before its server does. If the members have `create_before_destroy`, remove the member in one apply, and its server in \
-         the next. If no state has the member any more, there are two ways.\n\
-         1. Put server {first} back into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove \
-         both, and apply."
+        "\nA member has to leave the cluster before its server is removed. If the members have `create_before_destroy`, remove the member in one \
+         apply, and its server in the next. If the member is no longer in any Terraform state, you have two options.\n1. Put server {first} back \
+         into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove both, and apply."
     );
     let listed = refused.iter().find_map(|(name, refusal)| match refusal {
         vacating::VacatingRefusal::Listed(id) => Some((name, id)),
@@ -184,14 +184,15 @@ fn vacating(
         let program = by_hand::arguments_after("run", &format!("etcd-{cluster}.service"));
         let _ = write!(
             detail,
-            "\n2. Remove the member of {name} by hand. Run as root on {other}:\n  \
-             $(dirname $({program}))/etcdctl --endpoints={scheme}://{endpoint}{certificates} \
-             member remove {id:x}\nThen apply again: what is left of the member on {name} is stopped, and its data is kept there."
+            "\n2. Remove the member of {name} by hand. Run as root on {other}:\n  $(dirname $({program}))/etcdctl \
+             --endpoints={scheme}://{endpoint}{certificates} member remove {id:x}\nThen apply again. That apply stops what is left of the member on \
+             {name}, and keeps its data there."
         );
     } else {
         let _ = write!(
             detail,
-            "\n2. Bring the quorum of cluster {cluster} back, and apply again: then the member list says which members have a vote."
+            "\n2. Bring the quorum of cluster {cluster} back, and apply again. The provider can then read from the member list which members still \
+             have a vote."
         );
     }
     let summary = match refused.len() {
@@ -208,7 +209,7 @@ pub(super) fn left(cluster: &str, left: &[(String, Left)]) -> Diagnostics {
         Left::Cleared(found) => cleared(name, found),
         Left::Behind(why) => Diagnostic::from(Warning::ServerNotCleared { cluster, name, why }).into(),
         Left::Failed(why) => {
-            let summary = format!("Server {name} could not be cleared");
+            let summary = format!("Server {name} could not be cleaned up");
             Diagnostic::error(summary, why.as_str()).at(at(name)).into()
         }
         Left::Untouched(why) => untouched(name, why).into(),
@@ -226,7 +227,7 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
     } else if let Some(directory) = &cleared.holds {
         diagnostics.push(ClusterRefusal::ServerStillHoldsData { name, directory }.into());
     } else if let Some(detail) = mounted {
-        let error = Diagnostic::error(format!("Server {name} could not be cleared"), detail);
+        let error = Diagnostic::error(format!("Server {name} could not be cleaned up"), detail);
         diagnostics.push(mounted::coded(error.at(at(name))));
     } else if let Some(point) = &cleared.unmounted {
         diagnostics.push(mounted::missing(name, point).at(at(name)));
@@ -245,9 +246,9 @@ fn cleared(name: &str, cleared: &Cleared) -> Diagnostics {
 
 fn untouched(name: &str, why: &Untouched) -> Diagnostic {
     let detail = format!(
-        "The remains of a member there were not touched: {why}. Server {name} stays in the state. Apply again."
+        "The leftover files of a member on the server were not touched: {why}. Server {name} stays in the state. Apply again."
     );
-    Diagnostic::error(format!("Server {name} could not be cleared"), detail)
+    Diagnostic::error(format!("Server {name} could not be cleaned up"), detail)
         .at(CLUSTER.servers())
         .coded(Some(why.into()))
 }

@@ -113,7 +113,7 @@ impl ClusterResource {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
         let (Ok(mut cluster), Some(topology)) = (to_model(&planned), topology) else {
-            let text = "Something in it is not known.";
+            let text = "A value of the cluster is still unknown during the apply.";
             diagnostics.push(Diagnostic::error("The plan of the cluster can't be read", text));
             return refused(diagnostics);
         };
@@ -239,7 +239,7 @@ fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Dia
     planned.set(CLUSTER.token(), cluster.token());
     restoring::complete(&mut planned);
     let failed = |error: &dyn std::fmt::Display| {
-        Diagnostic::error("The certificate authorities could not be made", error.to_string())
+        Diagnostic::error("The CAs could not be created", error.to_string())
     };
     let name = ClusterName::parse(&cluster.name).map_err(|error| failed(&error))?;
     authorities::complete(&mut planned, &name).map_err(|error| failed(&error))?;

@@ -212,15 +212,15 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
     let problem = if heartbeat < 1 {
         (
             CLUSTER.heartbeat_interval(),
-            format!("{heartbeat} ms is too short: it has to be 1 at least."),
+            format!("{heartbeat} ms is too short: heartbeat_interval has to be 1 at least."),
         )
     } else if heartbeat > longest / beats {
-        let text = format!("{heartbeat} ms is too long: it has to be {} at most.", longest / beats);
+        let text = format!("{heartbeat} ms is too long: heartbeat_interval has to be {} at most.", longest / beats);
         (CLUSTER.heartbeat_interval(), text)
     } else if election < beats * heartbeat {
         let least = beats * heartbeat;
         let text = format!(
-            "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd wants {least} at least. A good value is ten times the \
+            "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd requires {least} at least. A good value is ten times the \
              longest round trip between members."
         );
         (CLUSTER.election_timeout(), text)
@@ -236,7 +236,7 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
 }
 
 fn invalid_milliseconds(attribute: Field<i64>, longest: i64) -> Diagnostic {
-    let text = format!("It has to be a whole number of ms, {longest} at most.");
+    let text = format!("The value has to be a whole number of ms, {longest} at most.");
     Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute)
 }
 

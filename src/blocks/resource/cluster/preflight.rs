@@ -34,9 +34,9 @@ fn explain(verdict: &Verdict) -> String {
     if !pairs.is_empty() {
         let _ = write!(
             text,
-            "\nThese servers do not reach each other's peer port, though something listened there:\n\n{pairs}\n\
-             Open it in the firewall or security group of the server in column \"to\". If that server is behind NAT, forward the port to its private \
-             address. Servers connect to the private_address within their network, and to the public_address from other networks.\n"
+            "\nThese servers can't reach each other's peer port, though a process was listening on it:\n\n{pairs}\nOpen the port in the firewall or \
+             security group of the server in column \"to\". If that server is behind NAT, forward the port to its private address. Servers connect \
+             to the private_address within their network, and to the public_address from other networks.\n"
         );
     }
     for firewall in &verdict.filtered {
@@ -47,7 +47,7 @@ fn explain(verdict: &Verdict) -> String {
     }
     let _ = write!(text, "\n{}\n", codes(verdict, Severity::Error));
     text.push_str(
-        "\nA check that is wrong about your servers can be switched off: see the cluster's attribute preflight.",
+        "\nIf a check is wrong about your servers, switch it off in the cluster's attribute `preflight`.",
     );
     text
 }

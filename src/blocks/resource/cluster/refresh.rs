@@ -61,7 +61,7 @@ impl ClusterResource {
                         if let Some(member) = members.get_mut(name) {
                             member.set(VIEW.peers(), "");
                         }
-                        "It has not got its view yet."
+                        "The server does not have the current peer addresses yet."
                     } else {
                         "Keeping the last known state."
                     };

@@ -61,14 +61,14 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
         let error = match refusal {
             ClusterRefusal::ClusterAllServersChanged { before, renames } => {
                 let way = if renames {
-                    "Machines that stay get new names here: rename one server in each apply, while others keep \
-                     theirs. If the cluster has one server alone, add another one first."
+                    "This plan renames machines that stay. Rename one server in each apply, while the other servers keep their names. If the cluster \
+                     has only one server, add a second server first."
                 } else {
                     "Add the new servers in one apply, and remove the old ones in the next."
                 };
                 let detail = format!(
-                    "None of its servers would stay: {} would go. No member would be left to pass the data to the \
-                     new ones, and the cluster would end. Nothing was changed. {way}",
+                    "The plan removes all current servers of the cluster: {}. No member would be left to pass the data to the new members, so the \
+                     cluster would be lost. Nothing was changed. {way}",
                     before.join(", ")
                 );
                 Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
@@ -76,22 +76,22 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
             ClusterRefusal::ClusterIdentityChanged { path, before } => {
                 let before = before.map_or_else(String::new, |before| format!(" ({before:?})"));
                 let detail = format!(
-                    "Its members run and hold data. With another {path} it would be another cluster, and empty. \
-                     Nothing was changed. Write {path} as it was{before}. For another cluster next to it, add \
-                     another etcd_cluster, with its own name, servers and ports."
+                    "The members of the cluster are running and hold data. A different {path} would make it a different, empty cluster. Nothing was \
+                     changed. Set {path} back to its previous value{before}. To run a second cluster, add another etcd_cluster, with its own name, \
+                     servers and ports."
                 );
-                Diagnostic::error("A running cluster can't become another one", detail).at(path)
+                Diagnostic::error("The identity of a running cluster can't be changed", detail).at(path)
             }
             ClusterRefusal::ClusterRestoreChanged => {
-                let summary = "A cluster that is being founded can't be founded from something else";
-                let detail = "A server has data of this founding already, or this plan could not look at all of them. Nothing was changed. Put `restore` back \
-                     as it was, and apply. To start over with another snapshot, run `terraform destroy` first, which sets that data aside.";
+                let summary = "`restore` can't be changed after the bootstrap has begun";
+                let detail = "A server already has data from this bootstrap, or the plan could not check all servers. Nothing was changed. Set \
+                    `restore` back to its previous value, and apply. To start over with a different snapshot, run `terraform destroy` first, which \
+                    moves that data aside.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
             }
             ClusterRefusal::ClusterTokenReused => {
-                let detail = "With the `token` of the cluster that was lost, the new one would get the same ID. Clients and old \
-                     members could not tell the two apart. Nothing was changed. Give `token` another value, or leave \
-                     it out, and run the command again.";
+                let detail = "With the `token` of the lost cluster, the new cluster would get the same cluster ID. Clients and old members could not \
+                    tell the two apart. Nothing was changed. Give `token` a different value, or leave it out, and run the command again.";
                 Diagnostic::error("A new cluster needs a new token", detail).at(CLUSTER.token())
             }
             ClusterRefusal::CertificateInUse {
@@ -101,79 +101,76 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 serial,
             } => {
                 let detail = format!(
-                    "Server {server} belongs to the cluster, and its member uses the certificate {serial} \
-                     (/etc/etcd/{cluster}/pki/{file}.crt). Without it the other members would cut it off. If the \
-                     server is lost, take it out of the configuration first. If only the key is known to others, \
-                     delete that file on the server, and apply without this entry. The apply issues another \
-                     certificate. Then add the entry again, and apply. Nothing was changed."
+                    "The member on server {server} still uses the certificate {serial} (/etc/etcd/{cluster}/pki/{file}.crt). Revoking it would cut \
+                     the member off from the other members. Nothing was changed. If the server is lost, remove it from the configuration first. If \
+                     the key has leaked and you still control the server, delete that file on the server, and apply without this entry in \
+                     `tls.revoked`: the apply issues a new certificate. Then add the entry again, and apply."
                 );
                 Diagnostic::error("A certificate that is in use can't be revoked", detail).at(CLUSTER.tls().revoked())
             }
             ClusterRefusal::ServerStillInUse { name } => {
                 let detail = format!(
-                    "Its member runs, and holds data of a cluster that was founded. It was left as it is. If its \
-                     etcd_member is in the state, keep server {name} in `servers`. Remove the member in an apply of \
-                     its own, and then the server. With `create_before_destroy` Terraform deletes members last. If \
-                     no state has the member, keep server {name} in `servers` and add its etcd_member: `terraform \
-                     apply` takes it over.{TAINTED}"
+                    "The member on server {name} is running and holds data of the cluster, so the server was not changed. If its etcd_member is in \
+                     the state, keep server {name} in `servers`, remove the member in one apply, and remove the server in the next. This is needed \
+                     with `create_before_destroy`, where Terraform deletes members last. If the member is in no Terraform state, keep server {name} \
+                     in `servers` and add its etcd_member: `terraform apply` takes the member over.{TAINTED}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry(name))
             }
             ClusterRefusal::ServerStillHoldsData { name, directory } => {
                 let detail = format!(
-                    "{directory} there holds the data of a member that did not leave this cluster. It is the last \
-                     one that ran, or one that no state has. Bring server {name} back into `servers` with a member \
-                     on it, and apply. Remove it after others have joined. If the data is not needed, move it \
-                     away.{TAINTED}"
+                    "{directory} on server {name} holds the data of a member that did not leave this cluster. That member is the last one that ran, \
+                     or is in no Terraform state. Put server {name} back into `servers` with an etcd_member on it, and apply. Remove the server \
+                     after other members have joined. If you don't need the data, move the directory away.{TAINTED}"
                 );
-                let summary = format!("The cluster has data on server {name}");
+                let summary = format!("Server {name} still holds data of the cluster");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry(name))
             }
             ClusterRefusal::RecoverySurvivorMissing { survivor } => {
-                let detail = format!("{survivor:?} has to be one of `servers`: the cluster continues with its data.");
+                let detail = format!("The survivor {survivor:?} has to be one of `servers`, because the recovered cluster keeps its data. Correct \
+                    `recovery.survivor`, or add the server to `servers`.");
                 unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
             ClusterRefusal::RecoveryLostServerStays { name } => {
                 let detail = format!(
-                    "{name:?} is gone for good, by this, and it is in `servers` too. If the cluster is still to be \
-                     recovered, take it out of `servers`, with its `etcd_server` and `etcd_member`. If the cluster \
-                     has been recovered, take `recovery` out of the configuration."
+                    "{name:?} is listed in `recovery.lost`, but is also in `servers`. If the cluster is still to be recovered, remove the server \
+                     from `servers`, together with its `etcd_server` and `etcd_member`. If the cluster has been recovered already, remove `recovery` \
+                     from the configuration."
                 );
                 unrecoverable(detail).at(CLUSTER.recovery().lost())
             }
             ClusterRefusal::RecoveryLossNotAccepted { survivor, phrase } => {
                 let detail = format!(
-                    "This makes a new cluster of what {survivor} has. Data that never reached it is lost for good. \
-                     No server of the old cluster can come back. If that is what you want, write: \
-                     accept_data_loss = {phrase:?}"
+                    "The recovery creates a new cluster from the data on {survivor}. Writes that never reached {survivor} are permanently lost, and \
+                     no member of the old cluster can rejoin. To confirm this, write: accept_data_loss = {phrase:?}"
                 );
                 unrecoverable(detail).at(CLUSTER.recovery().accept_data_loss())
             }
             ClusterRefusal::RecoveryNoCluster => {
-                let detail = "The plan creates this cluster, so there is nothing to recover. Take `recovery` out. To \
-                     found a cluster from a snapshot, use `restore`.";
+                let detail = "The plan creates this cluster, so there is nothing to recover. Remove `recovery`. To restore a cluster from a \
+                    snapshot, use `restore`.";
                 Diagnostic::error("There is nothing to recover", detail).at(CLUSTER.recovery())
             }
             ClusterRefusal::RecoveryAdoptedCluster => {
-                let detail = "The cluster was made by other means, and its members have other identities than this \
-                     provider gives.";
+                let detail = "`recovery` does not work for an adopted cluster: the cluster was created by other means, and its members have \
+                    different identities than this provider assigns.";
                 unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
             ClusterRefusal::RecoveryUnknownServer { name, at } => {
-                unrecoverable(format!("{name:?} was not a server of the cluster.")).at(at)
+                unrecoverable(format!("{name:?} was not a server of the cluster. Correct the name in `recovery`.")).at(at)
             }
             ClusterRefusal::RecoveryLeavingServerUnnamed { name } => {
                 let detail = format!(
-                    "{name:?} is to leave `servers` too, and is not named here. If it is gone for good, name it. If \
-                     not, remove it in a later apply."
+                    "{name:?} is to leave `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \
+                     `lost`. Otherwise keep it in `servers`, and remove it in a later apply."
                 );
                 unrecoverable(detail).at(CLUSTER.recovery().lost())
             }
             ClusterRefusal::RecoverySameToken => {
-                let detail = "The recovered cluster is a new one, so that no member of the old one can come back into \
-                     it. Set another token.";
-                Diagnostic::error("The token has to be another one", detail).at(CLUSTER.token())
+                let detail = "The recovered cluster is a new cluster, so that no member of the old cluster can rejoin it. Set `token` to a different \
+                    value.";
+                Diagnostic::error("A recovery needs a new token", detail).at(CLUSTER.token())
             }
         };
         error.coded(Some(code))
@@ -181,5 +178,5 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
 }
 
 fn unrecoverable(detail: impl Into<String>) -> Diagnostic {
-    Diagnostic::error("This can't be recovered", detail)
+    Diagnostic::error("Invalid `recovery` block", detail)
 }

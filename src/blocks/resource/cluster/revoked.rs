@@ -14,7 +14,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     let at = CLUSTER.tls().revoked().to_path();
     let listed = tls.known(TLS.revoked()).unwrap_or_default();
     if !listed.is_empty() && tls.known(TLS.enabled()) == Some(false) {
-        let text = "Without TLS there are no certificates, and none can be refused.";
+        let text = "The cluster has no TLS, so there are no certificates to revoke. Remove `tls.revoked`.";
         return Diagnostic::error("Nothing to revoke", text).at(at).into();
     }
     let texts = listed.iter().filter_map(Value::as_str);

@@ -6,8 +6,8 @@ use crate::plugin::schema::Schema;
 pub(super) fn schema() -> Schema {
     Schema {
         version: 1,
-        description: "An etcd cluster: its identity, its certificate authorities, and the addresses that each server uses for the others. The \
-                      provider writes these into their /etc/hosts.",
+        description: "An etcd cluster: its identity, its CAs, and the peer addresses that each server uses. The provider writes these addresses into \
+            each server's /etc/hosts.",
         attributes: CLUSTER.attributes(),
     }
 }

@@ -128,11 +128,11 @@ fn an_issuer_that_the_plan_does_not_see_is_named() {
 fn an_invalid_or_expiring_authority_is_reported() {
     let good = root("good");
     for (pem, word, refused) in [
-        (made("leaf", None, false, 900).pem, "no certificate authority", true),
+        (made("leaf", None, false, 900).pem, "not a CA certificate", true),
         ("-----BEGIN X-----".to_owned(), "not a certificate in PEM form", true),
         (String::new(), "not a certificate in PEM form", true),
-        (made("old", None, true, -1).pem, "ended at", true),
-        (made("soon", None, true, 20).pem, "ends at", false),
+        (made("old", None, true, -1).pem, "expired at", true),
+        (made("soon", None, true, 20).pem, "expires at", false),
     ] {
         for planned in [given(&pem, &good.pem), given(&good.pem, &pem)] {
             let (texts, is_refused) = said(&Value::Null, &planned);
@@ -257,7 +257,7 @@ fn an_authority_for_clients_does_not_sign_for_peers() {
     );
     let (texts, refused) = said(&prior, &given(&clients.pem, &new.pem));
     assert!(
-        refused && texts[0].contains("CN=clients is an authority of this cluster already"),
+        refused && texts[0].contains("CN=clients is a CA of this cluster already"),
         "{texts:?}"
     );
     assert!(said(&prior, &given(&new.pem, &peers.pem)).1);

@@ -80,41 +80,40 @@ impl From<Warning<'_>> for Diagnostic {
         let code: &'static str = (&warning).into();
         match warning {
             Warning::RevisionNotBumped => {
-                let detail = "The survivor's etcd has no `--bump-revision`. If the survivor was behind the lost members, the cluster now uses \
-                              revisions a second time, and a watch misses those writes without an error. Restart every client that watches, such as \
-                              Kubernetes' API servers and controllers.";
+                let detail = "The etcd version on the survivor has no `--bump-revision`. If the survivor was behind the lost members, the cluster \
+                    now reuses revision numbers, and a watch misses those writes without an error. Restart every client that watches, such as \
+                    Kubernetes' API servers and controllers.";
                 Diagnostic::warning(code, "The revision may have gone back in the recovery", detail)
             }
             Warning::WithoutTls => {
-                let detail = "Everyone who reaches the members' ports can read and change everything in it. Use this only if \
-                     a network of your own protects every connection.";
+                let detail = "Everyone who reaches the members' ports can read and change all data of the cluster. Disable TLS only if a network of \
+                    your own protects every connection.";
                 Diagnostic::warning(code, "The cluster runs without TLS", detail).at(CLUSTER.tls().enabled())
             }
             Warning::AllRestarted => {
-                let detail = "A certificate authority of the cluster has expired, and is being replaced. Until then \
-                     members can't connect to each other. All are stopped and started with the data that they have. \
-                     The cluster does not answer for some seconds.";
+                let detail = "A CA of the cluster has expired and is being replaced. Until then, the members can't connect to each other, so a \
+                    rolling restart is not possible. All members are stopped and started again with their data. The cluster does not respond for \
+                    some seconds.";
                 Diagnostic::warning(code, "All members are restarted at once", detail)
             }
             Warning::AuthoritiesReplaced { issuing } => {
                 let detail = if issuing {
-                    "Step 2 of 3: the new authorities issue the members' certificates, without a restart. If a \
-                     client trusts only the old authority, it can't connect after this step. Next, give your clients \
-                     certificates of the new authority. Then apply once more, to forget the old ones."
+                    "Step 2 of 3: the new CAs issue the members' certificates, without a restart. A client that trusts only the old CA can't connect \
+                     after this step. Next, give your clients certificates from the new client CA. Then apply once more, to remove the old CAs."
                 } else {
-                    "Step 1 of 3: members are restarted one at a time, to trust the old and the new authorities. \
-                     Next, have your clients trust `certificate_authorities.client.trusted`. Restart those that read \
-                     it only at their start, such as Kubernetes. Do that before the next apply, which makes step 2. \
-                     If an etcd_k3s_server is beside a member, one more apply restarts it first."
+                    "Step 1 of 3: a rolling restart makes the members trust both the old and the new CAs. Next, have your clients trust \
+                     `certificate_authorities.client.trusted`, and restart clients that read their CA file only at startup, such as Kubernetes. Do \
+                     that before the next apply, which performs step 2. If a server runs both a member and an etcd_k3s_server, one extra apply \
+                     restarts k3s before step 2."
                 };
-                Diagnostic::warning(code, "The certificate authorities are being replaced", detail)
+                Diagnostic::warning(code, "The CAs are being rotated", detail)
             }
             Warning::TimingMayChange { new } => {
                 let names = new.map_or_else(|| "Another network".to_owned(), |new| format!("Network {new}"));
                 let detail = format!(
-                    "{names} is new to the cluster, and its round trips are measured before anything is changed. If \
-                     they are longer, heartbeat_interval and election_timeout are raised, and the members restarted \
-                     one at a time. Set both to keep them as they are."
+                    "{names} is new to the cluster, and the apply measures its round trips before it changes anything. If they are longer than the \
+                     current ones, the apply raises heartbeat_interval and election_timeout, with a rolling restart. To keep the current values, set \
+                     both attributes explicitly."
                 );
                 Diagnostic::warning(code, "The timing of the members may change", detail)
             }
@@ -124,16 +123,15 @@ impl From<Warning<'_>> for Diagnostic {
                 advised,
             } => {
                 let detail = format!(
-                    "The longest round trip between two servers is {longest:.0} ms, and election_timeout is {chosen} \
-                     ms: members may start needless elections. {advised} ms is ten round trips, which etcd's authors ask for."
+                    "The longest round trip between two servers is {longest:.0} ms, and election_timeout is {chosen} ms, so members may start \
+                     needless elections. Raise election_timeout: {advised} ms is ten round trips, which etcd's authors recommend."
                 );
                 Diagnostic::warning(code, "The election timeout is short for this network", detail)
                     .at(CLUSTER.election_timeout())
             }
             Warning::NothingRestored => {
-                let detail = "The cluster was founded before, and keeps the data that it has. `restore` has no effect any \
-                     more, and nothing is restored. To go back to a snapshot, follow \"Go back to a snapshot\" in \
-                     the guide on disaster recovery.";
+                let detail = "The cluster is already bootstrapped, and keeps its current data. `restore` takes effect only when a cluster is \
+                    created. To replace the data with a snapshot, see \"Roll back to a snapshot\" in the guide \"Disaster recovery\".";
                 Diagnostic::warning(code, "Nothing is restored", detail).at(CLUSTER.restore())
             }
             Warning::Preflight { cluster, lines, codes } => {
@@ -148,18 +146,17 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let lost = lost.join(", ");
                 let detail = format!(
-                    "The cluster goes on from {survivor}. The errors of this apply are about what comes after that. \
-                     Keep `recovery` in the configuration, correct the errors, and apply again. Don't start the lost \
-                     servers ({lost})."
+                    "The cluster was recovered from the data on {survivor}. The errors of this apply come from later steps. Keep `recovery` in the \
+                     configuration, correct the errors, and apply again. Don't start the lost servers ({lost})."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is recovered"), detail).at(CLUSTER.recovery())
             }
             Warning::RecoveryLeavesQuorum { cluster, lost } => {
                 let detail = format!(
-                    "{} are a quorum of the old cluster. If they come back, they take writes again, from the same clients and with the same \
-                     certificates. Two clusters would then have different data. Delete those machines, or run on each as root before clients can \
-                     reach it:\n\n  {}\n\nIf you can do neither, replace the authorities after the recovery (`tls.ca_rotation`). The guide on \
-                     disaster recovery has the steps, under \"Shut the old members out\".",
+                    "The lost servers {} are a quorum of the old cluster. If they come back, they accept writes again, from the same clients and \
+                     with the same certificates. That would be a split brain: two clusters with different data. Delete those machines, or run this \
+                     as root on each of them before clients can reach it:\n\n  {}\n\nIf you can do neither, rotate the CAs after the recovery \
+                     (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Disaster recovery\".",
                     lost.join(", "),
                     crate::host::by_hand::retire(&[format!("etcd-{cluster}")])
                 );
@@ -170,9 +167,9 @@ impl From<Warning<'_>> for Diagnostic {
                 let are = if in_doubt { "may be" } else { "are" };
                 let summary = format!("Server {name} was not reached");
                 let detail = format!(
-                    "Its /etc/hosts and its member's configuration {are} as before. So {are} the addresses by which \
-                     it reaches the others. A later apply brings them up to date. If the machine is gone for good, \
-                     remove it from the configuration. If another machine replaces it, write that machine's addresses. {why}"
+                    "The server's /etc/hosts and its member's configuration {are} unchanged, and so {are} the peer addresses that the server uses. A \
+                     later apply brings them up to date. If the machine is permanently lost, remove it from the configuration. If a different \
+                     machine replaces it, write that machine's addresses. {why}"
                 );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(name))
             }
@@ -182,45 +179,42 @@ impl From<Warning<'_>> for Diagnostic {
                     .and_then(|name| Layout::new(&name, None).ok());
                 let command = layout.map(|layout| put_away::command(&layout)).unwrap_or_default();
                 let detail = format!(
-                    "It could not be reached, so the cluster's block in its /etc/hosts, /etc/etcd/{cluster} and any links stay: \
-                     {why}\nIf the machine comes back, run there as root the command of its member's warning, or else:\n\n  {command}"
+                    "The server could not be reached, so the cluster's block in its /etc/hosts, /etc/etcd/{cluster} and any SSH links remain there: \
+                     {why}\nIf the machine comes back, run the command from the warning about its member there, as root. If there is no such \
+                     warning, run:\n\n  {command}"
                 );
-                Diagnostic::warning(code, format!("Server {name} was not cleared"), detail)
+                Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }
             Warning::ServerOfAnotherCluster { name, token } => {
-                let detail = format!("It belongs to a cluster of the same name with another token, {token:?}.");
+                let detail = format!("The server belongs to a different cluster with the same name, whose token is {token:?}.");
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::ServerOfAnotherMember { name, member } => {
                 let detail = format!(
-                    "The machine holds the member {member} of the same cluster, and that one's files were not \
-                     touched."
+                    "The machine holds a different member of the same cluster, {member}. The files of that member were not touched."
                 );
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::DataKept { name, directory } => {
-                let detail = format!("A member that no state had was removed. Its data is in {directory} there.");
+                let detail = format!("The provider removed a member that was in no Terraform state. The member's data is in {directory} on the server.");
                 Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
             }
             Warning::AuthorityKeysUnknown { cluster, foreign } => {
                 let detail = if foreign {
-                    "When members are adopted, they get new certificates. That needs the keys of both \
-                     authorities. Give them to the provider (certificate_authorities). Until then nothing is changed \
-                     on any server."
+                    "Adopted members get new certificates, and issuing them needs the private keys of the peer CA and the client CA. Set both keys \
+                     in the provider (certificate_authorities). Until then nothing is changed on any server."
                 } else {
-                    "They are on no server; they were in the state that was lost. Nothing changes for the members. \
-                     But without the keys no certificate can be issued, and no member can join. The provider also \
-                     can't change anything for which it has to query the members. If you have the keys, give them to \
-                     the provider (certificate_authorities)."
+                    "The keys were only in the lost state, and are on no server. The members keep running as they are. But without the keys no \
+                     certificate can be issued, no member can join, and the provider can't make any change for which it has to query the members. If \
+                     you have the keys, set them in the provider (certificate_authorities)."
                 };
-                let summary = format!("The private keys of the authorities of {cluster} are not known");
+                let summary = format!("The private keys of the CAs of {cluster} are not known");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.certificate_authorities())
             }
             Warning::NamesLost { list } => {
                 let detail = format!(
-                    "The members' certificates for clients are valid for these names, and the new certificates will \
-                     not be: {}. If clients connect by such a name, change it there first. Use the member's private \
-                     or public address, or its new name.",
+                    "The certificates that the members present to clients are valid for these names, but the new certificates will not be: {}. If \
+                     clients connect by such a name, reconfigure them first to use the member's private address, public address or new name.",
                     list.join("; ")
                 );
                 Diagnostic::warning(code, "New certificates lack some names of members", detail)

@@ -68,13 +68,13 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
     let &(first, reason) = refused.first()?;
     let mut detail = String::from("Nothing was changed on any server.\n\n");
     for (name, refusal) in &refused {
-        let _ = writeln!(detail, "Server {name} can't leave: {refusal}.");
+        let _ = writeln!(detail, "Server {name} can't be removed: {refusal}.");
     }
     let _ = write!(
         detail,
-        "\nk3s leaves before its server does. If its etcd_k3s_server has `create_before_destroy`, remove that in one apply, and the server in the \
-         next. If no state has the etcd_k3s_server any more, put server {first} back into `servers`. Add an etcd_k3s_server for it, and apply. That \
-         takes over the k3s that runs there. Then remove both, and apply."
+        "\nk3s has to leave the cluster before its server is removed. If the etcd_k3s_server has `create_before_destroy`, remove it in one apply, \
+         and the server in the next. If the etcd_k3s_server is no longer in any Terraform state, put server {first} back into `servers`, add an \
+         etcd_k3s_server for it, and apply. That takes over the k3s that runs there. Then remove both, and apply."
     );
     let listed = refused.iter().find_map(|(name, refusal)| match refusal {
         VacatingRefusal::Listed(id) => Some((name, id)),
@@ -86,13 +86,13 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
         let _ = write!(
             detail,
             "\nOr remove the member of {name} by hand. Run as root on {other}:\n  etcdctl --endpoints=https://127.0.0.1:2379 \
-             --cacert={tls}/server-ca.crt --cert={tls}/client.crt --key={tls}/client.key member remove {id:x}\nThen apply again: what is \
-             left of k3s on {name} is stopped, and its data is kept there."
+             --cacert={tls}/server-ca.crt --cert={tls}/client.crt --key={tls}/client.key member remove {id:x}\nThen apply again. That apply stops \
+             what is left of k3s on {name}, and keeps its data there."
         );
     }
     let summary = match refused.as_slice() {
         [(name, _)] => format!("The cluster is still in use on server {name}"),
-        _ => "The cluster is still in use on servers that are to go".to_owned(),
+        _ => "The cluster is still in use on servers that the plan removes".to_owned(),
     };
     let error = Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers());
     Some(error.coded(Some(reason.into())))
@@ -103,7 +103,7 @@ pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Dia
     let all = left.iter().flat_map(|(name, left)| match left {
         Left::Cleared(cleared) => of_cleared(name, cleared),
         Left::Behind(why) => vec![not_cleared(cluster, name, why)],
-        Left::Failed(why) => vec![error(name, format!("Server {name} could not be cleared"), why.clone())],
+        Left::Failed(why) => vec![error(name, format!("Server {name} could not be cleaned up"), why.clone())],
         Left::Untouched(why) => vec![remains_of(name, why)],
     });
     all.collect()
@@ -115,7 +115,7 @@ fn of_cleared(name: &str, cleared: &Cleared) -> Vec<Diagnostic> {
         all.push(K3sClusterRefusal::ServerStillInUse { name }.into());
     }
     if let Some(detail) = mounted::refusal(name, &cleared.mounted, "k3s is stopped there.") {
-        let summary = format!("Server {name} could not be cleared");
+        let summary = format!("Server {name} could not be cleaned up");
         all.push(mounted::coded(error(name, summary, detail)));
     }
     all.extend(cleared.unmounted.as_ref().map(|point| mounted::missing(name, point)));
@@ -137,8 +137,8 @@ fn error(server: &str, summary: String, detail: String) -> Diagnostic {
 
 fn remains_of(name: &str, why: &Untouched) -> Diagnostic {
     let detail =
-        format!("The rest of k3s there was not touched: {why}. Server {name} stays in the state. Apply again.");
-    Diagnostic::error(format!("Server {name} could not be cleared"), detail)
+        format!("The leftover files of k3s on the server were not touched: {why}. Server {name} stays in the state. Apply again.");
+    Diagnostic::error(format!("Server {name} could not be cleaned up"), detail)
         .at(K3S_CLUSTER.servers())
         .coded(Some(why.into()))
 }

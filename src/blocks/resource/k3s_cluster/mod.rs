@@ -260,8 +260,8 @@ impl Resource for K3sClusterResource {
             k3s::translation(config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
         }
         if !config.get(K3S_CLUSTER.token()).is_null() && !config.get(K3S_CLUSTER.token_wo()).is_null() {
-            let detail = "Only one of token and token_wo can be given.";
-            diagnostics.push(Diagnostic::error("Two tokens", detail).at(K3S_CLUSTER.token_wo()));
+            let detail = "Set only one of `token` and `token_wo`.";
+            diagnostics.push(Diagnostic::error("Both token and token_wo are set", detail).at(K3S_CLUSTER.token_wo()));
         }
         diagnostics.append(agent_token::validate(config).into_iter().collect());
         diagnostics

@@ -31,14 +31,14 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
             K3sClusterRefusal::ClusterIdentityChanged { name } => {
-                let detail = "It would be another cluster, on servers that hold the data of this one. Nothing was \
-                     changed. Write it as it was. For another cluster add another etcd_k3s_cluster, on other servers.";
+                let detail = "The change would make it a different cluster, on servers that hold the data of this cluster. Nothing was changed. Set \
+                    the attribute back to its previous value. To run a second cluster, add another etcd_k3s_cluster, on different servers.";
                 Diagnostic::error(format!("The {name} of a running k3s cluster can't be changed"), detail).at(name)
             }
             K3sClusterRefusal::ServiceRunning { service, running } => {
                 let detail = format!(
-                    "{service} runs on {}. Without the translation it would lose its peers. Nothing was changed. Run \
-                     `{}` there, and repeat the command.",
+                    "{service} is running on {}. Without the address translation that this resource manages, it would lose its peers. Nothing was \
+                     changed. Run `{}` there, and repeat the Terraform command.",
                     running.join(", "),
                     by_hand::disable(service)
                 );
@@ -46,21 +46,21 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
             }
             K3sClusterRefusal::ServerStillInUse { name } => {
                 let detail = format!(
-                    "k3s runs there, and would not reach the others any more. It was left as it is. If its \
-                     etcd_k3s_server is in the state, take it out in an apply of its own, and then the server. With \
-                     `create_before_destroy` Terraform deletes k3s last. If no state knows it, leave the server in \
-                     `servers` and add its etcd_k3s_server: `terraform apply` takes it over.{TAINTED}"
+                    "k3s is running on server {name} and would no longer reach the other servers, so the server was not changed. If its \
+                     etcd_k3s_server is in the state, remove that resource in one apply, and the server in the next. This is needed with \
+                     `create_before_destroy`, where Terraform deletes k3s last. If it is in no Terraform state, keep the server in `servers` and add \
+                     its etcd_k3s_server: `terraform apply` takes k3s over.{TAINTED}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))
             }
             K3sClusterRefusal::ServerStillHoldsData { name } => {
                 let detail = format!(
-                    "It did not leave the cluster, and may be the last that has its data. Bring its etcd_k3s_server \
-                     back, apply, and take it out when others have joined. If the data is not needed, move \
-                     /var/lib/rancher/k3s away there.{TAINTED}"
+                    "k3s on server {name} did not leave the cluster, and may hold the last copy of the cluster's data. Put its etcd_k3s_server back, \
+                     apply, and remove it after other servers have joined. If you don't need the data, move /var/lib/rancher/k3s away on that \
+                     server.{TAINTED}"
                 );
-                let summary = format!("The cluster has data on server {name}");
+                let summary = format!("Server {name} still holds data of the cluster");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))
             }
         };

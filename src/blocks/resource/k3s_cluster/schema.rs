@@ -6,8 +6,8 @@ use crate::plugin::schema::Schema;
 pub(super) fn schema() -> Schema {
     Schema {
         version: 1,
-        description: "A k3s cluster whose embedded etcd spans networks. It has the token, an address for every member, and on each server a \
-         translation of these addresses.",
+        description: "A k3s cluster whose embedded etcd spans networks. The resource manages the token, an address for every etcd member, and the \
+            translation of these addresses on each server.",
         attributes: K3S_CLUSTER.attributes(),
     }
 }

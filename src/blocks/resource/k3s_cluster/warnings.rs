@@ -45,17 +45,17 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::EvenServers { voters } => {
                 let detail = format!(
-                    "{voters} servers tolerate no more failures than {} do. The additional one only adds something that can fail. Use an odd \
-                     number.",
+                    "{voters} servers tolerate no more failures than {} do. The additional server only adds something that can fail. Use an odd \
+                     number of servers.",
                     voters - 1
                 );
-                Diagnostic::warning(code, "An even number of servers", detail).at(K3S_CLUSTER.servers())
+                Diagnostic::warning(code, "The cluster has an even number of servers", detail).at(K3S_CLUSTER.servers())
             }
             Warning::NoRulesForPods { name, why } => {
                 let detail = format!(
-                    "Server {name} {why}, and apply again. k3s runs without these rules. But pods on this server then reach the API servers and \
-                     the nodes of their own network by public address, which fails behind a router without hairpin and behind a firewall made of \
-                     `k3s_flows`."
+                    "Server {name} {why}, and apply again. k3s runs without the rules for pods. But pods on this server then reach the API servers \
+                     and the nodes of their own network by public address, which fails behind a router without hairpin NAT and behind a firewall \
+                     built from `k3s_flows`."
                 );
                 let summary = format!("Server {name} has no nftables rules for pods");
                 Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))
@@ -84,24 +84,24 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::ServerNotWritten { name, why } => {
                 let summary = format!("Server {name} was not reached");
                 let detail = format!(
-                    "Its translation of addresses may be as before. A later apply brings it up to date. If the \
-                     server is gone for good, remove it from the configuration. {why}"
+                    "The address translation on the server may be out of date. A later apply brings it up to date. If the server is permanently \
+                     lost, remove it from the configuration. {why}"
                 );
                 Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))
             }
             Warning::ServerNotCleared { name, command, why } => {
                 let detail = format!(
-                    "It could not be reached. If the machine ever comes back, run there as root:\n\n  {command}\n\nThen \
-                     reboot it. {why}"
+                    "The server could not be reached. If the machine ever comes back, run there as root:\n\n  {command}\n\nThen reboot the machine. \
+                     {why}"
                 );
-                Diagnostic::warning(code, format!("Server {name} was not cleared"), detail)
+                Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }
             Warning::ServerOfAnotherCluster { name, other } => {
-                let detail = format!("It belongs to a cluster of the same name with another ID, {other}.");
+                let detail = format!("The server belongs to a different cluster with the same name, whose ID is {other}.");
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::DataKept { name, path } => {
-                let detail = format!("It is in {path} there.");
+                let detail = format!("The data of k3s is in {path} on the server.");
                 Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
             }
         }

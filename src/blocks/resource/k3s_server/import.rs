@@ -26,7 +26,7 @@ impl K3sServerResource {
             return Err(hindered(
                 Code::ImportMemberUnusable,
                 &what,
-                "The server lacks the options or the program of k3s. `terraform apply` installs them, without an import.",
+                "The configuration or the binary of k3s is missing on the server. Run `terraform apply` without an import to install them.",
             ));
         };
         let mut cluster = found.cluster;

@@ -100,8 +100,8 @@ impl K3sServerResource {
         let mut diagnostics = Diagnostics::new();
         let Some(mut decoded) = decoded(&planned, &mut diagnostics) else {
             diagnostics.push(Diagnostic::error(
-                "The server can't be read",
-                "Something in it is not known.",
+                "The plan of the k3s server can't be read",
+                "A value of the k3s server is still unknown during the apply.",
             ));
             return keep(diagnostics);
         };
@@ -112,8 +112,8 @@ impl K3sServerResource {
         ];
         let token = given.iter().find_map(|token| token.as_str()).map(Secret::from);
         if token.is_none() && prior.is_null() {
-            let detail = "The cluster keeps no token, so this server needs it: give it in token_wo.";
-            return keep(Diagnostic::error("No token", detail).at(K3S_SERVER.token_wo()).into());
+            let detail = "The etcd_k3s_cluster does not store its token, so set the token in `token_wo` of this etcd_k3s_server.";
+            return keep(Diagnostic::error("The cluster's token is missing", detail).at(K3S_SERVER.token_wo()).into());
         }
         let agent_token = config.known(K3S_SERVER.cluster().agent_token()).map(Secret::from);
         let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.known(K3S_SERVER.binary_sha256()));
@@ -260,7 +260,7 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
     let mut server: K3sServerModel = match from_value(&block.unknown_as_null()) {
         Ok(server) => server,
         Err(error) => {
-            diagnostics.push(Diagnostic::error("The server can't be read", error.to_string()));
+            diagnostics.push(Diagnostic::error("The k3s server can't be read", error.to_string()));
             return None;
         }
     };

@@ -25,16 +25,16 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
         let error = match refusal {
             K3sServerRefusal::FixedOptionChanged { server, one } => {
                 let detail = format!(
-                    "On server {server} {one}, with which the cluster was made. Addresses of pods and services, \
-                     names and tokens follow from it, and no restart changes those. Write the previous value again. A \
-                     different value needs a new cluster, on other servers."
+                    "On server {server}, {one}, the value that the cluster was created with. The addresses of pods and services, names and tokens \
+                     depend on this option, and a restart does not change them. Set the previous value again. A different value needs a new cluster, \
+                     on different servers."
                 );
                 Diagnostic::error(format!("{} of a k3s cluster can't be changed", one.option), detail)
             }
             K3sServerRefusal::OptionsDiffer { server, other, one } => {
                 let detail = format!(
-                    "On server {server} {one} as on server {other}. All servers of a k3s cluster must have the same \
-                     value. k3s refuses a new server that differs. For a server that has joined already, k3s reports no difference."
+                    "On server {server}, {one} as on server {other}. All servers of a k3s cluster must have the same value. k3s refuses a new server \
+                     whose value differs, but reports no difference for a server that has already joined."
                 );
                 let summary = format!("k3s servers {other} and {server} differ in {}", one.option);
                 Diagnostic::error(summary, detail)
@@ -45,7 +45,7 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
 }
 
 pub(super) fn of_version(from: &str, to: &str, misstep: &Misstep) -> Diagnostic {
-    Diagnostic::error(format!("k3s {from} can't be followed by {to}"), misstep.to_string())
+    Diagnostic::error(format!("k3s can't be changed from {from} to {to}"), misstep.to_string())
         .at(K3S_SERVER.version())
         .coded(Some(misstep.into()))
 }

@@ -12,7 +12,7 @@ use crate::plugin::value::Value;
 pub(super) fn schema() -> Schema {
     Schema {
         version: 0,
-        description: "A k3s server, with the etcd in it or with one outside of it.",
+        description: "A k3s server, with embedded etcd or with an external datastore.",
         attributes: remember_cluster(K3S_SERVER.attributes()),
     }
 }
@@ -27,12 +27,12 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
         .count();
     let install = config.get(K3S_SERVER.install());
     if install.as_map().is_some() && ways != 1 {
-        let detail = "Give one of host_path, upload, or url with sha256.";
+        let detail = "Set one of `host_path`, `upload`, or `url` with `sha256`.";
         diagnostics.push(Diagnostic::error("`install` needs exactly one source", detail).at(at.clone()));
     }
     diagnostics.append(download_password::validate(install, &at));
     if given(INSTALL.url()) && !given(INSTALL.sha256()) {
-        let detail = "The server compares the program with sha256 before it runs it.";
+        let detail = "Set `sha256`. The server checks the downloaded binary against it before running the binary.";
         diagnostics.push(Diagnostic::error("url needs sha256", detail).at(at.join(INSTALL.sha256())));
     }
 
@@ -52,7 +52,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
             );
             diagnostics.push(Diagnostic::error("Invalid option", detail).at(at));
         } else if plain == "etcd-arg" && value.as_str().is_some_and(|value| value.contains("force-new-cluster")) {
-            let detail = "force-new-cluster makes a second cluster of the data at every start.";
+            let detail = "With force-new-cluster, etcd would create a second cluster from its data at every start. Remove it from `etcd-arg`.";
             diagnostics.push(Diagnostic::error("Invalid option", detail).at(at));
         }
     }

@@ -73,26 +73,26 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::NoWayBack { cluster, before, after } => {
                 let detail = format!(
-                    "k3s {before} may not start on data that {after} has written, and this provider refuses to go \
-                     back. Take a snapshot of the cluster before you apply. The servers change one at a time."
+                    "k3s {before} may not start on data that {after} has written, so this provider refuses a downgrade. Take a snapshot of the \
+                     cluster before you apply. The servers are upgraded one at a time."
                 );
-                let summary = format!("Cluster {cluster}: there is no way back from k3s {after} to {before}");
+                let summary = format!("Cluster {cluster} can't be downgraded from k3s {after} to {before} after this upgrade");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.version())
             }
             Warning::Restarts { server, options } => {
                 let detail = format!(
-                    "These options of k3s follow from the cluster and the server, and change: {}. The servers restart one at a time, and their pods \
-                     keep running.",
+                    "The provider derives these k3s options from the cluster and the server, and their values change: {}. The servers restart one at \
+                     a time, and their pods keep running.",
                     options.join(", ")
                 );
                 Diagnostic::warning(code, format!("k3s on server {server} restarts"), detail).at(K3S_SERVER.server())
             }
             Warning::FlannelOnPublicInterface { server, interface } => {
                 let detail = format!(
-                    "flannel takes the interface of the default route, and the private address of server {server} is on {interface}. So traffic \
-                     between pods leaves the private network: a firewall made of `k3s_flows` blocks it, and VXLAN does not encrypt it. The provider \
-                     does not change this in an existing cluster, because all nodes have to change together.\n\nAdd this line to `config` of the \
-                     server, and apply:\n\n  \"flannel-iface\" = \"{interface}\"\n\nAdd this line to /etc/rancher/k3s/config.yaml of each \
+                    "flannel uses the interface of the default route, but the private address of server {server} is on {interface}. So traffic \
+                     between pods leaves the private network: a firewall built from `k3s_flows` blocks it, and VXLAN does not encrypt it. The \
+                     provider does not change this in an existing cluster, because all nodes have to change together.\n\nAdd this line to `config` \
+                     of the server, and apply:\n\n  \"flannel-iface\" = \"{interface}\"\n\nAdd this line to /etc/rancher/k3s/config.yaml of each \
                      agent, with the name of its own private interface, and restart the agent:\n\n  flannel-iface: {interface}"
                 );
                 let summary = format!("Pods on server {server} do not use the private network");
@@ -108,8 +108,8 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The secrets of k3s are not encrypted yet", detail).at(K3S_SERVER.config())
             }
             Warning::FlannelUnencrypted => {
-                let detail = "flannel would use VXLAN between the public addresses of the nodes. VXLAN does not encrypt, and a firewall made of \
-                     `k3s_flows` blocks it. Take `flannel-backend` out of `config`, so that flannel uses WireGuard.";
+                let detail = "flannel would use VXLAN between the public addresses of the nodes. VXLAN does not encrypt, and a firewall built from \
+                    `k3s_flows` blocks it. Remove `flannel-backend` from `config`, so that flannel uses WireGuard.";
                 Diagnostic::warning(
                     code,
                     "Traffic between pods would cross public networks unencrypted",
@@ -130,24 +130,23 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::MemberNotObserved { name, error } => {
                 let detail = format!("Keeping the last known state. {error}");
-                Diagnostic::warning(code, format!("k3s on server {name} could not be observed"), detail)
+                Diagnostic::warning(code, format!("The state of k3s on server {name} could not be read"), detail)
             }
             Warning::MemberNotItself { server, advice } => {
-                let summary = format!("The etcd of k3s on server {server} has another member's data");
+                let summary = format!("The etcd of k3s on server {server} has a different member's data");
                 Diagnostic::warning(code, summary, advice).at(K3S_SERVER.server())
             }
             Warning::TokenRotated => {
-                let detail = "k3s does not start again with the previous token. Write the new one into `token` or `token_wo`, \
-                     and apply. The servers restart one at a time.";
+                let detail = "k3s can't start again with the previous token. Write the new token into `token` or `token_wo`, and apply. The servers \
+                    restart one at a time.";
                 Diagnostic::warning(code, "The token of k3s was rotated", detail)
             }
             Warning::ProgramWritable { server, loose } => {
                 let detail = format!(
-                    "k3s runs as root, and another user can change its program ({loose}). So it is not started \
-                     again, not even at the next boot. Make it root's alone (`chown root:root`, `chmod go-w`), the \
-                     folders above it too."
+                    "k3s runs as root, but a different user can change its binary ({loose}). So k3s will not be started again, not even at the next \
+                     boot. Make the binary and the directories above it writable only by root (`chown root:root`, `chmod go-w`)."
                 );
-                let summary = format!("Another user than root can change k3s on server {server}");
+                let summary = format!("A user other than root can change k3s on server {server}");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.install())
             }
             Warning::ProgramReplaced {
@@ -156,24 +155,24 @@ impl From<Warning<'_>> for Diagnostic {
                 from_host,
             } => {
                 let next = match from_host {
-                    true => "The next apply restarts k3s with it, or refuses it if it does not match `sha256`.",
-                    false => "The next apply installs the right one again, and restarts k3s.",
+                    true => "The next apply restarts k3s with the new binary, or refuses the binary if it does not match `sha256`.",
+                    false => "The next apply reinstalls the configured binary, and restarts k3s.",
                 };
-                let detail = format!("{binary} is another program than the last apply left there. {next}");
-                Diagnostic::warning(code, format!("k3s was replaced on server {name}"), detail).at(K3S_SERVER.install())
+                let detail = format!("{binary} differs from the binary that the last apply left on the server. {next}");
+                Diagnostic::warning(code, format!("The k3s binary was replaced on server {name}"), detail).at(K3S_SERVER.install())
             }
             Warning::MemberNotChanged { server, error } => {
                 let summary = format!("k3s on server {server} was not changed");
                 let detail = format!(
-                    "Its server could not be reached. Its options do not have the cluster's present servers yet. A \
-                     later apply brings them up to date. {error}"
+                    "The server could not be reached, so its k3s options do not list the cluster's current servers yet. A later apply brings them up \
+                     to date. {error}"
                 );
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.server())
             }
             Warning::ServerLeftBehind { server, command, error } => {
                 let detail = format!(
-                    "It was removed from its cluster. If the machine ever comes back, run there as root:\n\n  \
-                     {command}\n\nThen reboot it. Its data stays in {DATA}. The server could not be reached: {error}"
+                    "The server's member was removed from the cluster, but k3s is still installed there. If the machine ever comes back, run there \
+                     as root:\n\n  {command}\n\nThen reboot the machine. Its data stays in {DATA}. The server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("Server {server} was left as it is"), detail).at(K3S_SERVER.server())
             }
@@ -182,6 +181,6 @@ impl From<Warning<'_>> for Diagnostic {
 }
 
 fn of_option(code: &'static str, server: &str, one: &Difference, advice: &str) -> Diagnostic {
-    let detail = format!("On server {server} {one} any more. {advice}");
-    Diagnostic::warning(code, format!("{} is changed", one.option), detail)
+    let detail = format!("On server {server}, {one} any more. {advice}");
+    Diagnostic::warning(code, format!("The k3s option {} changes", one.option), detail)
 }

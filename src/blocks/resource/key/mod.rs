@@ -126,7 +126,7 @@ impl Resource for KeyResource {
     }
 
     fn identity(&self) -> Vec<Attribute> {
-        import::identity(Some("The key."))
+        import::identity(Some("The name of the key."))
     }
 
     fn identity_of(&self, state: &Value) -> Value {

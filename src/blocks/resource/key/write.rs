@@ -118,10 +118,10 @@ fn foreign(request: &ApplyRequest, is_secret: bool) -> AccessRefusal {
     let (key, cluster) = (key(&request.planned), request.planned.known(KEY.cluster().name()));
     let advice = match is_secret {
         true => format!(
-            "Choose another key. Or, to replace its value with your secret, run `{}` on a server of the cluster, and apply again",
+            "Choose a different key. Or, to replace the existing value with your secret, run `{}` on a server of the cluster, and apply again",
             by_hand::remove(cluster.unwrap_or_default(), super::KIND, key)
         ),
-        false => "Import it (`terraform import`) to manage it, or choose another key".to_owned(),
+        false => "Import it (`terraform import`) to manage it, or choose a different key".to_owned(),
     };
     let key = key.to_owned();
     AccessRefusal::KeyExists { key, advice }

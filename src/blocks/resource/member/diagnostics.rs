@@ -78,7 +78,7 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
             format!(" The file is /etc/etcd/{cluster}/token. The data directory is {data}.")
         }
         MemberRefusal::DataElsewhere(_) if existed => {
-            " Before that, remove this member from the state (`terraform state rm`), which has another directory too."
+            " Before that, remove this member from the state (`terraform state rm`), because the state has a different data directory too."
                 .to_owned()
         }
         MemberRefusal::OtherCluster(_) => {
@@ -86,12 +86,12 @@ fn more(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String 
             let layout = layout.and_then(|name| Layout::new(&name, Some(&data)).ok());
             layout.map_or_else(String::new, |layout| {
                 let command = put_away::command(&layout);
-                format!("\nTo set its data aside, run there as root:\n\n  {command}")
+                format!("\nTo move that data aside, run as root on the server:\n\n  {command}")
             })
         }
         MemberRefusal::Unlisted | MemberRefusal::NoQuorum => {
             let command = by_hand::stop_member(&format!("etcd-{cluster}"));
-            format!("\nTo stop the service, run there as root:\n\n  {command}")
+            format!("\nTo stop the service, run as root on the server:\n\n  {command}")
         }
         _ => String::new(),
     }

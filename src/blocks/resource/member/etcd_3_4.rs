@@ -46,7 +46,7 @@ fn refuse_links(planned: &Value, diagnostics: &mut Diagnostics) {
         let linked = server.known(SERVER.outbound_only()) == Some(true);
         linked
             .then_some("is outbound_only")
-            .or(name.then_some("has a name as public_address"))
+            .or(name.then_some("has a DNS name as public_address"))
     };
     let found = { servers.as_map().into_iter().flatten() }.find_map(|(name, server)| Some((name, why(server)?)));
     if let (Some(Ok(version)), Some((name, why))) = (version, found)

@@ -129,7 +129,7 @@ fn options(extra: BTreeMap<String, String>) -> Value {
 fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Value, String> {
     let (Some(configuration), Some(executable)) = (&found.configuration, &found.executable) else {
         return Err(
-            "The server lacks the member's configuration or service. `terraform apply` creates the member, without an import.".into(),
+            "The member's configuration or service is missing on the server. Run `terraform apply` without an import to create the member.".into(),
         );
     };
     let version = found
@@ -138,11 +138,11 @@ fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Val
         .and_then(|version| Version::parse(version).ok());
     let Some(version) = version else {
         return Err(format!(
-            "{executable}, which its service starts, does not say its version."
+            "The member's service starts {executable}, but that binary does not report its version."
         ));
     };
     let file =
-        yaml::options(configuration).map_err(|error| format!("Its configuration file can't be read: {error}."))?;
+        yaml::options(configuration).map_err(|error| format!("The member's configuration file can't be read: {error}."))?;
     let data_dir = file.get("data-dir").and_then(serde_json::Value::as_str);
     Ok(object!(MEMBER {
         cluster,

@@ -27,7 +27,7 @@ pub(super) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     if metrics.as_map().is_some() && config.get(MEMBER.config()).entry(METRICS_OPTION).as_str().is_some() {
         diagnostics.push(wrong(
             METRICS.listen(),
-            format!("`config` has {METRICS_OPTION} too. Remove it there."),
+            format!("Both `metrics` and {METRICS_OPTION} in `config` are set. Remove the option from `config`."),
         ));
     }
 }
@@ -53,6 +53,6 @@ pub(super) fn refine(planned: &mut Value, topology: Option<&Topology>) -> Option
     let (port, purpose) = taken.into_iter().find(|(port, _)| *port == metrics.port)?;
     Some(wrong(
         METRICS.port(),
-        format!("On server {name}, port {port} is for {purpose}. Choose another port."),
+        format!("On server {name}, port {port} is already used for {purpose}. Choose a different port."),
     ))
 }

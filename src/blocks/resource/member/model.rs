@@ -97,7 +97,7 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
         wrong(
             at.clone(),
             format!(
-                "Only one of host_path, upload and url can be set, but these are: {}.",
+                "Only one of host_path, upload and url can be set, but these are set: {}.",
                 given.join(", ")
             ),
         );
@@ -111,7 +111,7 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
     }
     let known = version.is_none_or(|version| carried_sum(version, Arch::Amd64).is_some());
     if binary.known(BINARY.url()).is_some() && sum.is_none() && !known {
-        let text = "url needs the sha256 of the archive: the provider carries no checksum of this version.";
+        let text = "With `url`, set `sha256` to the checksum of the archive. The provider contains no checksum for this version.";
         wrong(at.join(BINARY.sha256()), text.into());
     }
     if let Some(sum) = sum.filter(|sum| Sha256Sum::parse(sum).is_err()) {
@@ -133,8 +133,8 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
         wrong(
             at.join(BINARY.host_path()),
             format!(
-                "{path:?} is in {hidden}, which the member's service can't see: etcd would not start. Copy etcd to another folder of root's, \
-                 /usr/local/lib/etcd for example, and name that."
+                "{path:?} is in {hidden}, which the member's service can't see, so etcd would not start. Copy etcd to a different directory that \
+                 root owns, such as /usr/local/lib/etcd, and set `host_path` to that."
             ),
         );
     }

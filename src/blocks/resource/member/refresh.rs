@@ -31,10 +31,10 @@ use crate::plugin::value::Value;
 /// The purpose and expiry time of each expired certificate of a member.
 fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
     let purposes = [
-        ("peer", "peers that dial it"),
-        ("peer-client", "peers that it dials"),
+        ("peer", "incoming peer connections"),
+        ("peer-client", "outgoing peer connections"),
         ("server", "clients"),
-        ("operator", "root on the server"),
+        ("operator", "etcd's user root"),
     ];
     let there = purposes.map(|(file, purpose)| (purpose, seen.certificates.get(file).map(String::as_str)));
     certificates::ended(there, clock::now())

@@ -61,27 +61,27 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::MemberDataDirChanged { before, after } => {
                 let detail = format!(
-                    "The member has data_dir {before:?}, and {after:?} is wanted. That would replace it. If all \
-                     members change, it would replace all at once, and set the cluster's data aside. Nothing was \
-                     changed. `-replace` does not get past this check. Change `data_dir` of one member at a time, and run:\n\n  terraform taint \
-                     'ADDRESS'\n  terraform apply\n\nADDRESS is that of this etcd_member. It leaves the cluster, and joins again with the new directory."
+                    "The member has data_dir {before:?}, but the configuration has {after:?}, which would replace the member. If all members change, \
+                     all would be replaced at once, and the cluster's data would be moved aside. Nothing was changed. `-replace` does not get past \
+                     this check. Change `data_dir` of one member at a time, and run:\n\n  terraform taint 'ADDRESS'\n  terraform apply\n\nADDRESS is \
+                     the address of this etcd_member. The member leaves the cluster, and joins again with the new directory."
                 );
-                Diagnostic::error("A member can't be moved", detail).at(MEMBER.data_dir())
+                Diagnostic::error("The data directory of a member can't be changed in place", detail).at(MEMBER.data_dir())
             }
             MemberBlockRefusal::AdoptionWithUpgrade { before, after } => {
                 let detail = format!(
-                    "It runs etcd {before} and is still to be adopted. Adopt it with a version of {}, and go \
-                     to {after} in a later apply. Nothing was changed.",
+                    "The member runs etcd {before} and has not been adopted yet. Adopt it with `version` set to a release of {}, and change to \
+                     {after} in a later apply. Nothing was changed.",
                     before.minor()
                 );
                 Diagnostic::error("Cannot adopt and upgrade in the same apply", detail).at(MEMBER.version())
             }
             MemberBlockRefusal::VersionOlderThanSnapshot { version, needs } => {
                 let detail = format!(
-                    "The snapshot in `restore` is one of etcd 3.{needs}, which etcd {version} can't read. Nothing was changed. Set `version` to a \
-                     release of 3.{needs}, or give `restore` another snapshot."
+                    "The snapshot in `restore` was taken with etcd 3.{needs}, and etcd {version} can't read it. Nothing was changed. Set `version` \
+                     to a release of 3.{needs}, or use a different snapshot."
                 );
-                Diagnostic::error("The snapshot is of a newer etcd", detail).at(MEMBER.version())
+                Diagnostic::error("The snapshot is from a newer version of etcd", detail).at(MEMBER.version())
             }
             MemberBlockRefusal::QuotaBelowSize {
                 quota,
@@ -92,7 +92,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     true => ("snapshot in `restore`", ""),
                     false => (
                         "member's database",
-                        " To shrink the database first, follow the guide on a full database.",
+                        " To shrink the database first, follow the guide \"When the database is full\".",
                     ),
                 };
                 let detail = format!(
@@ -103,9 +103,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 Diagnostic::error("The data does not fit into the quota", detail).at(MEMBER.config())
             }
             MemberBlockRefusal::VersionRevocationUnknown => {
-                let detail = "This provider can't configure revoked certificates for this version of etcd. Use an \
-                     older version of etcd, or a newer one of the provider.";
-                Diagnostic::error("Certificates can't be revoked here", detail).at(MEMBER.version())
+                let detail = "This provider can't configure revoked certificates for this version of etcd. Use an older version of etcd, or a newer \
+                    version of the provider.";
+                Diagnostic::error("Certificates can't be revoked with this version of etcd", detail).at(MEMBER.version())
             }
             MemberBlockRefusal::VersionRejectsSourceAddress { server, sources } => {
                 let detail = format!(
@@ -124,18 +124,17 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::LeavingNotAdopted { name, service } => {
                 let detail = format!(
-                    "It was imported, and it belongs to {service}. The provider has not adopted it, so it does not \
-                     remove it. Nothing was changed. There are two ways.\n\
-                     1. Adopt it: leave it in the configuration, and apply.\n\
-                     2. Forget it: write a block like this one in place of each block of the cluster, and apply.\n\n\
-                     removed {{\n  from = etcd_member.<label>\n  lifecycle {{\n    destroy = false\n  }}\n}}"
+                    "The member was imported, and still belongs to {service}. The provider does not remove a member that it has not adopted. Nothing \
+                     was changed. You have two options.\n1. Adopt the member: leave it in the configuration, and apply.\n2. Stop managing the \
+                     cluster: replace each of its blocks with a block like this one, and apply.\n\nremoved {{\n  from = etcd_member.<label>\n  \
+                     lifecycle {{\n    destroy = false\n  }}\n}}"
                 );
                 Diagnostic::error(format!("Member {name} was not adopted yet"), detail).at(MEMBER.server())
             }
             MemberBlockRefusal::LeavingNotLost { name } => {
                 let detail = format!(
-                    "Server {name} answers, and the cluster's `recovery` says that it is lost. If only its data is \
-                     gone, take it out of `lost` and leave it in the configuration. Nothing was changed."
+                    "Server {name} responds, but the cluster's `recovery` lists it as lost. If only its data is gone, remove the server from `lost` \
+                     and keep it in the configuration. Nothing was changed."
                 );
                 Diagnostic::error(format!("Member {name} is not lost"), detail).at(MEMBER.server())
             }
@@ -146,7 +145,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
 
 pub(super) fn of_version(refusal: &VersionRefusal) -> Diagnostic {
     let detail = format!("{refusal}. Nothing was changed.");
-    Diagnostic::error("The member can't go to this version", detail)
+    Diagnostic::error("The member can't be changed to this version", detail)
         .at(MEMBER.version())
         .coded(Some(refusal.into()))
 }

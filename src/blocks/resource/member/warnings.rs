@@ -128,22 +128,22 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::FolderResetAtBoot { server, reset } => Diagnostic::warning(
                 code,
-                "A reboot may lock a member out of its folders",
+                "A reboot may lock a member out of its directories",
                 format!("On server {server}, {reset}"),
             ),
             Warning::RestoredWithoutCompaction { cluster } => {
                 let detail = "Only a cluster that was bootstrapped empty compacts its history by default. Without compaction the database grows \
                               until it is full. Unless a client compacts, as Kubernetes does, add these lines to `config` of every etcd_member:\n\n  \
                               \"auto-compaction-mode\"      = \"periodic\"\n  \"auto-compaction-retention\" = \"8h\"";
-                Diagnostic::warning(code, format!("The restored cluster {cluster} does not compact"), detail)
+                Diagnostic::warning(code, format!("The restored cluster {cluster} has no automatic compaction"), detail)
                     .at(MEMBER.config())
             }
             Warning::ChecksumOfSameSource { version, arch } => {
                 let summary = "The checksum of this release has the same source as the release";
                 let detail = format!(
-                    "This provider carries no checksum of etcd {version} for {arch}. The server compares the archive \
-                     with the SHA256SUMS of that release, which come from the same place. Set binary = {{ sha256 = … \
-                     }} to compare it with a checksum of your own, or use a newer version of the provider."
+                    "This provider contains no checksum of etcd {version} for {arch}. The server compares the archive with the SHA256SUMS of that \
+                     release, which come from the same place as the archive. Set binary = {{ sha256 = … }} to compare the archive with a checksum of \
+                     your own, or use a newer version of the provider."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
@@ -156,22 +156,22 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 let (from, to) = (after.number().1 - 1, after.number().1);
                 let back = match after.minor() {
-                    Minor::V3_4 | Minor::V3_5 => "After that there is no way back",
+                    Minor::V3_4 | Minor::V3_5 => "After that, a downgrade is not possible",
                     _ => {
-                        "After that the only way back is etcd's downgrade (`allow_downgrade`), which needs all members healthy"
+                        "After that, you can go back only with etcd's downgrade (`allow_downgrade`), which needs all members healthy"
                     }
                 };
                 let detail = format!(
-                    "When all members run {after}, the cluster converts its data, and etcd 3.{from} no longer starts on it. {back}. \
-                     Take a snapshot of the cluster before you apply.{twice} The members change one at a time."
+                    "When all members run {after}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {back}. Take a \
+                     snapshot of the cluster before you apply.{twice} The members are upgraded one at a time."
                 );
                 let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
             Warning::CertificateLifetimeExtended { cluster } => {
-                let detail = "This apply issues certificates for the members and for root on the servers that last as long as their authority. No \
-                     member restarts for that, and the cluster then runs without further applies. For a shorter time, set \
-                     `tls.certificate_lifetime` of the etcd_cluster before you apply.";
+                let detail = "This apply issues certificates for the members and for etcd's user root that are valid until their CA expires. No \
+                    member restarts for that, and the cluster then needs no further applies to renew them. For a shorter lifetime, set \
+                    `tls.certificate_lifetime` of the etcd_cluster before you apply.";
                 Diagnostic::warning(
                     code,
                     format!("The certificates of cluster {cluster} get a longer lifetime"),
@@ -180,8 +180,9 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::CertificatesLeftBehind { server, listed } => {
                 let detail = format!(
-                    "The server has no member any more, and the certificates that it had are still valid. If others may have its old disk, add \
-                     them to `tls` of the cluster now, since the state forgets them:{listed}The guide \"A server that was stolen\" has the steps."
+                    "The server has no member any more, but its certificates are still valid. If others may have access to its old disk, add the \
+                     certificates to `tls` of the cluster now, since the state will no longer list them:{listed}The guide \"A server that was \
+                     stolen\" has the steps."
                 );
                 Diagnostic::warning(
                     code,
@@ -197,7 +198,7 @@ impl From<Warning<'_>> for Diagnostic {
                 quota,
             } => {
                 let way = match in_use < size / 2 {
-                    true => "Most of the file is free.".to_owned(),
+                    true => "Most of the file is free space.".to_owned(),
                     false => format!(
                         "If etcd does not compact yet, set `auto-compaction-retention = \"8h\"` in `config`, or invoke the action etcd_compact. \
                          If the data itself is that large, set `quota-backend-bytes` to {}.",
@@ -205,8 +206,9 @@ impl From<Warning<'_>> for Diagnostic {
                     ),
                 };
                 let detail = format!(
-                    "On server {server} it has {size} of {quota} bytes, and {in_use} are in use. At the quota the cluster refuses writes. {way} \
-                     To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one server after the other."
+                    "On server {server} the database file has {size} bytes of a quota of {quota}, and {in_use} bytes are in use. At the quota the \
+                     cluster refuses writes. {way} To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one \
+                     server at a time."
                 );
                 Diagnostic::warning(
                     code,
@@ -223,19 +225,19 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "Upgrade to a later release of 3.5 first", detail).at(MEMBER.version())
             }
             Warning::UpgradeRestartsTwice { cluster } => {
-                let detail = "Their logs have requests of etcd's v2 API, which 3.6 can't read. So each member first restarts with its old version, \
-                     to write a raft snapshot. If that shows keys of the v2 API, the apply stops before any member is upgraded. No client may \
-                     use that API from now on.";
+                let detail = "The members' raft logs contain requests of etcd's v2 API, which 3.6 can't read. So each member first restarts with its \
+                    old version, to write a raft snapshot. If that snapshot contains v2 keys, the apply stops before any member is upgraded. No \
+                    client may use the v2 API from now on.";
                 Diagnostic::warning(code, format!("The members of cluster {cluster} restart twice"), detail)
                     .at(MEMBER.version())
             }
             Warning::UpgradeWithAccessControl { cluster } => {
-                let detail = "etcd does not support a rolling upgrade from 3.4 to 3.5 with access control on. A password that is set while both \
-                     versions run is empty on the members of 3.4. The provider refuses to set one in that time. Let no other client add users or \
-                     change passwords until all members run 3.5.";
+                let detail = "etcd does not support a rolling upgrade from 3.4 to 3.5 with authentication (RBAC) enabled. A password that is set \
+                    while both versions run is empty on the 3.4 members. The provider refuses to set a password during that time. Let no other \
+                    client add users or change passwords until all members run 3.5.";
                 Diagnostic::warning(
                     code,
-                    format!("Cluster {cluster} is upgraded with access control on"),
+                    format!("Cluster {cluster} is upgraded with authentication enabled"),
                     detail,
                 )
                 .at(MEMBER.version())
@@ -246,13 +248,13 @@ impl From<Warning<'_>> for Diagnostic {
                      you apply, and set the same `version` on all members.",
                     to.minor()
                 );
-                Diagnostic::warning(code, format!("Cluster {cluster} is downgraded"), detail).at(MEMBER.version())
+                Diagnostic::warning(code, format!("Cluster {cluster} will be downgraded"), detail).at(MEMBER.version())
             }
             Warning::DowngradeUnfinished { cluster, target } => {
                 let detail = format!(
-                    "The cluster works as one of etcd 3.{target}, and not all members run that version. To finish, set `version` of all members to \
-                     a release of 3.{target}, and apply. To stay with the newer version, run on a server that has it, as root:\n\n  \
-                     etcdctl-{cluster} downgrade cancel"
+                    "The cluster operates at etcd version 3.{target}, but not all members run that version. To finish the downgrade, set `version` \
+                     of all members to a release of 3.{target}, and apply. To stay with the newer version, run as root on a server that still has \
+                     it:\n\n  etcdctl-{cluster} downgrade cancel"
                 );
                 Diagnostic::warning(
                     code,
@@ -263,16 +265,16 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::FoundedBesideSnapshots { cluster, file } => {
                 let detail = format!(
-                    "The bucket has snapshots of an earlier cluster with this name, such as {file}. Nothing was restored from them, and this \
-                     cluster never deletes them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply \
-                     again. The guide on disaster recovery has the steps, under \"From a bucket\"."
+                    "The bucket has snapshots of an earlier cluster with this name, such as {file}. Nothing was restored from them, and this cluster \
+                     never deletes them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply again. See \
+                     \"Restore from a bucket\" in the guide \"Disaster recovery\"."
                 );
-                Diagnostic::warning(code, format!("Cluster {cluster} was founded empty"), detail)
+                Diagnostic::warning(code, format!("Cluster {cluster} was bootstrapped empty"), detail)
                     .at(MEMBER.snapshots().s3())
             }
             Warning::MemberNotObserved { server, error } => {
                 let detail = format!("Keeping the last known state. {error}");
-                Diagnostic::warning(code, format!("Member {server} could not be observed"), detail)
+                Diagnostic::warning(code, format!("The state of member {server} could not be read"), detail)
             }
             Warning::MemberSilent {
                 server,
@@ -280,30 +282,31 @@ impl From<Warning<'_>> for Diagnostic {
                 log,
             } => {
                 let others = match has_quorum_without {
-                    true => "The others have a quorum without it.",
-                    false => "It may wait for a quorum: too few of the other servers were reached to say.",
+                    true => "The other members have a quorum without this member.",
+                    false => "The member may be waiting for a quorum: too few of the other servers were reached to tell.",
                 };
                 let detail =
-                    format!("{others} `terraform apply` waits for it and says more. The last lines of its log:\n{log}");
-                let summary = format!("The member on server {server} runs and does not answer");
+                    format!("{others} `terraform apply` waits for the member and reports more details. The last lines of its log:\n{log}");
+                let summary = format!("The member on server {server} is running but does not respond");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::MemberNotItself { server, advice } => {
-                let summary = format!("The member on server {server} is not itself");
+                let summary = format!("The member on server {server} has damaged or wrong data");
                 Diagnostic::warning(code, summary, advice).at(MEMBER.server())
             }
             Warning::MemberDataUnconfirmed { server, revision } => {
                 let at = match revision {
                     Some(revision) => format!("The data is at revision {revision}."),
-                    None => "Its revision could not be read: `etcdctl-<cluster> endpoint status -w json` on a server prints the cluster's."
+                    None => "The revision of the data could not be read: `etcdctl-<cluster> endpoint status -w json` on a server prints the \
+                        cluster's revision."
                         .to_owned(),
                 };
                 let detail = format!(
-                    "The server had the member's data and nothing else of it, as a new machine with the old volume has. No quorum answered that \
-                     could say whether the data is up to date. {at} If the volume is a copy from an earlier time, later writes may be lost, and \
-                     clients that have seen a higher revision have to be restarted."
+                    "The member's data volume was on the server, but its configuration and certificates were not, as on a new machine with the old \
+                     volume. No quorum responded that could confirm that the data is up to date. {at} If the volume is an older copy, later writes \
+                     may be lost, and clients that have seen a higher revision have to be restarted."
                 );
-                let summary = format!("The member on server {server} goes on with data that no quorum has confirmed");
+                let summary = format!("The member on server {server} continues with data that no quorum has confirmed");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.data_dir())
             }
             Warning::MemberNotVerified { server, error } => {
@@ -311,8 +314,8 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::MemberNotChanged { server, error } => {
                 let detail = format!(
-                    "Its server could not be reached. Its configuration does not have the cluster's present members \
-                     yet. It needs them only for a start without data. A later apply brings it up to date. {error}"
+                    "The server could not be reached, so the member's configuration does not list the cluster's current members yet. The member \
+                     needs that list only to start without data. A later apply brings the configuration up to date. {error}"
                 );
                 Diagnostic::warning(code, format!("Member {server} was not changed"), detail).at(MEMBER.server())
             }
@@ -337,10 +340,10 @@ impl From<Warning<'_>> for Diagnostic {
                 error,
             } => {
                 let detail = format!(
-                    "Its server is gone for good, as `recovery` says, so it was only removed from the state. If the \
-                     machine comes back, its member can't join the new cluster {cluster}. Run there as root:\n\n  {command}\n\n{error}"
+                    "The cluster's `recovery` lists the server as permanently lost, so the member was only removed from the state. If the machine \
+                     comes back, its member can't join the recovered cluster {cluster}. In that case, run there as root:\n\n  {command}\n\n{error}"
                 );
-                Diagnostic::warning(code, format!("Member {name} was forgotten"), detail).at(MEMBER.server())
+                Diagnostic::warning(code, format!("Member {name} was only removed from the state"), detail).at(MEMBER.server())
             }
             Warning::ServerLeftBehind {
                 name,
@@ -351,30 +354,28 @@ impl From<Warning<'_>> for Diagnostic {
                 error,
             } => {
                 let outcome = if was_last {
-                    "No other member of its cluster is left. If its etcd runs, it was not stopped."
+                    "The member was the last of its cluster. If etcd is running on the server, it was not stopped."
                 } else {
-                    "It was removed from its cluster. If its etcd still runs, it stops when it reaches the other \
-                     members."
+                    "The member was removed from the cluster. If etcd is still running on the server, it exits when it reaches the other members."
                 };
                 let revoke = match to_revoke {
                     Some(listed) => format!(
-                        " If others may have the machine or its disk, add its certificates to `tls` of the cluster:{listed}Then replace the \
-                         authorities (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
+                        " If others may have access to the machine or its disk, add its certificates to `tls` of the cluster:{listed}Then rotate the \
+                         CAs (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
                     ),
                     None => String::new(),
                 };
                 let detail = format!(
-                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nIts data \
-                     stays in {data}. The server could not be reached: {error}"
+                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {command}\n\nThe member's data stays in {data}. The \
+                     server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail).at(MEMBER.server())
             }
             Warning::LastMemberStopped { name, cluster, data } => {
                 let detail = format!(
-                    "It was the last member of the cluster {cluster}. It was stopped, and its data stays in {data} \
-                     until the cluster is destroyed. If you want to keep the cluster, bring the member on {name} \
-                     back into the configuration. It continues with its data. Until then no other member has a \
-                     cluster to join."
+                    "This was the last member of the cluster {cluster}. It was stopped, and its data stays in {data} until the cluster is destroyed. \
+                     To keep the cluster, put the member on {name} back into the configuration: it then continues with its data. Until then no other \
+                     member can join."
                 );
                 let summary = format!("The last member of cluster {cluster} is stopped on server {name}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
@@ -384,7 +385,7 @@ impl From<Warning<'_>> for Diagnostic {
 }
 
 pub(super) fn of_version(warning: &VersionWarning) -> Diagnostic {
-    Diagnostic::warning(warning.into(), "Consider another version of etcd", warning.to_string()).at(MEMBER.version())
+    Diagnostic::warning(warning.into(), "Consider a different version of etcd", warning.to_string()).at(MEMBER.version())
 }
 
 /// One warning for a member whose disk, clock or lines have become poor since the preflight. It has the code of the first remark.

@@ -119,7 +119,8 @@ impl Resource for RoleResource {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "A role of etcd: keys, and the access that its users have to them. It applies if access control is on (`etcd_auth`).",
+            description: "An etcd role: key ranges, and the access that the role's users have to them. It applies while authentication (RBAC) is \
+                enabled with `etcd_auth`.",
             attributes: remember_cluster(ROLE.attributes()),
         }
     }

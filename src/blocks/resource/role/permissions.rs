@@ -30,7 +30,7 @@ pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissi
             Ok(range) => {
                 if all.insert(range, access).is_some_and(|before| before != access) {
                     let detail = "Another permission gives the same keys a different access. etcd stores one access for each range.";
-                    wrong(format!("{} is there twice. {detail}", describe_range(one)));
+                    wrong(format!("{} is listed twice. {detail}", describe_range(one)));
                 }
             }
         }
@@ -141,9 +141,9 @@ mod tests {
         };
         assert!(said(vec![permission("all", "key", "a")]).contains("\"all\""));
         let twice = said(vec![permission("read", "key", "a"), permission("write", "key", "a")]);
-        assert!(twice.contains("{ key = \"a\" } is there twice"), "{twice}");
+        assert!(twice.contains("{ key = \"a\" } is listed twice"), "{twice}");
         let both = said(vec![permission("read", "range_end", "a")]);
-        assert!(both.contains("for a key or for a prefix"), "{both}");
+        assert!(both.contains("either `key` or `prefix`"), "{both}");
         assert_eq!(said(vec![permission("read", "prefix", "")]), "");
     }
 }

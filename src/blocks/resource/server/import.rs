@@ -10,13 +10,13 @@ use crate::plugin::value::{Value, from_value};
 
 pub(super) fn identity() -> Vec<Attribute> {
     vec![
-        SERVER.name().input("Its name.").required(),
-        SERVER.network().input("The network that it is in.").required(),
+        SERVER.name().input("The name of the server.").required(),
+        SERVER.network().input("The name of the server's network.").required(),
         SERVER
             .private_address()
-            .input("Its address within the network.")
+            .input("The server's address within its network.")
             .required(),
-        SERVER.public_address().input("Its address for everybody else."),
+        SERVER.public_address().input("The server's address for servers of other networks."),
     ]
 }
 

@@ -48,26 +48,26 @@ const READ: Duration = Duration::from_secs(20);
 attributes! {
     /// The attributes that `etcd_server` has next to the arguments of every server.
     struct ServerFacts as FACTS {
-        /// The name.
+        /// The name of the server.
         id: String [computed, use_state],
-        /// The host key that it showed, pinned from the first connection on.
+        /// The SSH host key that the server presented, pinned at the first connection.
         host_key: String [computed, use_state],
-        /// The host key of its bastion, pinned from the first connection on. It has the bastion's name as in a known_hosts file. Null without a
-        /// bastion.
+        /// The SSH host key of the server's bastion, pinned at the first connection. It includes the bastion's name, as in a known_hosts file. Null without
+        /// a bastion.
         bastion_host_key: String [computed, use_state],
-        /// A text that changes when an apply finds a new machine at this server. That makes Terraform update the cluster and the member in the
-        /// same apply. Null for a server that an earlier build created, until then.
+        /// A value that changes when an apply finds that the server is a new machine. The change makes Terraform update the cluster and the member in the
+        /// same apply. For a server that an earlier provider version created, it is null until then.
         machine_revision: String [computed, use_state],
-        /// The operating system.
+        /// The operating system of the server.
         os: String [computed, use_state],
         /// The processor architecture by Go's name, such as `amd64`.
         arch: String [computed, use_state],
         /// The name of the init system, such as `systemd`.
         init_system: String [computed, use_state],
-        /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without them. With OpenRC it is
-        /// `["all"]`. Null if nothing is omitted.
+        /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without these settings. With OpenRC the
+        /// value is `["all"]`. Null if nothing is omitted.
         sandbox_omits: Vec<String> [computed, use_state],
-        /// The IP addresses on its interfaces. Of those on its loopback interface, only `private_address`.
+        /// The IP addresses on the server's interfaces. Addresses on the loopback interface are left out, except `private_address`.
         addresses: Vec<String> [computed, use_state],
         timeouts: Timeouts [like(timeouts::attribute(&[
             (TIMEOUTS.create(), "How long to wait for a machine that is new. Default: `5m`."),

@@ -34,8 +34,8 @@ impl From<ServerRefusal<'_>> for Diagnostic {
             ServerRefusal::AddressMissing { name, address, found } => {
                 let found: Vec<String> = found.iter().map(ToString::to_string).collect();
                 let detail = format!(
-                    "None of its interfaces has it. Its addresses are: {}. Either private_address is wrong, or the SSH \
-                     connection leads to another machine.",
+                    "None of the server's interfaces has this address. The server's addresses are: {}. Either private_address is wrong, or the SSH \
+                     connection leads to a different machine.",
                     found.join(", ")
                 );
                 let summary = format!("Server {name} does not have the address {address}");
@@ -44,17 +44,17 @@ impl From<ServerRefusal<'_>> for Diagnostic {
             ServerRefusal::InitUnsupported { summary, detail } => Diagnostic::error(summary, detail),
             ServerRefusal::CloudInitUnfinished { name, within } => {
                 let detail = format!(
-                    "It was still running after {}. See `cloud-init status --long` there; a longer timeouts.create \
-                     gives it more time.",
+                    "cloud-init was still running after {}. Run `cloud-init status --long` on the server to see why, or raise timeouts.create to \
+                     wait longer.",
                     humantime::format_duration(within)
                 );
                 Diagnostic::error(format!("cloud-init has not finished on server {name}"), detail)
             }
             ServerRefusal::Lockout { port } => {
                 let detail = format!(
-                    "`ssh` reaches the server through its link, at port {port}. This change closes that port. Nothing \
-                     was changed. Put `ssh_link`, `outbound_only` and `peer_port` back as they were. To change them, \
-                     first give `ssh` another way to the server."
+                    "Terraform reaches the server through the server's SSH link, at port {port}, and this change closes that port. Nothing was \
+                     changed. Set `ssh_link`, `outbound_only` and `peer_port` back to their previous values. To change them, first configure a \
+                     different route to the server in `ssh`."
                 );
                 Diagnostic::error("Terraform would lock itself out", detail).at(SERVER.ssh_link())
             }

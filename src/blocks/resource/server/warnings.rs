@@ -39,36 +39,35 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::HostKeyNotChecked { name, lines } => {
                 let summary = format!("The host key of server {name} was not checked");
                 let detail = format!(
-                    "host_key_checking is accept_new, so the key that it showed was pinned. These lines are about it \
-                     or its bastion and were not used:\n{}",
+                    "host_key_checking is accept_new, so the key that the server presented was pinned. These known_hosts lines refer to the server \
+                     or its bastion, but were not used:\n{}",
                     lines.join("\n")
                 );
                 Diagnostic::warning(code, summary, detail).at(SERVER.ssh().host_key())
             }
             Warning::MachineNotChecked { name, error } => {
                 let detail = format!(
-                    "It did not answer, so the provider can't tell whether it is a new machine, which would have no \
-                     member. Nothing was changed on it. Run `terraform apply` again when it answers, and replace no \
-                     further machine until then. {error}"
+                    "The server did not respond, so the provider can't tell whether it is a new machine, which would have no member. Nothing was \
+                     changed on the server. Run `terraform apply` again when the server responds, and replace no further machine until then. {error}"
                 );
                 Diagnostic::warning(code, format!("Server {name} may be a new machine"), detail).at(SERVER.ssh())
             }
             Warning::MachineReplaced { name } => {
-                let detail = "The plan did not foresee that, so this apply may not bring its member back. Run `terraform \
-                     apply` again, and replace no further machine until then. With `instance_id` one apply is enough.";
+                let detail = "The plan did not expect a new machine, so this apply may not bring the server's member back. Run `terraform apply` \
+                    again, and replace no further machine until then. If you set `instance_id`, one apply is enough.";
                 Diagnostic::warning(code, format!("Server {name} is a new machine"), detail)
             }
             Warning::ServerPortClosed { name, address, wait } => {
                 let detail = format!(
-                    "No connection to {address} opens. The apply waits for it for {}, as for a machine that is still starting, and then fails. If \
-                     the machine is up, check its address and SSH port, and open that port in its firewall or security group.",
+                    "No connection to {address} can be opened. The apply waits for {}, in case the machine is still starting, and then fails. If the \
+                     machine is up, check its address and SSH port, and open that port in its firewall or security group.",
                     humantime::format_duration(wait)
                 );
                 Diagnostic::warning(code, format!("SSH of server {name} does not answer"), detail)
             }
             Warning::SshLinkIgnored => {
-                let detail = "Only a server that is `outbound_only` has links, so no link leads to this one's SSH. Set `outbound_only = true`, or \
-                     take `ssh_link` out.";
+                let detail = "Only an `outbound_only` server has SSH links, and this server is not `outbound_only`. Set `outbound_only = true`, or \
+                    remove `ssh_link`.";
                 Diagnostic::warning(code, "ssh_link has no effect", detail).at(SERVER.ssh_link())
             }
             Warning::WeakerSandbox { name, cause } => {

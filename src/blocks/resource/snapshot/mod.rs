@@ -130,7 +130,7 @@ impl SnapshotResource {
             Ok(Err(error)) => keep(explain(&error, &model.cluster.name, &place).into()),
             Err(_) => {
                 let text = format!(
-                    "It was not complete within {}. Nothing was deleted. Raise timeouts.create and timeouts.update.",
+                    "The snapshot did not finish within {}. Nothing was deleted. Raise timeouts.create and timeouts.update.",
                     humantime::format_duration(within)
                 );
                 keep(Diagnostic::error("The snapshot took too long", text).into())
@@ -148,7 +148,7 @@ fn has_checksum(file: &std::path::Path, sha256: &Value) -> bool {
 }
 
 fn unreadable(what: &str) -> Diagnostic {
-    Diagnostic::error("The snapshot can't be read", what)
+    Diagnostic::error("The snapshot's configuration can't be read", what)
 }
 
 fn state_of(mut state: Value, taken: &Taken) -> Value {
@@ -249,7 +249,7 @@ impl Resource for SnapshotResource {
                 .await
         {
             let text = format!("Old snapshots in {} could not be deleted: {error}", place.path());
-            diagnostics.push(Diagnostic::error("Old snapshots stay", text).at(SNAPSHOT.directory()));
+            diagnostics.push(Diagnostic::error("Old snapshots could not be deleted", text).at(SNAPSHOT.directory()));
         }
         ApplyResponse {
             state: if diagnostics.has_errors() {
@@ -267,7 +267,7 @@ impl Resource for SnapshotResource {
         let diagnostics = if request.prior.known(SNAPSHOT.on_destroy()) == Some("delete") {
             self.delete_file(file, &request).await.unwrap_or_else(|error| {
                 let text = format!("{file} could not be deleted: {error}");
-                Diagnostic::error("The snapshot stays", text).at(SNAPSHOT.file()).into()
+                Diagnostic::error("The snapshot could not be deleted", text).at(SNAPSHOT.file()).into()
             })
         } else {
             // If this fails, the snapshot only stays longer.

@@ -24,12 +24,12 @@ impl From<Warning<'_>> for Diagnostic {
         let code: &'static str = (&warning).into();
         match warning {
             Warning::FileStays { file } => {
-                let detail = format!("{file} was written by something else since. Delete it if you don't need it.");
+                let detail = format!("Something else has overwritten {file} since this resource wrote it. Delete the file if you don't need it.");
                 Diagnostic::warning(code, "The snapshot's file was not deleted", detail)
             }
             Warning::NotProtected { file, error } => {
                 let detail = format!(
-                    "{file} is stored, and could not be marked: {error}. The retention of other blocks may delete it."
+                    "{file} is stored, but could not be marked as protected: {error}. `keep` or `max_age` of other blocks may delete it."
                 );
                 Diagnostic::warning(code, "The snapshot is not protected", detail)
             }

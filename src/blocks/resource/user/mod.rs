@@ -137,8 +137,8 @@ impl Resource for UserResource {
     fn schema(&self) -> Schema {
         Schema {
             version: 0,
-            description: "A user of etcd: the common name of a client's certificate, or a name with a password. Its roles apply if access control is \
-                          on (`etcd_auth`).",
+            description: "An etcd user, who logs in with a client certificate that has the user's name as common name, or with a password. The \
+                user's roles apply while authentication (RBAC) is enabled with `etcd_auth`.",
             attributes: remember_cluster(USER.attributes()),
         }
     }
@@ -159,10 +159,10 @@ impl Resource for UserResource {
         let mut diagnostics = Diagnostics::new();
         let (password, version) = (config.get(USER.password_wo()), config.get(USER.password_wo_version()));
         if password.is_null() != version.is_null() && !password.is_unknown() && !version.is_unknown() {
-            let detail = "Terraform stores no password. Only password_wo_version shows that there is one, and that it has changed. Set \
-                          both, or none.";
+            let detail = "Terraform does not store the password, so only password_wo_version shows that a password is set or has changed. Set both \
+                attributes, or neither.";
             diagnostics.push(
-                Diagnostic::error("password_wo and password_wo_version belong together", detail)
+                Diagnostic::error("password_wo and password_wo_version must be set together", detail)
                     .at(USER.password_wo_version()),
             );
         }
