@@ -1,4 +1,4 @@
-# Before the network of the leader is worked on.
+# Move the leader away before maintenance on its network.
 action "etcd_move_leader" "to_b1" {
   config {
     cluster = etcd_cluster.main

@@ -5,7 +5,7 @@ action "etcd_restart" "main" {
   }
 }
 
-# The machines reboot when this changes, as by hand with:
+# The machines reboot when the input changes. To reboot them by hand, run:
 # terraform apply -invoke=action.etcd_restart.main
 resource "terraform_data" "kernel" {
   input      = "6.12.48"
@@ -13,7 +13,7 @@ resource "terraform_data" "kernel" {
 
   lifecycle {
     action_trigger {
-      events  = [before_update] # a reboot that is refused then stays in the next plan
+      events  = [before_update] # so that a refused reboot shows again in the next plan
       actions = [action.etcd_restart.main]
     }
   }

@@ -26,7 +26,7 @@ resource "etcd_cluster" "main" {
   servers = etcd_server.this
 }
 
-# Also by hand: terraform apply -invoke=action.etcd_snapshot.main
+# To run it by hand: terraform apply -invoke=action.etcd_snapshot.main
 action "etcd_snapshot" "main" {
   config {
     cluster   = etcd_cluster.main
@@ -35,7 +35,7 @@ action "etcd_snapshot" "main" {
   }
 }
 
-# Before every change of version: members wait for this, and its input changes with the version.
+# Takes a snapshot before every version change: the input changes with the version, and the members wait for this resource.
 resource "terraform_data" "version" {
   input = var.etcd_version
 

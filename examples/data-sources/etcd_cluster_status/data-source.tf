@@ -27,7 +27,7 @@ resource "etcd_member" "this" {
   version  = "3.6.16"
 }
 
-# Looked at with every plan, and after every change of the members.
+# Terraform reads the status in every plan, and after every change of the members.
 data "etcd_cluster_status" "main" {
   cluster    = etcd_cluster.main
   depends_on = [etcd_member.this]

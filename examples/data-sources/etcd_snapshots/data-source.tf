@@ -1,5 +1,5 @@
 variable "restore" {
-  description = "Whether to found the cluster from the newest snapshot in the bucket."
+  description = "Whether to restore the cluster from the newest snapshot in the bucket."
   type        = bool
   default     = false
 }

@@ -6,7 +6,7 @@ locals {
   }
 }
 
-# To be looked at before there is any server.
+# The diagram is available before any server exists.
 output "mermaid" {
   value = provider::etcd::topology_diagram(local.servers).mermaid
 }

@@ -40,7 +40,7 @@ resource "etcd_user" "app" {
   roles   = [etcd_role.app.name]
 }
 
-# Users first: from now on a client that is none may do nothing.
+# Create the users first: once authentication is enabled, a client that is not a user may do nothing.
 resource "etcd_auth" "main" {
   cluster    = etcd_cluster.main
   depends_on = [etcd_user.app]

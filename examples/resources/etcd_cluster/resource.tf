@@ -25,7 +25,7 @@ resource "etcd_cluster" "main" {
   }
 }
 
-# By which address every server dials every other one.
+# The address that each server uses to connect to each other server.
 output "addresses" {
   value = { for name, member in etcd_cluster.main.members : name => member.peers }
 }

@@ -33,7 +33,7 @@ resource "etcd_k3s_server" "this" {
   server   = each.key
   version  = "v1.36.3+k3s1"
 
-  # Already there, on machines that reach no internet; else `upload`, or `url` with `sha256`.
+  # The binary is already on the servers, as on machines without internet access. Otherwise use `upload`, or `url` with `sha256`.
   install = { host_path = "/usr/local/bin/k3s" }
 
   config = {
@@ -42,7 +42,7 @@ resource "etcd_k3s_server" "this" {
   }
 }
 
-# Agents join with these: K3S_URL and K3S_TOKEN.
+# Agents join with these values as K3S_URL and K3S_TOKEN.
 output "join" {
   sensitive = true
   value     = { for name, server in etcd_k3s_server.this : name => { url = server.url, token = server.agent_join_token } }

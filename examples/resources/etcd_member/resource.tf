@@ -32,14 +32,14 @@ resource "etcd_member" "this" {
     "auto-compaction-retention" = "1h"
   }
 
-  # Each server takes one every six hours, and the newest 28 stay on it: a week.
+  # Each server takes a snapshot every six hours, and keeps the newest 28, which cover a week.
   snapshots = {
     schedule = "*-*-* 0/6:00"
     keep     = 28
   }
 }
 
-# The same on every member: it is one cluster.
+# The cluster ID is the same on every member.
 output "cluster_id" {
   value = { for name, member in etcd_member.this : name => member.cluster_id }
 }

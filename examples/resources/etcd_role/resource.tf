@@ -37,6 +37,6 @@ resource "etcd_role" "app" {
     { access = "read", key = "/shared/a", range_end = "/shared/n" },
   ]
 
-  # The cluster itself keeps its roles, so its members come first, and go last.
+  # etcd itself stores the roles, so the members have to be created before the role, and destroyed after it.
   depends_on = [etcd_member.this]
 }

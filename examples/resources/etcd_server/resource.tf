@@ -15,7 +15,7 @@ resource "etcd_server" "this" {
   public_address  = each.value.public
 }
 
-# A server whose SSH differs from what the provider says: another port, and a host key that is known beforehand.
+# A server whose SSH settings differ from the provider's: a different port and user, and a host key that is known beforehand.
 resource "etcd_server" "c1" {
   name            = "c1"
   network         = "site-c"
@@ -29,6 +29,6 @@ resource "etcd_server" "c1" {
   }
 
   timeouts = {
-    create = "15m" # the machine is only just being created
+    create = "15m" # the machine is still being created
   }
 }

@@ -27,7 +27,7 @@ resource "etcd_member" "this" {
   version  = "3.6.16"
 }
 
-# One a day, as far as there is an apply a day; the newest 14 stay.
+# Takes one snapshot on each day that has an apply, and keeps the newest 14.
 resource "etcd_snapshot" "daily" {
   cluster    = etcd_cluster.main
   depends_on = [etcd_member.this]

@@ -46,7 +46,7 @@ variable "guest_password" {
   ephemeral = true
 }
 
-# This user logs in with a password. Only etcd stores it. Raise the version to set another one.
+# This user logs in with a password, which only etcd stores. Raise the version to set a new password.
 resource "etcd_user" "guest" {
   cluster             = etcd_cluster.main
   name                = "guest"
