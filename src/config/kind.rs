@@ -78,8 +78,12 @@ impl Kind {
 
     pub(crate) fn lost_for_good(self) -> &'static str {
         match self {
-            Self::Etcd => "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"Disaster recovery\".",
-            Self::K3s => "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"k3s across networks\".",
+            Self::Etcd => {
+                "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"."
+            }
+            Self::K3s => {
+                "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"k3s across networks\"."
+            }
         }
     }
 

@@ -139,7 +139,10 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                      that address, and changes no server:\n\n  removed {{\n    from = {block}.<old>\n    lifecycle {{\n      destroy = false\n    \
                      }}\n  }}"
                 );
-                Diagnostic::error(format!("The plan would delete {name}, which is in the state twice"), detail)
+                Diagnostic::error(
+                    format!("The plan would delete {name}, which is in the state twice"),
+                    detail,
+                )
             }
             SharedRefusal::MemberServerChanged { block, before, after } => {
                 let detail = format!(
@@ -167,7 +170,10 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                      that case run `terraform state rm` with the address, and apply again.\n\nWith `count`, the indexes shift when you add or remove \
                      an element that is not the last. Use `for_each` with the names as keys, and write a `moved` block for each index."
                 );
-                Diagnostic::error(format!("The address of an etcd_{kind} block changed without a `moved` block"), detail)
+                Diagnostic::error(
+                    format!("The address of an etcd_{kind} block changed without a `moved` block"),
+                    detail,
+                )
             }
             SharedRefusal::NoTunnels { name } => {
                 let detail = "The SSH server there does not forward TCP connections. Without forwarding, the provider needs bash on the server, and \

@@ -232,8 +232,9 @@ impl From<Warning<'_>> for Diagnostic {
                 advice,
             } => {
                 let advice = advice.map_or_else(String::new, |advice| format!("\n{advice}"));
-                let detail =
-                    format!("The process exits after each start, and its service keeps restarting it. The last lines of its log:\n{log}{advice}");
+                let detail = format!(
+                    "The process exits after each start, and its service keeps restarting it. The last lines of its log:\n{log}{advice}"
+                );
                 let summary = format!("{} on server {server} is in a crash loop", kind.process());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
@@ -312,8 +313,10 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ServerClockFarOff { server, what } => {
                 let summary = format!("The clock of server {server} is far off");
-                let detail = format!("An apply changes the member on this server only if the member still responds. The cause of this warning is \
-                    that {what}.");
+                let detail = format!(
+                    "An apply changes the member on this server only if the member still responds. The cause of this warning is \
+                    that {what}."
+                );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             Warning::ProviderNotConfigured => {
@@ -350,7 +353,9 @@ impl From<Warning<'_>> for Diagnostic {
                     false => "Set `tls.ca_rotation` to a new value, and apply.".to_owned(),
                 };
                 let restart = match runs {
-                    true => " That apply restarts all members at once, because they can't connect to each other until they have restarted.",
+                    true => {
+                        " That apply restarts all members at once, because they can't connect to each other until they have restarted."
+                    }
                     false => "",
                 };
                 let detail = format!(
@@ -424,7 +429,9 @@ impl From<Warning<'_>> for Diagnostic {
                     true => {
                         "`newest` is the latest snapshot. If you need the earlier data, write the path of the older snapshot into `restore.snapshot_file`."
                     }
-                    false => "The latest snapshot is of an empty cluster, so `newest` is the last snapshot that has data.",
+                    false => {
+                        "The latest snapshot is of an empty cluster, so `newest` is the last snapshot that has data."
+                    }
                 };
                 let detail = format!(
                     "The latest snapshot, {newest}, has a lower revision than the older snapshot {before}. So the cluster was bootstrapped again or \

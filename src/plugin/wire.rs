@@ -131,8 +131,14 @@ pub fn diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
         // An error that is left out is one still: without any Terraform would go on.
         let left: Vec<Diagnostic> = all.drain(MOST - 1..).collect();
         let errors = left.iter().filter(|one| one.severity == Severity::Error).count();
-        let summary = format!("{} more messages are not shown, of which {errors} are errors", left.len());
-        let more = Diagnostic::error(summary, "Correct the errors that are shown, and run Terraform again to see the remaining messages.");
+        let summary = format!(
+            "{} more messages are not shown, of which {errors} are errors",
+            left.len()
+        );
+        let more = Diagnostic::error(
+            summary,
+            "Correct the errors that are shown, and run Terraform again to see the remaining messages.",
+        );
         let severity = if errors > 0 { Severity::Error } else { Severity::Warning };
         let code = Some(ProtocolCode::MessagesLeftOut.into());
         all.push(Diagnostic { severity, code, ..more });
@@ -195,7 +201,10 @@ mod tests {
     fn a_message_ends_with_its_code() {
         let detail = |one: Diagnostic| diagnostic(one).detail;
         assert_eq!(detail(Diagnostic::error("Summary", "Text.\n")), "Text.\n");
-        assert_eq!(detail(Diagnostic::warning("slow", "Summary", "Text.\n")), "Text.\n\nCode: slow");
+        assert_eq!(
+            detail(Diagnostic::warning("slow", "Summary", "Text.\n")),
+            "Text.\n\nCode: slow"
+        );
         assert_eq!(detail(Diagnostic::warning("slow", "Summary", "")), "Code: slow");
         let long = detail(Diagnostic::warning("slow", "Summary", "a".repeat(100_000)));
         assert!(long.ends_with("are left out.)\n\nCode: slow") && long.len() < 40_000);

@@ -46,7 +46,9 @@ pub enum AccessError {
     #[error("no member of a quorum answered ({0})")]
     NoQuorum(String),
     /// No server has a certificate with which the provider is root.
-    #[error("the certificate of etcd's user root on the servers has expired. `terraform apply` renews it, without a restart")]
+    #[error(
+        "the certificate of etcd's user root on the servers has expired. `terraform apply` renews it, without a restart"
+    )]
     Expired,
     #[error(transparent)]
     Refused(#[from] AccessRefusal),

@@ -96,9 +96,7 @@ fn history_of(config: &Value) -> Result<History, Diagnostic> {
             "`revision` compacts the history before that revision. `keep` is the number of latest revisions to keep.",
         )),
         (Some(_), None) => Err(Diagnostic::error("Invalid revision", "Revisions begin at 1.").at(COMPACT.revision())),
-        (None, Some(_)) => {
-            Err(Diagnostic::error("Invalid keep", "`keep` can't be negative.").at(COMPACT.keep()))
-        }
+        (None, Some(_)) => Err(Diagnostic::error("Invalid keep", "`keep` can't be negative.").at(COMPACT.keep())),
     }
 }
 

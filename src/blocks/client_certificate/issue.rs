@@ -42,12 +42,15 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<Issued, Diagno
     let client = CERTIFICATE.cluster().certificate_authorities().client();
     let name = text(CERTIFICATE.cluster().name()).unwrap_or_default();
     let at = |what: String| {
-        Diagnostic::error(format!("A client certificate for the cluster {name} can't be issued"), what).at(CERTIFICATE.cluster())
+        Diagnostic::error(
+            format!("A client certificate for the cluster {name} can't be issued"),
+            what,
+        )
+        .at(CERTIFICATE.cluster())
     };
     let Some(certificate) = text(client.certificate()) else {
         return Err(at(
-            "The cluster has no client CA, so it accepts clients without certificates."
-                .to_owned(),
+            "The cluster has no client CA, so it accepts clients without certificates.".to_owned(),
         ));
     };
     let given = text(CERTIFICATE.client_ca_private_key_wo()).or_else(|| text(CERTIFICATE.client_ca_private_key()));

@@ -29,7 +29,8 @@ pub fn validate(config: &Value) -> Diagnostics {
         && before >= lifetime
         && !config.get(CERTIFICATE.lifetime()).is_unknown()
     {
-        let text = "`renew_before` has to be shorter than `lifetime`. Otherwise every apply would issue a new certificate.";
+        let text =
+            "`renew_before` has to be shorter than `lifetime`. Otherwise every apply would issue a new certificate.";
         diagnostics.push(at(CERTIFICATE.renew_before().any(), "Invalid renew_before", text));
     }
     diagnostics

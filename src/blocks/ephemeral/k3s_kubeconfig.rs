@@ -52,7 +52,8 @@ impl K3sKubeconfig {
         let given = config.known(KUBECONFIG.server()).unwrap_or_default();
         let name = given.rsplit('/').next().unwrap_or(given);
         let failed = |detail: String| {
-            Diagnostic::error(format!("The kubeconfig can't be read from server {name}"), detail).at(KUBECONFIG.server())
+            Diagnostic::error(format!("The kubeconfig can't be read from server {name}"), detail)
+                .at(KUBECONFIG.server())
         };
         let Some(server) = cluster.servers.get(name) else {
             return Err(failed("The cluster's `servers` has no server of this name.".to_owned()));

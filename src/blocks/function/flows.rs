@@ -212,7 +212,9 @@ fn checked(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>, Function
         if let (Some((viewer, _)), Value::Null, false) =
             (elsewhere, server.get(SERVER.public_address()), is_outbound_only(server))
         {
-            let message = format!("the server {name:?} has no public_address, but {viewer} is in a different network and has to connect to it");
+            let message = format!(
+                "the server {name:?} has no public_address, but {viewer} is in a different network and has to connect to it"
+            );
             return Err(wrong(0, message));
         }
     }

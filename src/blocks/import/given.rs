@@ -56,7 +56,10 @@ pub(crate) fn server(request: &ImportRequest) -> Result<Value, Diagnostics> {
     };
     for name in [SERVER.name(), SERVER.network(), SERVER.private_address()] {
         if given.known(name).is_none_or(str::is_empty) {
-            return Err(refused(what, &format!("The import ID has no {name}. It has the form {example}.")));
+            return Err(refused(
+                what,
+                &format!("The import ID has no {name}. It has the form {example}."),
+            ));
         }
     }
     default_ports(&mut given);
@@ -153,15 +156,20 @@ fn decode(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Dia
         refused(what, &problem)
     })?;
     decode_given(&parsed, of).map_err(|error| {
-        let problem = format!("{error}. The import ID has the form {example}, and each server has the arguments of etcd_server.");
+        let problem =
+            format!("{error}. The import ID has the form {example}, and each server has the arguments of etcd_server.");
         refused(what, &problem)
     })
 }
 
 fn text(given: &Value, name: Field<String>, what: &str, example: &str) -> Result<String, Diagnostics> {
     let text = given.known(name).filter(|text| !text.is_empty());
-    text.map(str::to_owned)
-        .ok_or_else(|| refused(what, &format!("{name} is missing. The import ID has the form {example}.")))
+    text.map(str::to_owned).ok_or_else(|| {
+        refused(
+            what,
+            &format!("{name} is missing. The import ID has the form {example}."),
+        )
+    })
 }
 
 /// Whether this can be the name of a service, and is no option of `systemctl`'s.
@@ -188,7 +196,10 @@ fn service(given: &Value, what: &str) -> Result<Option<String>, Diagnostics> {
 fn servers(given: &Value, what: &str, example: &str) -> Result<Value, Diagnostics> {
     let mut servers = given.as_map().cloned().unwrap_or_default();
     if servers.is_empty() {
-        return Err(refused(what, &format!("servers is missing. The import ID has the form {example}.")));
+        return Err(refused(
+            what,
+            &format!("servers is missing. The import ID has the form {example}."),
+        ));
     }
     for (name, server) in &mut servers {
         if server.get(SERVER.name()).is_null() {

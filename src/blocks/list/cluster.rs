@@ -89,9 +89,12 @@ impl List for Clusters {
     async fn list(&self, context: &Context, request: ListRequest, findings: &Findings) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         let Some(servers) = request.config.known(QUERY.servers()) else {
-            return Diagnostic::error("`servers` is missing", "Set `servers` to the servers that the query should search.")
-                .at(QUERY.servers())
-                .into();
+            return Diagnostic::error(
+                "`servers` is missing",
+                "Set `servers` to the servers that the query should search.",
+            )
+            .at(QUERY.servers())
+            .into();
         };
         let looked = servers
             .iter()

@@ -266,9 +266,7 @@ pub fn key(
         }
         None => "Set it to the private key of that CA, and apply again.",
     };
-    let text = format!(
-        "{given} does not match the {kind} CA of the cluster {name}. {why} Nothing was changed. {way}"
-    );
+    let text = format!("{given} does not match the {kind} CA of the cluster {name}. {why} Nothing was changed. {way}");
     let diagnostic = Diagnostic::error(summary, text).coded(Some(Code::AuthorityKeyMismatch.into()));
     Some(match attribute {
         Some(attribute) => diagnostic.at(attribute),

@@ -97,12 +97,19 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
             .join(K3S_CLUSTER.servers())
             .key(server.name.as_str())
             .join(SERVER.outbound_only());
-        diagnostics.push(Diagnostic::error("A k3s cluster with a datastore can't have an outbound_only server", detail).at(place));
+        diagnostics.push(
+            Diagnostic::error(
+                "A k3s cluster with a datastore can't have an outbound_only server",
+                detail,
+            )
+            .at(place),
+        );
         return None;
     }
     let mut servers = topology.servers().values();
     if let Some(server) = servers.find(|server| server.public_name().is_some()) {
-        let detail = "The public_address of a k3s server must be an IP address, because Kubernetes passes it to nodes and pods.";
+        let detail =
+            "The public_address of a k3s server must be an IP address, because Kubernetes passes it to nodes and pods.";
         let place = at
             .join(K3S_CLUSTER.servers())
             .key(server.name.as_str())
@@ -248,6 +255,9 @@ mod tests {
         let mut diagnostics = Diagnostics::new();
         assert!(topology(&cluster, &Path::root(), &mut diagnostics).is_none());
         let said: Vec<&str> = diagnostics.iter().map(|one| one.summary.as_str()).collect();
-        assert_eq!(said, ["A k3s cluster with a datastore can't have an outbound_only server"]);
+        assert_eq!(
+            said,
+            ["A k3s cluster with a datastore can't have an outbound_only server"]
+        );
     }
 }

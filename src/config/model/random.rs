@@ -11,8 +11,8 @@ use crate::plugin::diagnostics::Diagnostic;
 /// # Errors
 /// If the machine gives none.
 pub fn random_text() -> Result<String, Diagnostic> {
-    let bytes =
-        random::bytes().map_err(|error| Diagnostic::error("The operating system returned no random numbers", error.to_string()))?;
+    let bytes = random::bytes()
+        .map_err(|error| Diagnostic::error("The operating system returned no random numbers", error.to_string()))?;
     Ok(HEXLOWER.encode(&bytes))
 }
 

@@ -113,7 +113,12 @@ pub fn name_of(block: &Value) -> &Value {
 }
 
 fn password(value: &Value) -> Option<Diagnostic> {
-    (value.as_str() == Some("")).then(|| Diagnostic::error("The password is empty", "For a user without a password, leave `password_wo` out."))
+    (value.as_str() == Some("")).then(|| {
+        Diagnostic::error(
+            "The password is empty",
+            "For a user without a password, leave `password_wo` out.",
+        )
+    })
 }
 
 #[cfg(test)]

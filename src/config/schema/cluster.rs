@@ -286,7 +286,9 @@ pub fn inputs_with_authority(authority: Vec<Attribute>) -> Vec<Attribute> {
     inputs([
         CLUSTER.token().input("The token of the cluster."),
         CLUSTER.domain().input("The domain of the members' host names."),
-        CLUSTER.founded_empty_at().input("When the cluster was bootstrapped empty."),
+        CLUSTER
+            .founded_empty_at()
+            .input("When the cluster was bootstrapped empty."),
         CLUSTER
             .certificate_authorities()
             .input("The CAs of the cluster, without their private keys.")
@@ -306,7 +308,11 @@ pub fn inputs_without_keys() -> Vec<Attribute> {
 /// The same for a block that also reaches members before they are adopted.
 pub fn inputs_of_clients() -> Vec<Attribute> {
     let mut all = inputs_without_keys();
-    all.push(CLUSTER.adopted_from().input("The service that ran the members before this provider adopted them."));
+    all.push(
+        CLUSTER
+            .adopted_from()
+            .input("The service that ran the members before this provider adopted them."),
+    );
     let snapshot = [RESTORED.sha256().as_input(), RESTORED.revision().as_input()];
     all.push(
         CLUSTER

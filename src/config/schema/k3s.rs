@@ -171,14 +171,18 @@ fn cluster_inputs() -> Vec<Attribute> {
             .input("The agent token of the cluster. Write-only.")
             .write_only()
             .sensitive(),
-        K3S_CLUSTER.agent_token_id().input("The ID of the cluster's agent token."),
+        K3S_CLUSTER
+            .agent_token_id()
+            .input("The ID of the cluster's agent token."),
         K3S_CLUSTER
             .remote_agents()
             .input("Whether the cluster has agents in other networks."),
         K3S_CLUSTER
             .private_flannel()
             .input("Whether the provider sets `flannel-iface`."),
-        K3S_CLUSTER.addresses().input("The addresses of the cluster's etcd members."),
+        K3S_CLUSTER
+            .addresses()
+            .input("The addresses of the cluster's etcd members."),
         K3S_CLUSTER
             .service()
             .input("The service that starts after the address translation is set up."),

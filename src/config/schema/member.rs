@@ -230,11 +230,15 @@ fn cluster_inputs() -> Vec<Attribute> {
         CLUSTER.domain().input("The domain of the members' host names."),
         CLUSTER.heartbeat_interval().input("etcd's heartbeat interval in ms."),
         CLUSTER.election_timeout().input("etcd's election timeout in ms."),
-        CLUSTER.founded_empty_at().input("When the cluster was bootstrapped empty."),
-        CLUSTER.founders().input("The servers of the initial members, which bootstrap the cluster."),
         CLUSTER
-            .source_addresses()
-            .input("The source addresses of the servers' outgoing connections, if they are not the servers' own addresses."),
+            .founded_empty_at()
+            .input("When the cluster was bootstrapped empty."),
+        CLUSTER
+            .founders()
+            .input("The servers of the initial members, which bootstrap the cluster."),
+        CLUSTER.source_addresses().input(
+            "The source addresses of the servers' outgoing connections, if they are not the servers' own addresses.",
+        ),
         CLUSTER
             .adopted_from()
             .input("The service that ran the members before this provider adopted them."),
@@ -278,7 +282,8 @@ fn keep_on_server(value: &Value) -> Option<Diagnostic> {
 
 /// The script reads 200 answers of the store, and each lists up to 1000 objects.
 fn keep_in_bucket(value: &Value) -> Option<Diagnostic> {
-    let text = "`keep` has to be a whole number from 1 to 100000. To keep more, let the store itself delete old objects.";
+    let text =
+        "`keep` has to be a whole number from 1 to 100000. To keep more, let the store itself delete old objects.";
     checks::whole_number(value, 1..=100_000, "Invalid bucket for snapshots", text)
 }
 

@@ -64,8 +64,16 @@ pub enum Unsafe {
 impl fmt::Display for Unsafe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unresponsive(name) => write!(f, "the member on {name} does not answer, or has no leader. Bring that member back, and run this action again"),
-            Self::Quorum { name, voters, healthy, down } => write!(
+            Self::Unresponsive(name) => write!(
+                f,
+                "the member on {name} does not answer, or has no leader. Bring that member back, and run this action again"
+            ),
+            Self::Quorum {
+                name,
+                voters,
+                healthy,
+                down,
+            } => write!(
                 f,
                 "defragmenting the member on {name} would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. \
                  Bring back the members that are down ({}), and run this action again",
@@ -118,7 +126,10 @@ pub fn defragment(
             name: next.name.clone(),
             voters: others().count() + 1,
             healthy,
-            down: others().filter(|one| one.says.is_none()).map(|one| one.name.clone()).collect(),
+            down: others()
+                .filter(|one| one.says.is_none())
+                .map(|one| one.name.clone())
+                .collect(),
         });
     }
     let committed = members

@@ -47,7 +47,15 @@ impl Service {
             });
         }
         let task = move |provider: Arc<dyn Provider>, context| {
-            async move { entry.block(&*provider).plan(&context, config).await }.boxed()
+            async move {
+                // Terraform validates an action only while the attributes of resources are unknown.
+                let found = entry.block(&*provider).validate(&config).await;
+                if found.has_errors() {
+                    return found;
+                }
+                entry.block(&*provider).plan(&context, config).await
+            }
+            .boxed()
         };
         let diagnostics = self.run("PlanAction", &request.action_type, task).await?;
         Ok(plan_action::Response {

@@ -154,7 +154,7 @@ pub(crate) fn back_from_what_was_set_aside(lab: &Lab, terraform: &Terraform<'_>,
 
     let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/disaster-recovery.md"))?;
     let section = guide
-        .split("## Back from data that was set aside")
+        .split("## Recover data that was moved aside")
         .nth(1)
         .context("no section")?;
     let commands = section

@@ -137,7 +137,7 @@ fn a_stranger_follows_the_guide_at_night() -> Result<()> {
     which.ends()?;
 
     // Going on from a survivor.
-    let mut survivor = Section::of_page(GUIDE, "Go on from a survivor")?;
+    let mut survivor = Section::of_page(GUIDE, "Recover from quorum loss")?;
     lab.power_off("b1")?;
     lab.power_off("c1")?;
     let said = reader.types_on("a1", &survivor.next("shell")?)?;
@@ -167,7 +167,7 @@ fn a_stranger_follows_the_guide_at_night() -> Result<()> {
     lab.power_off("a1")?;
     lab.power_on("c1")?;
     lab.exec("c1", FORGET)?.ok()?;
-    let mut founding = Section::of_page(GUIDE, "Found a cluster from a snapshot")?;
+    let mut founding = Section::of_page(GUIDE, "Restore from a snapshot")?;
     let file = reader.snapshot(&reader.types(&founding.next("shell")?)?)?;
     reader.types(&founding.next("shell")?)?;
     let block = with_file(&founding.next("terraform")?, &file)?;
@@ -182,7 +182,7 @@ fn a_stranger_follows_the_guide_at_night() -> Result<()> {
 
     // The cluster now has wrong data.
     ctl(&lab, "a2", "put kept nonsense")?;
-    let mut back = Section::of_page(GUIDE, "Go back to a snapshot")?;
+    let mut back = Section::of_page(GUIDE, "Roll back to a snapshot")?;
     reader.types(&back.next("shell")?)?;
     reader.types(&back.next("shell")?)?;
     reader.write_cluster(&(reader.servers(&new)? + &block))?;

@@ -130,7 +130,10 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
         );
         terraform.write("main.tf", &(careless.render() + also))?;
         let complaints = terraform.complaints()?;
-        complains(&complaints, "Recover main from a1, and lose the writes that only b1, c1 had")?;
+        complains(
+            &complaints,
+            "Recover main from a1, and lose the writes that only b1, c1 had",
+        )?;
     }
 
     terraform.write("main.tf", &(wanted.render() + also))?;

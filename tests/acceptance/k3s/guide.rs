@@ -10,7 +10,7 @@ const PAGE: &str = "docs/guides/k3s.md";
 
 /// Runs the guide's commands on the server whose data the cluster recovers from.
 fn go_on_from(lab: &Lab, host: &str) -> Result<()> {
-    let mut section = Section::of_page(PAGE, "Go on from one server")?;
+    let mut section = Section::of_page(PAGE, "Recover from quorum loss")?;
     let said = on(lab, host, &format!("set -e\n{}", section.next("shell")?))?;
     ensure!(said.contains("membership has been reset"), "{said}");
     section.ends()
@@ -37,7 +37,7 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     )?;
     // The oldest that lies there is the one before it was founded empty.
     let aside = on(&lab, "b1", "ls -d /var/lib/rancher/k3s.removed-* | head -n 1")?;
-    let mut back = Section::of_page(PAGE, "Back from data that was set aside")?;
+    let mut back = Section::of_page(PAGE, "Recover data that was moved aside")?;
     let mut next = |language: &str| -> Result<String> {
         let block = back.next(language)?;
         Ok(block.replace("/var/lib/rancher/k3s.removed-20260101T000000Z", aside.trim()))

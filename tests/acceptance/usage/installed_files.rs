@@ -78,7 +78,9 @@ fn the_page_names_all_that_members_install() -> Result<()> {
         .member("metrics", "{}")
         .member("tcp_retries2", "5");
     for (host, port) in [("b1", "2390"), ("d1", "2391")] {
-        configuration = configuration.server(host, "outbound_only", "true").server(host, "peer_port", port);
+        configuration = configuration
+            .server(host, "outbound_only", "true")
+            .server(host, "peer_port", port);
     }
     Terraform::new(&lab, "1.15")?.converge(&configuration.render())?;
 

@@ -258,7 +258,8 @@ impl BringUp<'_> {
             return None;
         }
         let ports: Vec<String> = self.topology.peer_ports().iter().map(u16::to_string).collect();
-        let script = Script::new("checking the server's clock and connections").line("tell date_first \"$(date +%s.%N)\"");
+        let script =
+            Script::new("checking the server's clock and connections").line("tell date_first \"$(date +%s.%N)\"");
         let script = round_trips::append(script)
             .set("ports", ports.join(" "))
             .line("report_round_trips \"$ports\"\ntell date_last \"$(date +%s.%N)\"");

@@ -57,7 +57,10 @@ impl Reboots<'_> {
                 Err(_) => "it does not respond".clone_into(&mut last),
             }
         }
-        Err(self.failed(name, &format!("it was told to reboot, but did not come back in time: {last}")))
+        Err(self.failed(
+            name,
+            &format!("it was told to reboot, but did not come back in time: {last}"),
+        ))
     }
 
     async fn allowed(&self, name: &str, answering: &BTreeSet<String>) -> Result<(Host, Machine), Diagnostic> {

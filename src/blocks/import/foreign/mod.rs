@@ -293,7 +293,8 @@ fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<Stri
     }
     let ids: BTreeSet<u64> = statuses.values().map(|status| status.member_id).collect();
     if ids.len() < statuses.len() {
-        problems.push("Two of these servers are the same member. Check that each server has its own address.".to_owned());
+        problems
+            .push("Two of these servers are the same member. Check that each server has its own address.".to_owned());
     }
     for member in members.iter().filter(|member| !ids.contains(&member.id)) {
         problems.push(format!(

@@ -87,8 +87,7 @@ pub(super) async fn look(
     let mut kinds = BTreeMap::new();
     for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&authorities) {
         let [certificate] = all.values().collect::<Vec<_>>()[..] else {
-            let problem =
-                format!("The members trust different {kind} CAs. All members have to trust the same CA.");
+            let problem = format!("The members trust different {kind} CAs. All members have to trust the same CA.");
             return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
         };
         let authority = object!(AUTHORITY {

@@ -129,7 +129,9 @@ fn refusals(
         for reason in reasons {
             let _ = writeln!(detail, "Server {server} {reason}.");
         }
-        detail.push_str("A cluster is bootstrapped on all of its servers or on none, so nothing was changed on any server.");
+        detail.push_str(
+            "A cluster is bootstrapped on all of its servers or on none, so nothing was changed on any server.",
+        );
         if std::mem::take(&mut is_there) {
             detail.push_str(&how_to_keep(Kind::Etcd, cluster.as_str(), servers));
         }

@@ -238,9 +238,7 @@ fn complete(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Dia
     }
     planned.set(CLUSTER.token(), cluster.token());
     restoring::complete(&mut planned);
-    let failed = |error: &dyn std::fmt::Display| {
-        Diagnostic::error("The CAs could not be created", error.to_string())
-    };
+    let failed = |error: &dyn std::fmt::Display| Diagnostic::error("The CAs could not be created", error.to_string());
     let name = ClusterName::parse(&cluster.name).map_err(|error| failed(&error))?;
     authorities::complete(&mut planned, &name).map_err(|error| failed(&error))?;
     Ok(planned)

@@ -215,7 +215,10 @@ pub fn timing(config: &Value) -> Option<Diagnostic> {
             format!("{heartbeat} ms is too short: heartbeat_interval has to be 1 at least."),
         )
     } else if heartbeat > longest / beats {
-        let text = format!("{heartbeat} ms is too long: heartbeat_interval has to be {} at most.", longest / beats);
+        let text = format!(
+            "{heartbeat} ms is too long: heartbeat_interval has to be {} at most.",
+            longest / beats
+        );
         (CLUSTER.heartbeat_interval(), text)
     } else if election < beats * heartbeat {
         let least = beats * heartbeat;

@@ -46,9 +46,7 @@ fn explain(verdict: &Verdict) -> String {
         let _ = write!(text, "\nServer {refusal}.\n");
     }
     let _ = write!(text, "\n{}\n", codes(verdict, Severity::Error));
-    text.push_str(
-        "\nIf a check is wrong about your servers, switch it off in the cluster's attribute `preflight`.",
-    );
+    text.push_str("\nIf a check is wrong about your servers, switch it off in the cluster's attribute `preflight`.");
     text
 }
 

@@ -188,7 +188,9 @@ pub(super) async fn run(recovering: &Recovering<'_>, planned: &Planned) -> Diagn
 /// The error for a step that failed on the survivor.
 fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) -> Diagnostics {
     let (cluster, name) = (&recovering.before.name, &wanted.survivor);
-    let text = format!("{why}. The survivor's data was not deleted. Correct the cause and run `terraform apply` again: the recovery continues from this step.");
+    let text = format!(
+        "{why}. The survivor's data was not deleted. Correct the cause and run `terraform apply` again: the recovery continues from this step."
+    );
     let summary = format!("The recovery of cluster {cluster} from server {name} did not finish");
     Diagnostic::error(summary, text)
         .at(CLUSTER.recovery().survivor())
@@ -200,7 +202,11 @@ fn not_ready(name: &str, why: &str) -> Diagnostic {
         "A recovery first stops all other members of the old cluster. The member on {name} could not be stopped: {why}. The survivor was not \
          changed. Correct the cause and run `terraform apply` again."
     );
-    Diagnostic::error(format!("Cannot stop the member on server {name} for the recovery"), text).at(CLUSTER.servers().entry(name))
+    Diagnostic::error(
+        format!("Cannot stop the member on server {name} for the recovery"),
+        text,
+    )
+    .at(CLUSTER.servers().entry(name))
 }
 
 fn refusals(cluster: &str, reasons: &BTreeMap<String, Vec<RecoveryRefusal>>) -> Diagnostics {
@@ -277,7 +283,12 @@ mod tests {
 
     #[test]
     fn both_wordings_confirm_one_recovery() {
-        let released = block("a", &["b", "c"], "main goes on from a, and what only b, c had is lost", &["a"]);
+        let released = block(
+            "a",
+            &["b", "c"],
+            "main goes on from a, and what only b, c had is lost",
+            &["a"],
+        );
         let plain = block("a", &["c", "b"], PHRASE, &["a"]);
         assert_eq!((validate(&released), validate(&plain)), (None, None));
         assert!(of(&released, &plain).is_none() && of(&plain, &released).is_none());

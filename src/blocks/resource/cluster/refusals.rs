@@ -128,8 +128,10 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry(name))
             }
             ClusterRefusal::RecoverySurvivorMissing { survivor } => {
-                let detail = format!("The survivor {survivor:?} has to be one of `servers`, because the recovered cluster keeps its data. Correct \
-                    `recovery.survivor`, or add the server to `servers`.");
+                let detail = format!(
+                    "The survivor {survivor:?} has to be one of `servers`, because the recovered cluster keeps its data. Correct \
+                    `recovery.survivor`, or add the server to `servers`."
+                );
                 unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
             ClusterRefusal::RecoveryLostServerStays { name } => {
@@ -157,9 +159,10 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     different identities than this provider assigns.";
                 unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
-            ClusterRefusal::RecoveryUnknownServer { name, at } => {
-                unrecoverable(format!("{name:?} was not a server of the cluster. Correct the name in `recovery`.")).at(at)
-            }
+            ClusterRefusal::RecoveryUnknownServer { name, at } => unrecoverable(format!(
+                "{name:?} was not a server of the cluster. Correct the name in `recovery`."
+            ))
+            .at(at),
             ClusterRefusal::RecoveryLeavingServerUnnamed { name } => {
                 let detail = format!(
                     "{name:?} is to leave `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \

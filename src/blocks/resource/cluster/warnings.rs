@@ -186,7 +186,8 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }
             Warning::ServerOfAnotherCluster { name, token } => {
-                let detail = format!("The server belongs to a different cluster with the same name, whose token is {token:?}.");
+                let detail =
+                    format!("The server belongs to a different cluster with the same name, whose token is {token:?}.");
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::ServerOfAnotherMember { name, member } => {
@@ -196,7 +197,9 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::DataKept { name, directory } => {
-                let detail = format!("The provider removed a member that was in no Terraform state. The member's data is in {directory} on the server.");
+                let detail = format!(
+                    "The provider removed a member that was in no Terraform state. The member's data is in {directory} on the server."
+                );
                 Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
             }
             Warning::AuthorityKeysUnknown { cluster, foreign } => {

@@ -11,8 +11,7 @@ const CHARACTERS: usize = 8;
 
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let token = config.known(K3S_CLUSTER.agent_token())?;
-    let detail =
-        "An agent token that equals the server token gives every agent control of the cluster. Choose a different agent token.";
+    let detail = "An agent token that equals the server token gives every agent control of the cluster. Choose a different agent token.";
     ([K3S_CLUSTER.token(), K3S_CLUSTER.token_wo()].into_iter())
         .any(|other| config.known(other) == Some(token))
         .then(|| Diagnostic::error("Invalid agent_token", detail).at(K3S_CLUSTER.agent_token()))

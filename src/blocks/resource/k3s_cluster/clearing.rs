@@ -103,7 +103,11 @@ pub(super) fn explain(cluster: &K3sClusterModel, left: &[(String, Left)]) -> Dia
     let all = left.iter().flat_map(|(name, left)| match left {
         Left::Cleared(cleared) => of_cleared(name, cleared),
         Left::Behind(why) => vec![not_cleared(cluster, name, why)],
-        Left::Failed(why) => vec![error(name, format!("Server {name} could not be cleaned up"), why.clone())],
+        Left::Failed(why) => vec![error(
+            name,
+            format!("Server {name} could not be cleaned up"),
+            why.clone(),
+        )],
         Left::Untouched(why) => vec![remains_of(name, why)],
     });
     all.collect()
@@ -136,8 +140,9 @@ fn error(server: &str, summary: String, detail: String) -> Diagnostic {
 }
 
 fn remains_of(name: &str, why: &Untouched) -> Diagnostic {
-    let detail =
-        format!("The leftover files of k3s on the server were not touched: {why}. Server {name} stays in the state. Apply again.");
+    let detail = format!(
+        "The leftover files of k3s on the server were not touched: {why}. Server {name} stays in the state. Apply again."
+    );
     Diagnostic::error(format!("Server {name} could not be cleaned up"), detail)
         .at(K3S_CLUSTER.servers())
         .coded(Some(why.into()))

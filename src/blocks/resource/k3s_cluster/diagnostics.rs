@@ -44,7 +44,10 @@ pub(super) fn of_servers<S>(cluster: &K3sClusterModel, done: &Established<S>) ->
         all.push(Warning::ServerNotWritten { name, why }.into());
     }
     for (name, failure) in &done.failed {
-        let detail = format!("The address translation (nftables) could not be set up on the server: {}", failure.why);
+        let detail = format!(
+            "The address translation (nftables) could not be set up on the server: {}",
+            failure.why
+        );
         all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
     }
     all.append(clearing::explain(cluster, &done.left));
@@ -94,5 +97,8 @@ fn links_down(down: &[Down]) -> Option<Diagnostic> {
         })
         .collect();
     let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
-    Some(Diagnostic::error("SSH links of outbound_only servers did not come up", detail).at(K3S_CLUSTER.servers().entry(&first.keeper)))
+    Some(
+        Diagnostic::error("SSH links of outbound_only servers did not come up", detail)
+            .at(K3S_CLUSTER.servers().entry(&first.keeper)),
+    )
 }

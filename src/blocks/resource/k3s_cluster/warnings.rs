@@ -97,7 +97,8 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }
             Warning::ServerOfAnotherCluster { name, other } => {
-                let detail = format!("The server belongs to a different cluster with the same name, whose ID is {other}.");
+                let detail =
+                    format!("The server belongs to a different cluster with the same name, whose ID is {other}.");
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::DataKept { name, path } => {

@@ -113,7 +113,11 @@ impl K3sServerResource {
         let token = given.iter().find_map(|token| token.as_str()).map(Secret::from);
         if token.is_none() && prior.is_null() {
             let detail = "The etcd_k3s_cluster does not store its token, so set the token in `token_wo` of this etcd_k3s_server.";
-            return keep(Diagnostic::error("The cluster's token is missing", detail).at(K3S_SERVER.token_wo()).into());
+            return keep(
+                Diagnostic::error("The cluster's token is missing", detail)
+                    .at(K3S_SERVER.token_wo())
+                    .into(),
+            );
         }
         let agent_token = config.known(K3S_SERVER.cluster().agent_token()).map(Secret::from);
         let sum = { [&prior, &planned].into_iter() }.find_map(|block| block.known(K3S_SERVER.binary_sha256()));

@@ -76,7 +76,8 @@ impl From<Warning<'_>> for Diagnostic {
                     "k3s {before} may not start on data that {after} has written, so this provider refuses a downgrade. Take a snapshot of the \
                      cluster before you apply. The servers are upgraded one at a time."
                 );
-                let summary = format!("Cluster {cluster} can't be downgraded from k3s {after} to {before} after this upgrade");
+                let summary =
+                    format!("Cluster {cluster} can't be downgraded from k3s {after} to {before} after this upgrade");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.version())
             }
             Warning::Restarts { server, options } => {
@@ -130,7 +131,11 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::MemberNotObserved { name, error } => {
                 let detail = format!("Keeping the last known state. {error}");
-                Diagnostic::warning(code, format!("The state of k3s on server {name} could not be read"), detail)
+                Diagnostic::warning(
+                    code,
+                    format!("The state of k3s on server {name} could not be read"),
+                    detail,
+                )
             }
             Warning::MemberNotItself { server, advice } => {
                 let summary = format!("The etcd of k3s on server {server} has a different member's data");
@@ -155,11 +160,14 @@ impl From<Warning<'_>> for Diagnostic {
                 from_host,
             } => {
                 let next = match from_host {
-                    true => "The next apply restarts k3s with the new binary, or refuses the binary if it does not match `sha256`.",
+                    true => {
+                        "The next apply restarts k3s with the new binary, or refuses the binary if it does not match `sha256`."
+                    }
                     false => "The next apply reinstalls the configured binary, and restarts k3s.",
                 };
                 let detail = format!("{binary} differs from the binary that the last apply left on the server. {next}");
-                Diagnostic::warning(code, format!("The k3s binary was replaced on server {name}"), detail).at(K3S_SERVER.install())
+                Diagnostic::warning(code, format!("The k3s binary was replaced on server {name}"), detail)
+                    .at(K3S_SERVER.install())
             }
             Warning::MemberNotChanged { server, error } => {
                 let summary = format!("k3s on server {server} was not changed");

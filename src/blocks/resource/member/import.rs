@@ -141,8 +141,8 @@ fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Val
             "The member's service starts {executable}, but that binary does not report its version."
         ));
     };
-    let file =
-        yaml::options(configuration).map_err(|error| format!("The member's configuration file can't be read: {error}."))?;
+    let file = yaml::options(configuration)
+        .map_err(|error| format!("The member's configuration file can't be read: {error}."))?;
     let data_dir = file.get("data-dir").and_then(serde_json::Value::as_str);
     Ok(object!(MEMBER {
         cluster,

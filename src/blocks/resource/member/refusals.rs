@@ -66,7 +66,8 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                      this check. Change `data_dir` of one member at a time, and run:\n\n  terraform taint 'ADDRESS'\n  terraform apply\n\nADDRESS is \
                      the address of this etcd_member. The member leaves the cluster, and joins again with the new directory."
                 );
-                Diagnostic::error("The data directory of a member can't be changed in place", detail).at(MEMBER.data_dir())
+                Diagnostic::error("The data directory of a member can't be changed in place", detail)
+                    .at(MEMBER.data_dir())
             }
             MemberBlockRefusal::AdoptionWithUpgrade { before, after } => {
                 let detail = format!(
@@ -105,7 +106,8 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::VersionRevocationUnknown => {
                 let detail = "This provider can't configure revoked certificates for this version of etcd. Use an older version of etcd, or a newer \
                     version of the provider.";
-                Diagnostic::error("Certificates can't be revoked with this version of etcd", detail).at(MEMBER.version())
+                Diagnostic::error("Certificates can't be revoked with this version of etcd", detail)
+                    .at(MEMBER.version())
             }
             MemberBlockRefusal::VersionRejectsSourceAddress { server, sources } => {
                 let detail = format!(
@@ -115,7 +117,8 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     sources.join(", "),
                     sources.join("\", \"")
                 );
-                Diagnostic::error("A NAT sends this member out by another address", detail).at(MEMBER.version())
+                Diagnostic::error("The member's outgoing address is not in its certificate", detail)
+                    .at(MEMBER.version())
             }
             MemberBlockRefusal::VersionUnsupportedServer { name, why } => {
                 let detail =

@@ -135,8 +135,12 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = "Only a cluster that was bootstrapped empty compacts its history by default. Without compaction the database grows \
                               until it is full. Unless a client compacts, as Kubernetes does, add these lines to `config` of every etcd_member:\n\n  \
                               \"auto-compaction-mode\"      = \"periodic\"\n  \"auto-compaction-retention\" = \"8h\"";
-                Diagnostic::warning(code, format!("The restored cluster {cluster} has no automatic compaction"), detail)
-                    .at(MEMBER.config())
+                Diagnostic::warning(
+                    code,
+                    format!("The restored cluster {cluster} has no automatic compaction"),
+                    detail,
+                )
+                .at(MEMBER.config())
             }
             Warning::ChecksumOfSameSource { version, arch } => {
                 let summary = "The checksum of this release has the same source as the release";
@@ -283,10 +287,13 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let others = match has_quorum_without {
                     true => "The other members have a quorum without this member.",
-                    false => "The member may be waiting for a quorum: too few of the other servers were reached to tell.",
+                    false => {
+                        "The member may be waiting for a quorum: too few of the other servers were reached to tell."
+                    }
                 };
-                let detail =
-                    format!("{others} `terraform apply` waits for the member and reports more details. The last lines of its log:\n{log}");
+                let detail = format!(
+                    "{others} `terraform apply` waits for the member and reports more details. The last lines of its log:\n{log}"
+                );
                 let summary = format!("The member on server {server} is running but does not respond");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
@@ -343,7 +350,8 @@ impl From<Warning<'_>> for Diagnostic {
                     "The cluster's `recovery` lists the server as permanently lost, so the member was only removed from the state. If the machine \
                      comes back, its member can't join the recovered cluster {cluster}. In that case, run there as root:\n\n  {command}\n\n{error}"
                 );
-                Diagnostic::warning(code, format!("Member {name} was only removed from the state"), detail).at(MEMBER.server())
+                Diagnostic::warning(code, format!("Member {name} was only removed from the state"), detail)
+                    .at(MEMBER.server())
             }
             Warning::ServerLeftBehind {
                 name,
@@ -385,7 +393,12 @@ impl From<Warning<'_>> for Diagnostic {
 }
 
 pub(super) fn of_version(warning: &VersionWarning) -> Diagnostic {
-    Diagnostic::warning(warning.into(), "Consider a different version of etcd", warning.to_string()).at(MEMBER.version())
+    Diagnostic::warning(
+        warning.into(),
+        "Consider a different version of etcd",
+        warning.to_string(),
+    )
+    .at(MEMBER.version())
 }
 
 /// One warning for a member whose disk, clock or lines have become poor since the preflight. It has the code of the first remark.

@@ -16,7 +16,9 @@ pub(super) fn identity() -> Vec<Attribute> {
             .private_address()
             .input("The server's address within its network.")
             .required(),
-        SERVER.public_address().input("The server's address for servers of other networks."),
+        SERVER
+            .public_address()
+            .input("The server's address for servers of other networks."),
     ]
 }
 

@@ -267,7 +267,9 @@ impl Resource for SnapshotResource {
         let diagnostics = if request.prior.known(SNAPSHOT.on_destroy()) == Some("delete") {
             self.delete_file(file, &request).await.unwrap_or_else(|error| {
                 let text = format!("{file} could not be deleted: {error}");
-                Diagnostic::error("The snapshot could not be deleted", text).at(SNAPSHOT.file()).into()
+                Diagnostic::error("The snapshot could not be deleted", text)
+                    .at(SNAPSHOT.file())
+                    .into()
             })
         } else {
             // If this fails, the snapshot only stays longer.

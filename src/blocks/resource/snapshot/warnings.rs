@@ -24,7 +24,9 @@ impl From<Warning<'_>> for Diagnostic {
         let code: &'static str = (&warning).into();
         match warning {
             Warning::FileStays { file } => {
-                let detail = format!("Something else has overwritten {file} since this resource wrote it. Delete the file if you don't need it.");
+                let detail = format!(
+                    "Something else has overwritten {file} since this resource wrote it. Delete the file if you don't need it."
+                );
                 Diagnostic::warning(code, "The snapshot's file was not deleted", detail)
             }
             Warning::NotProtected { file, error } => {

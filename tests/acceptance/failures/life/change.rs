@@ -197,7 +197,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// The steps of "Go back to a snapshot" in the guide on disaster recovery.
+    /// The steps of "Roll back to a snapshot" in the guide on disaster recovery.
     fn begin_restore(&mut self) -> Result<()> {
         let snapshot = self.snapshot.as_ref().context("no snapshot")?;
         self.history.end()?;
