@@ -171,7 +171,12 @@ fn only_one_module_knows_the_hosts_file() {
         "edit_hosts",
         "edit_templates",
     ];
-    let sentences = ["its /etc/hosts", "their /etc/hosts", "into /etc/hosts", "is /etc/hosts"];
+    let sentences = [
+        "its /etc/hosts",
+        "server's /etc/hosts",
+        "into /etc/hosts",
+        "is /etc/hosts",
+    ];
     let mut all = scripts();
     // The guard calls `edit_hosts`. It is a file on the servers, so each change of it is drift.
     all.retain(|(name, _)| !name.starts_with("host/hosts_file") && name != "etcd/unit/guard.sh");

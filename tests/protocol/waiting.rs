@@ -151,7 +151,7 @@ async fn a_terraform_that_can_not_wait_is_answered_at_once() {
     assert_eq!(
         summaries(&answer.diagnostics),
         [
-            "No member answers the tunnel now",
+            "The tunnel reaches no healthy member yet",
             "The tunnel is open to every local user"
         ]
     );
@@ -186,7 +186,7 @@ async fn a_refresh_keeps_the_state_until_the_configuration_is_known() {
         ..Default::default()
     };
     let answer = client.read_resource(request).await.unwrap().into_inner();
-    assert_eq!(summaries(&answer.diagnostics), ["No server was looked at"]);
+    assert_eq!(summaries(&answer.diagnostics), ["The plan did not check any server"]);
     let state = decode(&answer.new_state.unwrap(), &attributes_type(&schema.attributes)).unwrap();
     assert_eq!(state.entry("name").as_str(), Some("main"));
 }

@@ -78,7 +78,7 @@ async fn a_flawed_certificate_is_refused_even_with_accept_new() {
         ("-h -n 127.0.0.1 -V -2d:-1d", TRUSTED, "has expired"),
         ("-h -n 127.0.0.1 -V +1d:+2d", TRUSTED, "not valid yet"),
         ("-n 127.0.0.1", TRUSTED, "is for a user"),
-        (RIGHT, "@cert-authority * KEY", "from another authority"),
+        (RIGHT, "@cert-authority * KEY", "from a different CA"),
         (RIGHT, &format!("{TRUSTED}\n@revoked * AUTHORITY"), "revoked"),
         (RIGHT, &format!("{TRUSTED}\n@revoked * SIGNED"), "revoked"),
     ] {
@@ -92,7 +92,7 @@ async fn a_host_without_a_certificate_is_told_how_to_be_pinned() {
     let server = Sshd::start("");
     let (mut target, key) = (server.target(), server.host_key_line("ed25519"));
     for (known, words) in [
-        ("@cert-authority * KEY", "showed no certificate".to_owned()),
+        ("@cert-authority * KEY", "presented no host certificate".to_owned()),
         (
             "",
             format!("]:{} {key}\nWith `ssh.host_key_checking = \"accept_new", server.port),

@@ -128,7 +128,7 @@ async fn credentials() {
         .expect_err("refused")
         .to_string();
     assert!(
-        error.contains("is it a whole private key") && error.contains("nothing to log in with"),
+        error.contains("is the private key complete") && error.contains("no usable credentials"),
         "{error}"
     );
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());

@@ -43,7 +43,7 @@ async fn a_server_with_old_methods_alone_is_refused_with_what_it_offers() {
                 matches!(error, ConnectError::NothingInCommon { .. }) && !text.contains('\n'),
                 "{configuration}: {text}"
             );
-            let said = format!("no {kind} in common: it offers {offered}");
+            let said = format!("no {kind} in common: the server offers {offered}");
             assert!(text.contains(&said), "{configuration}: {text}");
         }
         assert!(!server.has_logged(&["userauth-request"]), "{configuration}");

@@ -120,7 +120,7 @@ async fn a_program_carries_the_connection() {
     assert_eq!(says(&host, "echo $((6 * 7))").await, "42");
     let error = connect(&configuration.target("broken").expect("understood")).await;
     let error = error.expect_err("it ends");
-    let words = "its ProxyCommand ended: the session has expired, log in again";
+    let words = "its ProxyCommand exited: the session has expired, log in again";
     assert!(error.may_pass() && error.to_string().contains(words), "{error}");
     let error = connect(&configuration.target("missing").expect("understood")).await;
     let error = error.expect_err("there is no program");
@@ -179,12 +179,7 @@ fn the_refusals_of_ssh_are_reported() {
     assert!(error.contains("/not/there"), "{error}");
     let mut circle = Configuration::new();
     circle.text = "Host a\n  ProxyJump b\nHost b\n  ProxyJump a\n".to_owned();
-    assert!(
-        circle
-            .target("a")
-            .expect_err("a circle")
-            .contains("leads back to itself")
-    );
+    assert!(circle.target("a").expect_err("a circle").contains("forms a loop"));
 }
 
 #[tokio::test]

@@ -82,7 +82,7 @@ async fn what_cannot_be_read_is_named_and_not_repeated() {
             "set ssh.private_key_file",
         ),
         ("private_key_file", key.clone(), "belongs in ssh.private_key"),
-        ("config_file", key.clone(), "needs its path"),
+        ("config_file", key.clone(), "must be the path of the file"),
     ] {
         let error = log_in(&server, attribute, value).await.expect_err(words);
         assert!(error.contains(words), "{error}");

@@ -133,10 +133,13 @@ async fn a_line_that_may_revoke_and_cannot_be_read_is_an_error() {
 async fn lines_that_cannot_be_used_are_told_where_they_matter() {
     let server = Sshd::start("");
     for (lines, reason) in [
-        ("@cert-authority * nonsense", "its authority or its names can't be read"),
+        (
+            "@cert-authority * nonsense",
+            "its CA key or its host names can't be read",
+        ),
         ("HOST ssh-ed25519 AAAA", "its key can't be read"),
         ("HOST", "its key can't be read"),
-        ("|1|nonsense KEY", "its names can't be read"),
+        ("|1|nonsense KEY", "its host names can't be read"),
     ] {
         let known_hosts = server.known_hosts(lines);
         // Never taken for the machine's own key.

@@ -185,7 +185,7 @@ fn a_known_release_is_told_from_another_archive() -> Result<()> {
         &terraform.complaints()?,
         "etcd_member.this",
         "binary",
-        &["carries no checksum of this version"],
+        &["no checksum for this version"],
     )?;
 
     // The user's checksum also applies to a file on the server.
@@ -282,7 +282,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
     lab.exec("b1", &change)?.ok()?;
     is_drift(
         &installed,
-        "program-differs: is not the program that the last apply left there",
+        "program-differs: the binary differs from the binary that the last apply installed",
     )?;
     terraform.apply()?;
     terraform.nothing_to_do()?;
@@ -298,7 +298,7 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
     let before = processes()?;
     is_drift(
         &installed,
-        "program-differs: is not the program that the last apply left there",
+        "program-differs: the binary differs from the binary that the last apply installed",
     )?;
     terraform.apply()?;
     terraform.nothing_to_do()?;
@@ -317,7 +317,10 @@ fn is_put_back(name: &str, extent: Extent) -> Result<()> {
         "cp {installed} /root/right && {change} && systemctl restart etcd-main && cp /root/right {installed}.new && mv -T {installed}.new {installed}"
     );
     lab.exec("b1", &keep)?.ok()?;
-    is_drift("process", "process-differs: runs another program than its file is now")?;
+    is_drift(
+        "process",
+        "process-differs: the running etcd differs from the binary that is now on disk",
+    )?;
     terraform.apply()?;
     terraform.nothing_to_do()?;
     ensure!(sum("/proc/$(systemctl show --value -p MainPID etcd-main)/exe")? == right);

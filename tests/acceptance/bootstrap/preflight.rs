@@ -139,7 +139,7 @@ fn what_is_wrong_with_a_server_is_named() -> Result<()> {
     let wrong = Wrong::new(&lab, "1.15", &good)?;
 
     set_clock(&lab, "c1", "20 seconds")?;
-    let words = ["Server c1: its clock is ", "s ahead of the others", "chrony"];
+    let words = ["Server c1: its clock is ", "s ahead of the other clocks", "chrony"];
     wrong.refused("a clock that is off", &good, CLUSTER, "servers", &words)?;
     let off = good.clone().cluster("preflight", "{ clock = false }");
     wrong.terraform.write("main.tf", &off.render())?;
@@ -203,7 +203,7 @@ fn another_server_that_answers_is_named() -> Result<()> {
     let wrong = Wrong::new(&lab, "1.15", &configuration)?;
     let words = [
         "a1    c2  203.0.113.30:2390  c1 answers there",
-        "let 203.0.113.30:2390 lead to c2",
+        "make 203.0.113.30:2390 lead to c2",
     ];
     wrong.refused(
         "a port that leads elsewhere",
@@ -382,7 +382,7 @@ fn a_refused_founding_ends_what_it_began() -> Result<()> {
         "mkdir -p /var/lib/etcd/first/member/wal; touch /var/lib/etcd/first/member/wal/0-0.wal",
     )?
     .ok()?;
-    ensure!(terraform.apply_fails()?.contains("can't be founded"));
+    ensure!(terraform.apply_fails()?.contains("can't be bootstrapped"));
     none()?;
     lab.exec("a2", "rm -r /var/lib/etcd/first")?.ok()?;
 
@@ -410,7 +410,7 @@ fn a_refused_founding_ends_what_it_began() -> Result<()> {
     let said = terraform.apply_fails()?;
     let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(
-        flat.contains("in use by the preflight of the etcd cluster gone") && flat.contains("Then apply again"),
+        flat.contains("in use by the preflight check of the etcd cluster gone") && flat.contains("Then apply again"),
         "{said}"
     );
     // Its 45 s may be over already.

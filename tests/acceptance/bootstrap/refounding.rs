@@ -60,7 +60,7 @@ fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
     let before = started(&lab, hosts)?;
     let writer = Writer::start(&lab, hosts)?;
     let base = Configuration::new(&lab, hosts, VERSION)?.render();
-    let would_be_empty = "The founded cluster main would be replaced by an empty one";
+    let would_be_empty = "Code: cluster-replaced-by-empty";
 
     // A new resource address is refused with an error, in any order of calls, and without a refresh too.
     let elsewhere = base
@@ -92,7 +92,7 @@ fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
     terraform.write("main.tf", &base.replace("name = \"main\"", "name = \"prod\""))?;
     let said = refused(terraform, &[])?;
     ensure!(
-        said.contains("A running cluster can't become another one") && said.contains("(\"main\")"),
+        said.contains("Code: cluster-identity-changed") && said.contains("(\"main\")"),
         "{said}"
     );
     terraform.write("main.tf", &elsewhere.replace("name = \"main\"", "name = \"prod\""))?;
@@ -111,7 +111,7 @@ fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
     terraform.forget()?;
     let said = terraform.apply_fails()?;
     ensure!(
-        said.contains("Cluster main can't be founded") && said.contains("import {"),
+        said.contains("Cluster main can't be bootstrapped") && said.contains("import {"),
         "{said}"
     );
     ensure!(!said.contains("destroy"), "{said}");
@@ -147,7 +147,7 @@ fn is_not_replaced(name: &str, extent: Extent) -> Result<()> {
 pub(crate) fn back_from_what_was_set_aside(lab: &Lab, terraform: &Terraform<'_>, base: &str) -> Result<()> {
     terraform.write("main.tf", base)?;
     let said = terraform.apply()?;
-    ensure!(said.contains("The cluster main is founded empty"), "{said}");
+    ensure!(said.contains("Code: founded-empty"), "{said}");
     ensure!(said.contains("/var/lib/etcd/main.removed-"), "{said}");
     ensure!(ctl(lab, "a1", "get kept")?.trim().is_empty());
     terraform.destroy()?;

@@ -230,7 +230,7 @@ fn what_a_server_is_not() -> Result<()> {
         &good,
         "etcd_server.b1",
         "ssh",
-        &["b1", "HAS CHANGED", "expected SHA256:", "it showed SHA256:"],
+        &["b1", "HAS CHANGED", "expected SHA256:", "presented SHA256:"],
     )
 }
 

@@ -79,7 +79,7 @@ fn the_first_host_key_is_pinned() -> Result<()> {
         &terraform.complaints()?,
         "etcd_server.a1",
         "ssh",
-        &["a1", "HAS CHANGED", "expected SHA256:", "it showed SHA256:"],
+        &["a1", "HAS CHANGED", "expected SHA256:", "presented SHA256:"],
     )?;
     ensure!(
         terraform.attributes("etcd_server.a1")?["host_key"] == first.as_str(),
@@ -116,7 +116,7 @@ fn the_first_key_of_a_bastion_is_pinned_and_a_revoked_key_is_refused() -> Result
     lab.change_host_key("door")?;
     let changed = configuration.clone().server("i1", "client_port", "2378");
     terraform.write("main.tf", &changed.render())?;
-    let words = ["i1", "its bastion", "HAS CHANGED", "it showed SHA256:"];
+    let words = ["i1", "its bastion", "HAS CHANGED", "presented SHA256:"];
     Complaint::expect(&terraform.complaints()?, "etcd_server.i1", "ssh", &words)?;
     ensure!(pinned()? == first, "the new key was pinned");
 
@@ -205,7 +205,7 @@ fn an_old_systemd_is_refused() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.11")?;
     terraform.configure(&Configuration::new(&lab, &["a1"], CHOSEN)?.only_servers().render())?;
     let said = with_stand_in(&lab, "a1", "systemctl", "systemd 219", || terraform.apply_fails())?;
-    ensure!(said.contains("It has version 219"), "{said}");
+    ensure!(said.contains("has systemd 219"), "{said}");
     with_stand_in(&lab, "a1", "systemctl", "systemd 239 (239-82.el8)", || {
         terraform.apply()
     })

@@ -144,7 +144,7 @@ fn services_files_and_hosts_are_mended() -> Result<()> {
     ensure!(
         *drift
             == serde_json::json!({
-                "start at boot": "not-enabled: does not start at boot",
+                "start at boot": "not-enabled: the unit is not enabled, so it does not start at boot",
                 "/etc/etcd/main/guard": "missing",
                 "/etc/etcd/main/pki/server.key": "certificate-missing",
             }),
@@ -234,7 +234,7 @@ fn a_member_that_was_removed_by_hand_joins_anew() -> Result<()> {
     let before = toy.only(&member("b1"), &["drift", "member_id", "service"])?;
     ensure!(
         before["drift"]
-            == serde_json::json!({"member list": "removed: the cluster does not have this member any more"}),
+            == serde_json::json!({"member list": "removed: the member is no longer in the cluster's member list"}),
         "{before:#?}"
     );
     toy.mended()?;

@@ -93,8 +93,8 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
 
     let swapped = moved(&good, &[("a1", "b1"), ("b1", "a1")], &everything);
     let words = [
-        "Server a1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.21\") is reached at the machine that holds the member b1",
-        "Server b1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.11\") is reached at the machine that holds the member a1",
+        "Server a1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.21\") leads to the machine that holds the member b1",
+        "Server b1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.11\") leads to the machine that holds the member a1",
     ];
     refused("swapped", swapped.render(), &words)?;
     refused("swapped by hand", by_hand(&swapped), &words)?;
@@ -110,8 +110,8 @@ fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> R
     // The provider logs in by the public addresses, which are right.
     let private = moved(&good, &[("a1", "a2"), ("a2", "a1")], &["private_address"]);
     let words = [
-        "has the private_address 10.0.0.12, which is on an interface of a2 and on none of its own",
-        "has the private_address 10.0.0.11, which is on an interface of a1 and on none of its own",
+        "has the private_address 10.0.0.12, which is on an interface of a2 and not on its own machine",
+        "has the private_address 10.0.0.11, which is on an interface of a1 and not on its own machine",
     ];
     refused("private addresses swapped", by_hand(&private), &words)?;
 
@@ -210,7 +210,7 @@ fn gets_another_name(name: &str, extent: Extent) -> Result<()> {
     let before = files(&lab, &THREE)?;
     scene.terraform.write("main.tf", &all.render())?;
     let said = scene.terraform.apply_fails()?;
-    ensure!(said.contains("rename one server in each apply"), "{said}");
+    ensure!(said.contains("Rename one server in each apply"), "{said}");
     ensure!(files(&lab, &THREE)? == before, "something was changed");
     Ok(())
 }
@@ -260,8 +260,8 @@ fn the_first_of_a_count_is_taken_out_as_the_refusal_says() -> Result<()> {
         let said = terraform.apply_fails()?;
         eprintln!("the first of a count: {said}");
         for words in [
-            "is reached at the machine that holds the member s1",
-            "is reached at the machine that holds the member s2",
+            "leads to the machine that holds the member s1",
+            "leads to the machine that holds the member s2",
             "s1: private_address = \"10.0.0.12\", public_address = \"203.0.113.12\"",
             "moved block",
         ] {
@@ -461,7 +461,7 @@ fn the_first_of_a_list_is_taken_out_as_the_refusal_says() -> Result<()> {
     let writer = Writer::start(&lab, &THREE[1..])?;
     terraform.write("main.tf", &by_count(&text, &THREE[1..])?)?;
     let said = terraform.apply_fails()?;
-    ensure!(said.contains("A member can't move to another server"), "{said}");
+    ensure!(said.contains("Code: member-server-changed"), "{said}");
     ensure!(files(&lab, &THREE)? == before, "something was changed");
     let stay = Configuration::new(&lab, &THREE, VERSION)?
         .members_on(&THREE[1..])

@@ -194,7 +194,7 @@ fn a_founder_that_has_not_started_gets_another_port() -> Result<()> {
     // One of three has started.
     terraform.write("main.tf", &moved.render())?;
     let refused = terraform.apply_fails()?;
-    ensure!(refused.contains("1 of 3 founding members have started"), "{refused}");
+    ensure!(refused.contains("1 of 3 initial members have started"), "{refused}");
     // As the error says.
     terraform.write("main.tf", &founded.render())?;
     create("a2")?;

@@ -156,8 +156,7 @@ fn the_last_member_does_not_leave_before_another_one_has_come() -> Result<()> {
     let said = scene.terraform.run(&apply)?;
     if !said.success() {
         ensure!(
-            said.stderr.contains("Member b1 can't leave")
-                && said.stderr.contains("it is the last member of its cluster"),
+            said.stderr.contains("Member b1 can't leave") && said.stderr.contains("is the last member of its"),
             "{}",
             said.stderr
         );
@@ -171,10 +170,7 @@ fn the_last_member_does_not_leave_before_another_one_has_come() -> Result<()> {
     scene.terraform.apply().context("a1 and b1")?;
     scene.terraform.configure(&on(&[])?)?;
     let said = scene.terraform.apply_fails()?;
-    ensure!(
-        said.contains("it is the last member of its cluster, which stays"),
-        "{said}"
-    );
+    ensure!(said.contains("Code: leaving-last-member"), "{said}");
     scene.terraform.configure(&on(&["a1", "b1"])?)?;
     scene.terraform.apply().context("a1 and b1 again")?;
     one_cluster(&lab, &["a1", "b1"])?;

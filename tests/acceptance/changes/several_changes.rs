@@ -92,7 +92,7 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
     let before = started(&lab, &["a1", "b2"])?;
     terraform
         .coded("apply", &[REPLACE])?
-        .refused("member-restart-before-join", &["put that back"])?;
+        .refused("member-restart-before-join", &["revert that change"])?;
     ensure!(started(&lab, &["a1", "b2"])? == before, "a member was restarted");
     terraform.converge(&Configuration::new(&lab, &swapped, VERSION)?.render())?;
     terraform.converge(&both).map(drop)

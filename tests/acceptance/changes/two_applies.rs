@@ -100,7 +100,7 @@ fn finds_the_lock_taken(name: &str, extent: Extent) -> Result<()> {
     scene.terraform.write("main.tf", &rolling("15s")?)?;
     let said = scene.terraform.apply_fails()?;
     ensure!(
-        said.contains("a colleague on another machine is changing this cluster"),
+        said.contains("a colleague on another machine holds the cluster lock"),
         "{said}"
     );
     for host in hosts {

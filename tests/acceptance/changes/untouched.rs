@@ -61,7 +61,7 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
     for arguments in [&[][..], &["-refresh=false"]] {
         let (said, code) = plan(&terraform, arguments)?;
         ensure!(
-            code == 1 && said.contains("running cluster can't become another one"),
+            code == 1 && said.contains("Code: cluster-identity-changed"),
             "{code}: {said}"
         );
     }

@@ -54,7 +54,7 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     ensure!(code == 1, "{text}");
     has(
         &text,
-        &["Member b1 was not changed", "is a copy of that of a2", "-replace="],
+        &["Member b1 was not changed", "is a copy of the data of a2", "-replace="],
     )?;
     let runs = lab.exec("b1", "systemctl is-active etcd-main")?.success();
     ensure!(!runs, "two processes have one ID by our doing");
@@ -63,8 +63,8 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     has(
         &text,
         &[
-            "Warning: The member on server b1 is not itself",
-            "That is safe now: without it, 2 of 2 members are healthy, and 2 are needed",
+            "Warning: The member on server b1 has damaged or wrong data",
+            "That is safe now: without this member, 2 of 2 members are healthy, and 2 are needed",
         ],
     )?;
     // The advice, word by word.
@@ -84,8 +84,8 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     has(
         &text,
         &[
-            "is a copy of that of a2",
-            "Do not replace it yet",
+            "is a copy of the data of a2",
+            "Do not replace this member yet",
             "1 of 2 members would be healthy",
         ],
     )?;
@@ -100,8 +100,8 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
         &text,
         &[
             "Member a2 was not changed",
-            "The etcd on b1 runs as this member",
-            "Stop the service on b1",
+            "The etcd on b1 runs with this member's ID",
+            "Stop the etcd service on b1",
         ],
     )?;
 
@@ -141,11 +141,11 @@ fn a_running_copy_is_named_without_a_quorum() -> Result<()> {
     }
     let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
-    let warning = "The member on server b1 is not itself";
-    has(&text, &[warning, "is a copy of that of a1", "disaster recovery"])?;
+    let warning = "The member on server b1 has damaged or wrong data";
+    has(&text, &[warning, "is a copy of the data of a1", "Disaster recovery"])?;
     let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(&text, &["Member b1 was not changed", "is a copy of that of a1"])
+    has(&text, &["Member b1 was not changed", "is a copy of the data of a1"])
 }
 
 #[test]
@@ -185,8 +185,8 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
     has(
         &text,
         &[
-            "Warning: The member on server b1 ends again and again",
-            "set back to an older image",
+            "Warning: The member on server b1 is in a crash loop",
+            "rolled back to an older image",
             "That is safe now",
         ],
     )?;
@@ -199,7 +199,7 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
         Ok(lab.exec("b1", holds)?.success())
     })?;
     let (text, _) = said(&terraform, &["plan"])?;
-    has(&text, &["Warning: The member on server b1 ends again and again"])?;
+    has(&text, &["Warning: The member on server b1 is in a crash loop"])?;
     lab.exec("b1", &format!("rm -r {folder} && systemctl daemon-reload"))?
         .ok()?;
 
@@ -244,8 +244,8 @@ fn a_member_joins_again_if_its_data_is_of_no_use() -> Result<()> {
     has(
         &text,
         &[
-            "is a copy of that of a2",
-            "The state does not have this member yet",
+            "is a copy of the data of a2",
+            "state does not have this member yet",
             "stop the service etcd-main.service",
         ],
     )?;

@@ -94,7 +94,7 @@ fn a_good_member_that_etcd_has_ended_is_not_blamed() -> Result<()> {
         Ok(on(&lab, "b1", "journalctl -u etcd-main")?.contains("found data inconsistency with peers"))
     })?;
     let said = terraform.coded("apply", &[])?;
-    ensure!(said.text().contains("may be the good one"), "{said}");
+    ensure!(said.text().contains("may have the good data"), "{said}");
 
     // One member against one is no majority.
     let said = terraform.coded("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;

@@ -93,7 +93,7 @@ fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     let said = terraform.apply()?;
     let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(
-        flat.contains("The cluster main is founded empty") && flat.contains("/var/lib/etcd/main/member.removed-"),
+        flat.contains("Code: founded-empty") && flat.contains("/var/lib/etcd/main/member.removed-"),
         "{said}"
     );
     terraform.destroy().map(drop)

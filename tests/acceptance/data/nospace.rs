@@ -95,7 +95,7 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
     write(&scene, hasty)?;
     let before = started(&lab, &THREE)?;
     let refused = scene.terraform.apply_fails()?;
-    ensure!(refused.contains("a stranger is changing this cluster"), "{refused}");
+    ensure!(refused.contains("a stranger holds the cluster lock"), "{refused}");
     ensure!(started(&lab, &THREE)? == before, "a member was restarted");
     lab.exec("c1", "rm /run/etcd-main.lock")?.ok()?;
 
@@ -131,7 +131,7 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
 
     // A change of members disarms the alarms of those that have left. One that comes later is shown.
     raise(&lab, "a2", leaves, "NOSPACE")?;
-    let orphaned = format!("the alarm NOSPACE of a member that has left (ID {leaves:x}) is raised still");
+    let orphaned = format!("the alarm NOSPACE of a member that has left (ID {leaves:x}) is still raised");
     let left = seen(&scene)?;
     ensure!(
         left["problems"].to_string().contains(&orphaned),
@@ -153,7 +153,7 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
 /// Compact, defragment each, disarm: as the guide says.
 fn heal(scene: &Scene<'_>) -> Result<()> {
     for (action, said) in [
-        ("etcd_compact.history", "are removed"),
+        ("etcd_compact.history", "compacted the history"),
         ("etcd_defragment.all", "freed on 3 members"),
         ("etcd_disarm_alarms.all", "NOSPACE"),
     ] {

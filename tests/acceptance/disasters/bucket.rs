@@ -197,7 +197,7 @@ fn a_bad_store_costs_a_server_no_snapshot() -> Result<()> {
     ensure!(
         status()?["problems"]
             .to_string()
-            .contains("old snapshots stay in the bucket")
+            .contains("old snapshots could not be deleted from the bucket")
     );
     store.fault("hangs")?;
     take(&lab)?;

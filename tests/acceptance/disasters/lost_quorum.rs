@@ -103,7 +103,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
     ensure!(
         complaints
             .iter()
-            .any(|one| one.text.contains("is not lost") || one.text.contains("answers")),
+            .any(|one| one.text.contains("is not lost") || one.text.contains("Code: recovery-lost-server-answers")),
         "{complaints:#?}"
     );
     ensure!(one_cluster(&lab, &HOSTS)? == old, "something was changed");
@@ -152,7 +152,7 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
     ensure!(!refused.success(), "{}", refused.stdout);
     let said = refused.stdout + &refused.stderr;
     ensure!(said.contains("Nothing was changed on any server"), "{said}");
-    ensure!(said.contains("Member b1 was forgotten"), "{said}");
+    ensure!(said.contains("Member b1 was only removed from the state"), "{said}");
     ensure!(token()? == old_token, "the recovery has begun");
     lab.exec("b2", "systemctl stop taken")?.ok()?;
     terraform.apply()?;

@@ -83,12 +83,12 @@ fn one_command_leads_from_a_bucket_to_a_cluster_in_other_networks() -> Result<()
     let configuration = Configuration::new(&lab, &NEW, CHOSEN)?.provider("s3", format!("{{ {} }}", store.arguments));
     terraform.configure(&configuration.cluster("restore", "local.restore").render())?;
     terraform.set_environment("AWS_METADATA_ENDPOINT", "http://127.0.0.1:1");
-    fails_with(&terraform, &RESTORE, "no key is set")?;
+    fails_with(&terraform, &RESTORE, "no access key is set")?;
     terraform.set_environment("AWS_ACCESS_KEY_ID", "store-id");
     terraform.set_environment("AWS_SECRET_ACCESS_KEY", KEY);
     fails_with(&terraform, &RESTORE, "ETCD_AGE_IDENTITY")?;
     terraform.set_environment("ETCD_AGE_IDENTITY", &age_key()?.0);
-    fails_with(&terraform, &RESTORE, "encrypted for other keys")?;
+    fails_with(&terraform, &RESTORE, "encrypted for different keys")?;
     terraform.set_environment("ETCD_AGE_IDENTITY", &identity);
     for (fault, words) in [
         ("flips", "damaged"),
@@ -198,7 +198,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     let before = store.names("daily");
 
     store.fault("swallows")?;
-    fails_with(&terraform, &AGAIN, "does not have all of it")?;
+    fails_with(&terraform, &AGAIN, "did not store all of it")?;
     // From here on, an upload has two parts.
     fill(&lab, 9)?;
     for (fault, words) in [

@@ -190,7 +190,7 @@ fn a_lost_cluster_comes_back_from_what_its_servers_took() -> Result<()> {
         .as_array()
         .context("no problems")?;
     for (host, why) in [("a1", ""), ("b1", "the member does not run")] {
-        let said = format!("{host}: its scheduled snapshots fail: its last run took none: {why}");
+        let said = format!("{host}: its scheduled snapshots fail: the last run took no snapshot: {why}");
         ensure!(
             problems
                 .iter()

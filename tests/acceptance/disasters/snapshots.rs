@@ -170,7 +170,7 @@ fn a_place_that_can_not_be_written_to_is_named() -> Result<()> {
     let planned = terraform.run(&["apply", "-auto-approve", "-input=false", "-no-color", "-refresh=false"])?;
     ensure!(!planned.success(), "it was taken from nobody: {}", planned.stdout);
     ensure!(
-        planned.stderr.contains("None of the cluster's members answers"),
+        planned.stderr.contains("None of the cluster's members responds"),
         "{}",
         planned.stderr
     );
@@ -218,7 +218,7 @@ resource "terraform_data" "version" {{
     ensure!(!folder.exists(), "taken without a reason");
     terraform.write("main.tf", &wanted("3.6.16")?)?;
     let said = terraform.apply()?;
-    ensure!(said.contains("taking it from the member on"), "{said}");
+    ensure!(said.contains("taking the snapshot from the member on"), "{said}");
     let one = files(&folder)?;
     ensure!(one.len() == 1, "{one:?}");
     said_by_etcd(&one[0])?;
@@ -233,7 +233,7 @@ resource "terraform_data" "version" {{
     ];
     let said = terraform.run(&invoke)?.ok()?;
     ensure!(
-        said.contains("revision") && said.contains("is old and is deleted"),
+        said.contains("revision") && said.contains("deleted the old snapshot"),
         "{said}"
     );
     ensure!(

@@ -42,7 +42,7 @@ fn is_named_and_mended(name: &str, given_up: &[&str], stays: &str) -> Result<()>
     let before = started(&lab, &others)?;
     lab.stop_sshd("a1")?;
     let changed = usual(&lab, &THREE)?.member("config", "{ \"snapshot-count\" = \"5000\" }");
-    night.refused(&changed, &["did not give the same member list", "mend that first"])?;
+    night.refused(&changed, &["did not report the same member list", "fix that first"])?;
     ensure!(started(&lab, &others)? == before, "members were restarted");
 
     lab.start_sshd("a1")?;
@@ -51,8 +51,8 @@ fn is_named_and_mended(name: &str, given_up: &[&str], stays: &str) -> Result<()>
     has(
         &plan,
         &[
-            "The cluster main is split",
-            "One part has c1, and the other part has a1, b1.",
+            "Code: cluster-split",
+            "One part of the cluster has c1, and the other part has a1, b1.",
         ],
     )?;
     // The steps of the guide.

@@ -284,7 +284,7 @@ fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
         .filter(|word| *word != "│")
         .collect::<Vec<_>>()
         .join(" ");
-    let arithmetic = "without it, 1 of 2 voting members would be healthy, and 2 are needed";
+    let arithmetic = "without this member, 1 of 2 voting members would be healthy, and 2 are needed";
     ensure!(
         words.contains("Member c1 can't leave") && words.contains(arithmetic),
         "{words}"

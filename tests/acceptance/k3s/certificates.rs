@@ -64,7 +64,7 @@ fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
                 "\"expired\" -> \"running\"",
             ],
         )?;
-        ensure!(!text.contains("has no quorum"), "{what}: {text}");
+        ensure!(!text.contains("Code: no-quorum"), "{what}: {text}");
         terraform.apply().context(what)?;
         terraform.nothing_to_do().context(what)?;
         one_cluster(&lab, &HOSTS).context(what)?;

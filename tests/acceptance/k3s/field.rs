@@ -93,7 +93,7 @@ fn a_rotated_token_a_rebuilt_machine_and_a_version_too_far() -> Result<()> {
     terraform.converge(&with("old").running(&THREE[..2]).render())?;
     on(&lab, "b1", &format!("echo v1.38.0+stand-in >{PROGRAM}.version"))?;
     terraform.configure(&with("old").render())?;
-    terraform.refuses(&["can't run beside server a1", "Install v1.37"])?;
+    terraform.refuses(&["can't run in one cluster with server a1", "Install v1.37"])?;
     on(&lab, "b1", &format!("rm {PROGRAM}.version; touch {PROGRAM}"))?;
     terraform.apply()?;
 
@@ -143,7 +143,7 @@ fn the_translation_carries_wireguard_and_stays_under_another_program() -> Result
         Ok(lab.read_file("a2", "/root/heard")?.contains("hello"))
     })?;
     let refused = terraform.run(&["destroy", "-auto-approve", "-no-color"])?.stderr;
-    ensure!(refused.contains("rke2-server.service runs on a2"), "{refused}");
+    ensure!(refused.contains("rke2-server.service is running on a2"), "{refused}");
     on(&lab, "a1", "nft list table ip etcd_k3s_main")?;
     on(&lab, "a2", "systemctl stop rke2-server")?;
     terraform.destroy().map(drop)

@@ -31,8 +31,8 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     has(
         &said,
         &[
-            "The cluster main is founded empty",
-            "see \"Back from data that was set aside\" in the guide on k3s",
+            "Code: founded-empty",
+            "see \"Recover data that was moved aside\" in the guide \"k3s across networks\"",
         ],
     )?;
     // The oldest that lies there is the one before it was founded empty.

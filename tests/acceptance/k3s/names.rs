@@ -34,11 +34,8 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
     terraform.write("main.tf", &swapped.render())?;
     for _ in 0..2 {
         let said = terraform.apply_fails()?;
-        ensure!(said.contains("Server a1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.21\") is reached at the machine that holds the member b1"), "{said}");
-        ensure!(
-            said.contains("is reached at the machine that holds the member a1"),
-            "{said}"
-        );
+        ensure!(said.contains("Server a1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.21\") leads to the machine that holds the member b1"), "{said}");
+        ensure!(said.contains("leads to the machine that holds the member a1"), "{said}");
         ensure!(files(&lab)? == before, "something was changed");
     }
 
@@ -71,7 +68,7 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
     for _ in 0..3 {
         said = terraform.apply_fails()?;
         ensure!(
-            said.contains("Server b1 can't leave: the cluster still lists its member"),
+            said.contains("Server b1 can't be removed: the cluster still lists its member"),
             "{said}"
         );
         ensure!(files(&lab)? == before, "something was changed");

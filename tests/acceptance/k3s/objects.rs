@@ -58,11 +58,11 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
     let next = K3s::new(&lab, &HOSTS)?.server("version", quoted("v1.37.1+stand-in"));
     terraform.write("main.tf", &next.render())?;
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
-    let warning = "Cluster main: there is no way back from k3s v1.37 to v1.36";
+    let warning = "Cluster main can't be downgraded from k3s v1.37 to v1.36";
     ensure!(planned.matches(warning).count() == 1, "{planned}");
     // A step that k3s does not take is refused.
     for (version, says) in [
-        ("v1.35.9+stand-in", "does not go back"),
+        ("v1.35.9+stand-in", "can't be downgraded to an earlier minor version"),
         ("v1.38.0+stand-in", "Install v1.37"),
     ] {
         for host in HOSTS {
@@ -174,7 +174,7 @@ fn servers_that_are_created_before_they_are_destroyed() -> Result<()> {
         &[],
     )?;
     ensure!(
-        said.contains("founded cluster main would be") && said.contains("from = etcd_k3s_cluster.<old>"),
+        said.contains("Code: cluster-replaced-by-empty") && said.contains("from = etcd_k3s_cluster.<old>"),
         "{said}"
     );
     let said = refused(&three.render(), &["-destroy"])?;

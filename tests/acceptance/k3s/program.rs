@@ -45,8 +45,8 @@ fn is_mended(name: &str, extent: Extent) -> Result<()> {
         one.clone().server("install", install).render()
     };
     let cases = [
-        (&uploaded, "installs the right one again"),
-        (&one, "restarts k3s with it"),
+        (&uploaded, "reinstalls the configured binary"),
+        (&one, "restarts k3s with the new binary"),
     ];
     for &(configuration, next) in extent.pick(&cases[1..], &cases[..]) {
         terraform.configure(&configuration.render())?;
@@ -61,7 +61,7 @@ fn is_mended(name: &str, extent: Extent) -> Result<()> {
         has(
             &text,
             &[
-                "k3s was replaced on server a1",
+                "k3s binary was replaced on server a1",
                 next,
                 "\"restart-pending\" -> \"running\"",
             ],
@@ -70,7 +70,7 @@ fn is_mended(name: &str, extent: Extent) -> Result<()> {
         terraform.apply()?;
         terraform.nothing_to_do()?;
         let now = sum(&lab, path)?;
-        let expected = if next.contains("right one") {
+        let expected = if next.contains("reinstalls") {
             installed
         } else {
             replaced

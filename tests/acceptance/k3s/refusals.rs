@@ -29,7 +29,7 @@ fn the_advice_of_each_refusal_leads_out() -> Result<()> {
     on(&format!("printf '[Service]\\nExecStart=/bin/sleep 1\\n' >{unit}"))?;
     refused(
         &terraform,
-        &["installed by other means", "k3s-uninstall.sh", "Use another server"],
+        &["installed by other means", "k3s-uninstall.sh", "Use a different server"],
     )?;
     ensure!(lab.read_file("a1", unit)?.contains("sleep"), "its unit was changed");
     on(&format!("rm {unit}; systemctl daemon-reload"))?;
@@ -37,7 +37,7 @@ fn the_advice_of_each_refusal_leads_out() -> Result<()> {
     // The data of a k3s with another datastore.
     let other = "/var/lib/rancher/k3s/server/db/state.db";
     on(&format!("mkdir -p $(dirname {other}); echo kept >{other}"))?;
-    refused(&terraform, &["holds data of another k3s", other, "Move it away"])?;
+    refused(&terraform, &["data of a different k3s", other, "move it out of"])?;
     on(&format!("mv {other} /root/state.db"))?;
 
     // The right to found it is gone, and it has never run.
@@ -46,7 +46,7 @@ fn the_advice_of_each_refusal_leads_out() -> Result<()> {
     on("rm /etc/etcd-k3s/main/founding-permit")?;
     let (text, code) = said(&terraform, &[&APPLY[..], &["-refresh=false"]].concat())?;
     if code != 0 {
-        has(&text, &["the right to found it is used up", "apply again"])?;
+        has(&text, &["Code: k3s-no-permit", "apply again"])?;
     }
     terraform.apply()?;
     terraform.nothing_to_do()?;
@@ -83,7 +83,7 @@ fn a_refused_restart_says_who_is_down_and_why() -> Result<()> {
 
     // Another server can't join now. The one that is down is a warning, not an error.
     terraform.write("main.tf", &K3s::new(&lab, &FOUR)?.render())?;
-    refused(&terraform, &["Server a2 was not reached", "none can be added"])?;
+    refused(&terraform, &["Server a2 was not reached", "no member can be added"])?;
     let (text, _) = said(&terraform, &APPLY)?;
     ensure!(!text.contains("k3s on server a2 is not up"), "{text}");
     lab.start_sshd("a2")?;
@@ -105,7 +105,7 @@ fn the_first_of_a_list_is_taken_out_as_the_refusal_says() -> Result<()> {
     let before = one_cluster(&lab, &HOSTS)?;
     let writer = Writer::start(&lab, &HOSTS[1..])?;
     terraform.write("main.tf", &by_count(&three.render(), &HOSTS[1..])?)?;
-    refused(&terraform, &["A member can't move to another server"])?;
+    refused(&terraform, &["Code: member-server-changed"])?;
     ensure!(one_cluster(&lab, &HOSTS)? == before, "a member was changed");
     let stay = three.running(&HOSTS[1..]).render();
     terraform.write("main.tf", &(stay + &moved_from_count("etcd_k3s_server", &HOSTS[1..])))?;

@@ -58,7 +58,7 @@ fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
     eventually("a2 answers", || Ok(ctl(&lab, "a2", "get x").is_ok()))?;
     let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(&text, &["is a copy of that of a2", "That is safe now"])?;
+    has(&text, &["is a copy of the data of a2", "That is safe now"])?;
     let runs = lab.exec("b1", "systemctl is-active k3s")?.success();
     ensure!(!runs, "two processes have one ID by our doing");
     // The advice, word by word.
@@ -76,12 +76,18 @@ fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
     lab.exec("b1", "systemctl start --no-block k3s")?.ok()?;
     eventually("the plan shows it", || {
         let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
-        Ok(code == 2 && text.contains("\"copied\" -> \"running\"") && text.contains("is a copy of that of a2"))
+        Ok(code == 2 && text.contains("\"copied\" -> \"running\"") && text.contains("is a copy of the data of a2"))
     })?;
     ctl(&lab, "a1", "put written-through the-copy")?;
     let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
-    has(&text, &["The etcd on b1 runs as this member", "Stop the service on b1"])?;
+    has(
+        &text,
+        &[
+            "The etcd on b1 runs with this member's ID",
+            "Stop the etcd service on b1",
+        ],
+    )?;
 
     // That advice, word by word.
     lab.exec("b1", "systemctl stop k3s")?.ok()?;

@@ -74,7 +74,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
             options(", \"service-cidr\" = \"10.96.0.0/16\"", "", ""),
             [
                 "service-cidr of a k3s cluster can't be changed",
-                "On server a2 service-cidr",
+                "On server a2, service-cidr",
             ],
         ),
         (
@@ -198,7 +198,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
     has(
         &text,
         &[
-            "Warning: k3s on server b1 ends again and again",
+            "Warning: k3s on server b1 is in a crash loop",
             "-replace='etcd_k3s_server.<name>[\"b1\"]'",
             "That is safe now",
         ],
@@ -242,7 +242,7 @@ fn come_and_go(name: &str, extent: Extent) -> Result<()> {
         &[
             "Warning: The k3s cluster main has no quorum",
             "b1: its service is failed",
-            "Warning: Another user than root can change k3s on server b1",
+            "Warning: A user other than root can change k3s on server b1",
         ],
     )?;
     lab.exec("b1", &format!("chmod o-w {folder}"))?.ok()?;

@@ -136,7 +136,7 @@ fn of_refusals_about_a_members_data() -> Result<()> {
 
     // The same with data that is not needed.
     on(&lab, "b1", unreadable)?;
-    let (_, said) = night.refused(&usual, &["move it to another place"])?;
+    let (_, said) = night.refused(&usual, &["move it out of the data directory"])?;
     let data = path(&said, "The data directory is ")?;
     on(&lab, "b1", &format!("mv {data} /root/moved"))?;
     night.leads_out(&usual, &THREE).context("the data is moved away")?;
@@ -174,16 +174,19 @@ fn of_refusals_about_a_members_data() -> Result<()> {
             .member("version", whose(version, ETCD))
             .member("binary", format!("{{ host_path = {places} }}")))
     };
-    let (_, said) = night.refused(&grown(ETCD)?, &["its files are not this member's", "to another place"])?;
+    let (_, said) = night.refused(
+        &grown(ETCD)?,
+        &[
+            "its files are not this member's",
+            "Move the files out of the data directory",
+        ],
+    )?;
     let data = path(&said, "The data directory is ")?;
     on(&lab, "a2", &format!("mv {data} /root/of-others"))?;
 
     // An older etcd than the others have, and a newer one.
     for version in ["3.5.30", "3.7.3"] {
-        let (_, said) = night.refused(
-            &grown(version)?,
-            &["A member joins with the minor version of the others"],
-        )?;
+        let (_, said) = night.refused(&grown(version)?, &["Code: member-join-version-mismatch"])?;
         let right = between(&said, "`version` of this member to ", ", and apply")?;
         ensure!(right == "3.6", "{said}");
     }
@@ -214,13 +217,13 @@ fn of_refusals_without_a_quorum() -> Result<()> {
         &count(&THREE, 20001)?,
         &[
             "restarting this member would leave",
-            "take these out of the configuration",
-            "see the error of",
+            "remove those servers from the configuration",
+            "see the error for",
         ],
     )?;
     night.refused(
         &count(&THREE, 20001)?.members_on(&["b1", "c1"]),
-        &["Member a1 can't leave", "take these out of the configuration"],
+        &["Member a1 can't leave", "remove those servers from the configuration"],
     )?;
     night
         .terraform
@@ -239,7 +242,7 @@ fn of_refusals_without_a_quorum() -> Result<()> {
     lab.power_off("c1")?;
     let (said, _) = night.refused(
         &count(&THREE, 20002)?,
-        &["a1: it runs, and knows no leader", "stop its service"],
+        &["a1: its etcd is running, but has no leader", "stop its service"],
     )?;
     on(&lab, "a1", command(&said, "systemctl stop")?)?;
     night.refused(&count(&THREE, 20002)?, &["Member b1 is not up"])?;
@@ -253,11 +256,8 @@ fn of_refusals_without_a_quorum() -> Result<()> {
     for host in ["b1", "c1"] {
         on(&lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
     }
-    let guide = "\"Go on from a survivor\" in the guide on disaster recovery";
-    night.refused(
-        &count(&THREE, 20002)?,
-        &["there is no cluster that it could join", guide],
-    )?;
+    let guide = "\"Recover from quorum loss\" in the guide \"Disaster recovery\"";
+    night.refused(&count(&THREE, 20002)?, &["Code: member-no-cluster", guide])?;
     night.refused(
         &count(&THREE, 20002)?.members_on(&["b1", "c1"]),
         &["Member a1 can't leave"],
@@ -271,14 +271,14 @@ fn of_refusals_without_a_quorum() -> Result<()> {
     // As if c1 were lost as a whole: it answers.
     let (_, said) = night.refused(
         &recovering(&["a1", "b1"], "\"c1\"", "yes")?,
-        &["If that is what you want"],
+        &["Code: recovery-loss-not-accepted"],
     )?;
     let lost = recovering(&["a1", "b1"], "\"c1\"", &words(&said)?)?;
     night.refused(
         &lost,
         &[
             "Member c1 is not lost",
-            "take it out of `lost` and leave it in the configuration",
+            "remove the server from `lost` and keep it in the configuration",
         ],
     )?;
     let (_, said) = night.refused(&recovering(&THREE, "", "yes")?, &["accept_data_loss"])?;
@@ -295,12 +295,15 @@ fn of_refusals_without_a_quorum() -> Result<()> {
     back("b1")?;
     night.refused(
         &gone(&["a1", "b1"])?,
-        &["If the cluster has been recovered, take `recovery` out"],
+        &["Code: recovery-lost-server-stays", "remove `recovery`"],
     )?;
     let two = count(&["a1", "b1"], 20002)?;
     let (said, _) = night.refused(
         &two,
-        &["Servers belong to another cluster that is called main", "`recovery`"],
+        &[
+            "Servers belong to a different cluster that is also named main",
+            "`recovery`",
+        ],
     )?;
     on(&lab, "b1", command(&said, "systemctl disable --now etcd-main")?)?;
     night
@@ -323,7 +326,7 @@ fn of_refusals_to_found_a_cluster() -> Result<()> {
         &usual,
         &[
             "belongs to a cluster of the same name",
-            "If its state was lost, import it",
+            "state was lost, import the cluster",
         ],
     )?;
     night.import_as_said(&said)?;
@@ -337,8 +340,8 @@ fn of_refusals_to_found_a_cluster() -> Result<()> {
     for host in THREE {
         on(&lab, host, "mv /var/lib/etcd/main.removed-* /var/lib/etcd/main")?;
     }
-    let guide = "continue with \"Back from data that was set aside\"";
-    let (said, _) = night.refused(&usual, &["nothing there says of which cluster", guide])?;
+    let guide = "see \"Recover data that was moved aside\"";
+    let (said, _) = night.refused(&usual, &["says which cluster the data belongs to", guide])?;
     for host in THREE {
         on(&lab, host, command(&said, "mv -T /var/lib/etcd/main ")?)?;
     }
@@ -361,7 +364,7 @@ fn of_refusals_to_found_a_cluster() -> Result<()> {
     let elsewhere = self::usual(&lab, &others)?;
     night.refused(
         &elsewhere,
-        &["founding is under way", "Put `servers` back as they were"],
+        &["bootstrap is not finished", "Put `servers` back as they were"],
     )?;
     night.terraform.write("main.tf", &usual.render())?;
     night.terraform.apply()?;
@@ -373,7 +376,10 @@ fn of_refusals_to_found_a_cluster() -> Result<()> {
     for host in ["b1", "c1"] {
         on(&lab, host, "rm /etc/etcd/main/founding-permit")?;
     }
-    night.refused(&usual, &["\"Go on from a survivor\" in the guide on disaster recovery"])?;
+    night.refused(
+        &usual,
+        &["\"Recover from quorum loss\" in the guide \"Disaster recovery\""],
+    )?;
     let words = "main goes on from a1, and what only others had is lost";
     let recovery = format!(
         "{{ survivor = \"a1\", lost = [], accept_data_loss = {} }}",
@@ -421,7 +427,7 @@ fn of_other_refusals() -> Result<()> {
     let role = "resource \"etcd_role\" \"app\" {\n  cluster = etcd_cluster.main\n  name = \"app\"\n  \
                 permissions = [{ access = \"read\", prefix = \"app/\" }]\n  depends_on = [etcd_member.this]\n}\n";
     night.terraform.write("role.tf", role)?;
-    night.refused(&usual, &["The role \"app\" exists already", "Import it to change it"])?;
+    night.refused(&usual, &["The role \"app\" already exists", "Import the existing role"])?;
     let servers = lab_servers(&lab)?;
     let import = format!(
         "import {{\n  to = etcd_role.app\n  id = jsonencode({{ cluster = \"main\", name = \"app\", servers = {servers} }})\n}}\n"
@@ -434,7 +440,7 @@ fn of_other_refusals() -> Result<()> {
     // The cluster is tainted, while its members run and while they are stopped.
     for (stop, words) in [
         ("true", "still in use on server"),
-        ("systemctl stop etcd-main", "The cluster has data on server"),
+        ("systemctl stop etcd-main", "still holds data of the cluster"),
     ] {
         for host in THREE {
             on(&lab, host, stop)?;
@@ -469,7 +475,7 @@ fn of_other_refusals() -> Result<()> {
         &said,
         &[
             "still in use on server b1",
-            "add its etcd_member: `terraform apply` takes it over",
+            "add its etcd_member: `terraform apply` takes the member over",
         ],
     )?;
     night.leads_out(&usual, &THREE).context("it is added")?;

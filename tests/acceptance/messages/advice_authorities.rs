@@ -61,24 +61,21 @@ fn of_refusals_about_authorities() -> Result<()> {
     // Before there is a cluster.
     night.refused(
         &with("client", "client", "client")?,
-        &[
-            "have an authority in common",
-            "Make two authorities that have nothing in common",
-        ],
+        &["have a CA in common", "Use two unrelated CAs"],
     )?;
     night.refused(
         &with("peer", "client", "client")?,
         &[
-            "does not fit the authority for peers",
-            "Write the key of that authority there, and apply again",
+            "does not match the peer CA",
+            "Set it to the private key of that CA, and apply again",
         ],
     )?;
     ending(&folder, "ended", "-1 minute")?;
     night.refused(
         &with("ended", "client", "ended")?,
         &[
-            "ended at",
-            "Give the certificate of another authority in tls.peer_ca_certificate, with its key",
+            "expired at",
+            "Put the certificate of a new CA into tls.peer_ca_certificate, provide its private key",
         ],
     )?;
     night.terraform.write("main.tf", &good.render())?;
@@ -92,7 +89,7 @@ fn of_refusals_about_authorities() -> Result<()> {
     make_authorities(&next)?;
     night.refused(
         &with("next/peer", "client", "next/peer")?,
-        &["so write both keys there, one PEM block after the other"],
+        &["both the old and the new CA, one PEM block after the other"],
     )?;
     let both = "{ main = { peer_private_key = join(\"\\n\", [file(\"peer.key\"), file(\"next/peer.key\")]), client_private_key = file(\"client.key\") } }";
     let replaced = with("next/peer", "client", "next/peer")?;
@@ -103,7 +100,13 @@ fn of_refusals_about_authorities() -> Result<()> {
     for time in 1..=3 {
         let said = night.terraform.apply().with_context(|| format!("apply {time}"))?;
         let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-        has(&said, &["Add its key to that of the old one", "and apply three times"])?;
+        has(
+            &said,
+            &[
+                "Append its private key to the key of the old CA",
+                "and apply three times",
+            ],
+        )?;
     }
     night.is_whole(&HOSTS).context("another authority")?;
     night.leads_out(&replaced, &HOSTS).context("without the old key")
@@ -170,10 +173,15 @@ fn of_the_users_own(test: &str, kinds: &[&str]) -> Result<()> {
     let ending = Ending::form(&lab, &terraform, kinds)?;
     ending.wait()?;
     let night = Night { lab: &lab, terraform };
-    let advice = "Give the certificate of another authority in";
+    let advice = "Put the certificate of a new CA into";
     night.refused(
         &ending.before()?,
-        &["ended at", advice, "with its key, and apply", "restarted at once"],
+        &[
+            "expired at",
+            advice,
+            "provide its private key, and apply",
+            "restarts all members at once",
+        ],
     )?;
     night.leads_out(&ending.after()?, &HOSTS)
 }
@@ -217,7 +225,10 @@ fn the_authorities_that_a_cluster_made_have_ended() -> Result<()> {
     eprintln!("{}{}", planned.stdout, planned.stderr);
     let said = planned.stdout + &planned.stderr;
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    has(&said, &["ended at", "Set `tls.ca_rotation` to another text, and apply"])?;
+    has(
+        &said,
+        &["expired at", "Set `tls.ca_rotation` to a new value, and apply"],
+    )?;
     let night = Night { lab: &lab, terraform };
     night.leads_out(&usual.cluster("tls", "{ ca_rotation = \"2036\" }"), &HOSTS)
 }

@@ -45,7 +45,7 @@ fn of_refusals_to_recover_a_cluster() -> Result<()> {
     let lab = Builder::standard(&prefix("advice-recovery")).only(&THREE).up()?;
     let night = Night::new(&lab)?;
     let usual = usual(&lab, &THREE)?;
-    let out = "Take `recovery` out of the configuration, and apply";
+    let out = "Remove `recovery` from the configuration, and apply";
 
     // There is nothing to recover: the members run, or they are only stopped.
     let from_a1 = recovering(&usual, "a1", &[]);
@@ -54,14 +54,18 @@ fn of_refusals_to_recover_a_cluster() -> Result<()> {
     for host in THREE {
         on(&lab, host, "systemctl stop etcd-main")?;
     }
-    night.refused(&from_a1, &["Nothing is lost", out, "that starts their members"])?;
+    night.refused(&from_a1, &["Nothing is lost", out, "the apply starts the members"])?;
     night.leads_out(&usual, &THREE).context("all were stopped")?;
 
     // The survivor has no data.
     lose(&lab, &["a1", "b1"])?;
     night.refused(
         &from_a1,
-        &["Server a1 holds no data of a member", "Name another survivor"],
+        &[
+            "Code: recovery-no-data",
+            "Server a1 holds no member data",
+            "as the survivor",
+        ],
     )?;
     let from_c1 = recovering(&usual, "c1", &[]);
     night.leads_out(&from_c1, &THREE).context("another survivor")?;
@@ -75,14 +79,14 @@ fn of_refusals_to_recover_a_cluster() -> Result<()> {
     )?;
     night.refused(
         &from_c1,
-        &["\"Go on from a survivor\" in the guide on disaster recovery"],
+        &["\"Recover from quorum loss\" in the guide \"Disaster recovery\""],
     )?;
     night.terraform.write("main.tf", &usual.render())?;
     night.terraform.apply_fails()?;
     let (said, _) = night.refused(
         &from_c1,
         &[
-            "Server b1 belongs to a cluster of the same name",
+            "Server b1 belongs to a different cluster of the same name",
             "If the data on b1 is not needed",
         ],
     )?;
@@ -96,7 +100,7 @@ fn of_refusals_to_recover_a_cluster() -> Result<()> {
     night.terraform.run(&cluster)?.ok()?;
     fs::write(&state, before)?;
     lab.power_off("b1")?;
-    night.refused(&from_c1, &["If it is gone for good, name it in `lost`"])?;
+    night.refused(&from_c1, &["Code: recovery-unreached", "name it in `lost`"])?;
     let two = self::usual(&lab, &["a1", "c1"])?;
     night
         .leads_out(&recovering(&two, "c1", &["b1"]), &["a1", "c1"])
@@ -152,7 +156,7 @@ fn of_refusals_about_snapshots() -> Result<()> {
     on(&lab, "b1", "install -d -o admin /srv/snapshots")?;
     night.refused(
         &scheduled,
-        &["server b1 can't take snapshots by itself", "`chown root`, `chmod go-w`"],
+        &["server b1 can't take scheduled snapshots", "`chown root`, `chmod go-w`"],
     )?;
     on(&lab, "b1", "chown root /srv/snapshots; chmod go-w /srv/snapshots")?;
     night.leads_out(&scheduled, &THREE).context("the folder is root's")?;
@@ -172,8 +176,8 @@ fn of_refusals_about_snapshots() -> Result<()> {
     fs::remove_file(folder.join("action.db"))?;
     lab.power_off("b1")?;
     lab.power_off("c1")?;
-    let name_it = "name it with `member`";
-    invoked(&night, "etcd_snapshot.now", &["a1", "knows a leader", name_it])?;
+    let name_it = "name it in `member`";
+    invoked(&night, "etcd_snapshot.now", &["a1", "has a leader", name_it])?;
     taken("member = \"a1\"", &["-invoke=action.etcd_snapshot.now"]).context("the action")?;
     night.terraform.write("snapshot.tf", &resource(""))?;
     let only = "-target=etcd_snapshot.main";
@@ -198,8 +202,8 @@ fn of_refusals_about_snapshots() -> Result<()> {
     night.refused(
         &recovering(&usual, "a1", &[]),
         &[
-            "Server a1 holds no data",
-            "see \"Found a cluster from a snapshot\" in the guide",
+            "Server a1 holds no member data",
+            "see \"Restore from a snapshot\" in the guide",
         ],
     )?;
     night.terraform.write("main.tf", &usual.render())?;
@@ -244,7 +248,7 @@ fn of_refusals_about_members() -> Result<()> {
     lab.power_off("c1")?;
     night.refused(
         &usual,
-        &["must be a quorum of all with the new one", "Bring the others back"],
+        &["Code: member-join-unsafe", "Bring the unhealthy members back"],
     )?;
     lab.power_on("c1")?;
     night.leads_out(&usual, &four).context("there was no room")?;
@@ -255,17 +259,14 @@ fn of_refusals_about_members() -> Result<()> {
     on(&lab, "c1", "systemctl kill --signal=STOP etcd-main")?;
     ctl(&lab, "a1", &format!("member remove {id:x}"))?;
     let changed = usual.clone().member("config", "{ \"snapshot-count\" = \"20001\" }");
-    let (said, _) = night.refused(&changed, &["it was removed and has not ended yet", "Stop its service"])?;
+    let (said, _) = night.refused(&changed, &["Code: member-not-listed", "Stop the member's service"])?;
     on(&lab, "c1", command(&said, "systemctl stop")?)?;
     night.leads_out(&changed, &four).context("it was removed")?;
     night.leads_out(&usual, &four)?;
 
     // A server has the leftovers of another cluster with this name.
     on(&lab, "b1", "systemctl stop etcd-main; echo other >/etc/etcd/main/token")?;
-    let (said, _) = night.refused(
-        &usual,
-        &["belongs to another cluster of the same name", "set its data aside"],
-    )?;
+    let (said, _) = night.refused(&usual, &["Code: member-other-cluster", "move that member's data aside"])?;
     on(&lab, "b1", command(&said, "systemctl disable --now etcd-main")?)?;
     night.leads_out(&usual, &four).context("the data of another cluster")?;
 
@@ -279,13 +280,10 @@ fn of_refusals_about_members() -> Result<()> {
     second.terraform.configure(&beside.render())?;
     second.refused(
         &beside,
-        &[
-            "belongs to a cluster of the same name",
-            "choose another name for this one",
-        ],
+        &["belongs to a cluster of the same name", "choose a different name"],
     )?;
     let mut beside = beside.cluster("name", quoted("other"));
-    second.refused(&beside, &["port 2380 is in use by", "Choose another port"])?;
+    second.refused(&beside, &["port 2380 is in use by", "Choose a different port"])?;
     for host in two {
         beside = beside
             .server(host, "peer_port", "2390")
@@ -345,7 +343,10 @@ fn of_refusals_to_take_a_cluster_over() -> Result<()> {
     night.terraform.write("import.tf", &imports)?;
     let (_, said) = night.refused(
         &usual,
-        &["Server c1: it is started with wal-dir", "start it without this option"],
+        &[
+            "Server c1: the member is started with wal-dir",
+            "start the member without this option",
+        ],
     )?;
     let log = between(&said, "Stop the member, move ", " to `member/wal`")?;
     let back = format!(
@@ -397,13 +398,13 @@ fn of_refusals_to_take_a_cluster_over() -> Result<()> {
     night.terraform.write("main.tf", &usual.render())?;
     import(|address| !address.contains("this[\"c1\"]"))?;
     let newer = configuration(&lab, &THREE, "3.7.3", Kind::Debian)?;
-    night.refused(&newer, &["Adopt it with a version of 3.6", "in a later apply"])?;
+    night.refused(
+        &newer,
+        &["Adopt it with `version` set to a release of 3.6", "in a later apply"],
+    )?;
     night.refused(
         &usual,
-        &[
-            "this member was not imported",
-            "Import it with adopted_from, as the others",
-        ],
+        &["this member was not imported", "Import this member with adopted_from"],
     )?;
     import(|address| address.contains("this[\"c1\"]"))?;
     night.leads_out(&usual, &THREE).context("all are imported")?;

@@ -25,7 +25,7 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
     night.refused(
         &moved,
         &[
-            "it runs with its previous settings",
+            "was started with its previous settings",
             "Start the other members, and apply again",
         ],
     )?;
@@ -65,7 +65,7 @@ fn of_refusals_in_the_middle_of_a_change() -> Result<()> {
     let output = night.terraform.run(&invoke)?;
     let said = output.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(
-        said.contains("does not answer. Name another one, or take `member` out"),
+        said.contains("does not answer. Name a different member, or remove `member`"),
         "{said}"
     );
     action("")?;
@@ -93,7 +93,10 @@ fn of_a_refusal_of_members_too_far_apart() -> Result<()> {
     night.leads_out(&versions(ETCD, old), &THREE)?;
     let (_, said) = night.refused(
         &versions("3.7.3", old),
-        &["another member of the cluster still runs 3.5", "Then set 3.7"],
+        &[
+            "another member of the cluster still runs 3.5",
+            "Then set `version` to 3.7",
+        ],
     )?;
     let every = between(&said, "Set `version` of every member to ", ", and apply")?;
     ensure!(every == "3.6", "{said}");

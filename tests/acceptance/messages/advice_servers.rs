@@ -67,7 +67,7 @@ fn of_refusals_about_snapshots_that_servers_take() -> Result<()> {
     for host in THREE {
         raise(&lab, "a1", id_of(&lab, host)?, "CORRUPT")?;
     }
-    taken("", "name it with `member`")?;
+    taken("", "name it in `member`")?;
     taken("member = \"a1\"", "")?;
     ctl(&lab, "a1", "alarm disarm")?;
     fs::remove_file(night.terraform.work().join("snapshot.tf"))?;
@@ -90,9 +90,9 @@ fn of_refusals_after_another_members_failure() -> Result<()> {
     // etcd refuses an option on all of them.
     let (_, said) = night.refused(
         &option("{ \"auto-compaction-retention\" = \"never\" }"),
-        &["See the error of", "does not accept this configuration"],
+        &["Code: member-restarts-halted", "does not accept this configuration"],
     )?;
-    let failed = between(&said, "See the error of ", ", and apply again")?;
+    let failed = between(&said, "Fix the error that is reported for ", ", and apply again")?;
     ensure!(
         said.contains(&format!("server {failed}: etcd {ETCD} does not accept")),
         "{said}"
@@ -107,8 +107,8 @@ fn of_refusals_after_another_members_failure() -> Result<()> {
         on(&lab, host, fails)?;
     }
     let changed = option("{ \"snapshot-count\" = \"20001\" }");
-    let (_, said) = night.refused(&changed, &["was not restarted", "See the error of"])?;
-    let failed = between(&said, "See the error of ", ", and apply again")?;
+    let (_, said) = night.refused(&changed, &["was not restarted", "Code: member-restarts-halted"])?;
+    let failed = between(&said, "Fix the error that is reported for ", ", and apply again")?;
     ensure!(said.contains(&format!("Member {failed} is not up")), "{said}");
     for host in ["b1", "c1"] {
         on(
@@ -133,7 +133,7 @@ fn of_refusals_about_a_token() -> Result<()> {
         &usual,
         &[
             "holds the data of a member of this cluster",
-            "If its state was lost, import it",
+            "state was lost, import the cluster",
         ],
     )?;
     night.import_as_said(&said)?;
@@ -150,15 +150,15 @@ fn of_refusals_about_a_token() -> Result<()> {
         quoted(words)
     );
     let recovering = usual.clone().cluster("recovery", recovery);
-    night.refused(&recovering, &["Set another token"])?;
+    night.refused(&recovering, &["Set `token` to a different value"])?;
     let recovering = recovering.cluster("token", quoted("next"));
     let (_, said) = night.refused(
         &recovering,
         &["holds data of an unknown cluster", "write the cluster's `token` into"],
     )?;
-    let file = between(&said, "write the cluster's `token` into ", " there, and apply")?;
+    let file = between(&said, "write the cluster's `token` into ", " on b1, and apply")?;
     on(&lab, "b1", &format!("echo ours >{file}"))?;
-    night.refused(&recovering, &["Take `recovery` out of the configuration, and apply"])?;
+    night.refused(&recovering, &["Remove `recovery` from the configuration, and apply"])?;
     night.leads_out(&usual, &THREE).context("a quorum has its data")
 }
 
@@ -192,7 +192,7 @@ fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
         &usual,
         &[
             "client-cert-auth is off",
-            "Change the members to that first, one by one",
+            "First configure the members that way, one at a time",
         ],
     )?;
     for host in THREE {
@@ -211,7 +211,7 @@ fn of_refusals_to_upgrade_an_old_release() -> Result<()> {
         &with(ETCD)?,
         &[
             "Set `version` to 3.5.26 or a later patch level first",
-            &format!("Then go on to {ETCD}"),
+            &format!("Then upgrade to {ETCD}"),
         ],
     )?;
     night

@@ -40,8 +40,8 @@ fn a_plan_says_what_is_wrong_with_the_cluster() -> Result<()> {
         &text,
         &[
             "0 of its 3 members",
-            "2 are needed",
-            "a1: it runs, and knows no leader",
+            "a quorum needs 2",
+            "a1: its etcd is running, but has no leader",
             "a2: its service is inactive",
             "b1: its service is inactive",
         ],
@@ -74,8 +74,11 @@ fn a_plan_says_what_is_wrong_with_the_cluster() -> Result<()> {
         "it took {:?}",
         begun.elapsed()
     );
-    once(&text, "These members are not healthy: b1: its server was not reached")?;
-    has(&text, &["for the same reason as that of"])?;
+    once(
+        &text,
+        "These members are not healthy: b1: the server could not be reached",
+    )?;
+    has(&text, &["for the same reason as the member of"])?;
     lab.power_on("b1")?;
     eventually("b1 is back", || {
         Ok(lab.exec("b1", "systemctl is-active etcd-main")?.success())
@@ -158,7 +161,7 @@ fn what_ends_a_member_is_said_with_the_way_out() -> Result<()> {
     })?;
     let (text, code) = said(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
-    once(&text, "Warning: The member on server b1 ends again and again")?;
+    once(&text, "Warning: The member on server b1 is in a crash loop")?;
     has(
         &text,
         &[

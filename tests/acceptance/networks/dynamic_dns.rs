@@ -105,7 +105,7 @@ fn two_names_with_one_address_are_refused() -> Result<()> {
         );
     }
     terraform.configure(&configuration.render())?;
-    terraform.refuses(&["a1 answers there", &format!("let {ALIAS}:2380 lead to a2")])?;
+    terraform.refuses(&["a1 answers there", &format!("make {ALIAS}:2380 lead to a2")])?;
     nothing_left(&lab)
 }
 

@@ -66,7 +66,7 @@ fn what_is_in_the_way_on_a_server_is_said() -> Result<()> {
     .ok()?;
     let refused = terraform.apply_fails()?;
     ensure!(
-        refused.contains("can't get into /var/lib/etcd (root:root, mode 700)"),
+        refused.contains("cannot enter /var/lib/etcd (root:root, mode 700)"),
         "{refused}"
     );
 

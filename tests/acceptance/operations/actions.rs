@@ -104,12 +104,12 @@ fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
 
     ctl(&lab, "a1", &format!("put {LOCK} 'a colleague'"))?;
     let locked = refused(&terraform, "etcd_compact.history", &["-var=timeout=15s"])?;
-    ensure!(locked.contains("a colleague is changing this cluster"), "{locked}");
+    ensure!(locked.contains("a colleague holds the cluster lock"), "{locked}");
     ctl(&lab, "a1", &format!("del {LOCK}"))?;
     let future = refused(&terraform, "etcd_compact.history", &["-var=revision=900000"])?;
     ensure!(future.contains("revision 900000 does not exist yet"), "{future}");
     let said = invoke(&terraform, "etcd_compact.history", &[])?;
-    ensure!(said.contains("are removed. The cluster is at"), "{said}");
+    ensure!(said.contains("compacted the history before revision"), "{said}");
 
     let said = invoke(&terraform, "etcd_defragment.all", &[])?;
     for (host, before) in HOSTS.iter().zip(before) {
@@ -121,7 +121,11 @@ fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
 
     for &next in extent.pick(&["b1", "a1"][..], &["b1", "c1", "a1"][..]) {
         let said = invoke(&terraform, "etcd_move_leader.to", &[&format!("-var=leader={next}")])?;
-        ensure!(said.contains(&format!("{next} leads")), "{said}");
+        let moved = said.contains("the leadership moved from") && said.contains(&format!(" to {next}"));
+        ensure!(
+            moved || said.contains(&format!("{next} is already the leader")),
+            "{said}"
+        );
         ensure!(leader(&lab, &HOSTS)? == next, "{next} does not lead");
     }
 
@@ -186,7 +190,7 @@ fn keep_it_well(name: &str, extent: Extent) -> Result<()> {
     running.interrupt()?;
     let output = running.wait()?;
     ensure!(
-        output.stderr.contains("Stopped on request"),
+        output.stderr.contains("The action was stopped on request"),
         "{}{}",
         output.stdout,
         output.stderr

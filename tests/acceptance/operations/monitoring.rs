@@ -40,7 +40,7 @@ fn metrics_are_served_only_where_they_are_wanted() -> Result<()> {
         &format!("runuser -u nobody -- grep \"peer.}} {end}$\" /var/lib/etcd-metrics/main.member.prom"),
     )?;
     for (metrics, words) in [
-        ("{ port = 2379 }", "is for clients"),
+        ("{ port = 2379 }", "is already used for clients"),
         ("{ port = 9100 }", "nc (process"),
     ] {
         with(metrics)?;

@@ -170,7 +170,7 @@ fn what_breaks_after_founding_is_named() -> Result<()> {
     lab.exec("c1", "systemctl stop etcd-main")?.ok()?;
     let (seen, _) = look(&terraform)?;
     ensure!(
-        problems(&seen).contains("c1: its etcd does not run (the service is inactive)"),
+        problems(&seen).contains("c1: etcd is not running (the service is inactive)"),
         "{seen:#}"
     );
     let codes = seen["problem_codes"].as_array();
@@ -237,8 +237,8 @@ fn what_becomes_poor_after_founding_is_named() -> Result<()> {
     let said = change("20000")?;
     ensure!(
         said.contains("Member c1 is up, with warnings")
-            && said.contains("ms for a synchronous write of its log")
-            && said.contains("s ahead of that of the machine that runs Terraform"),
+            && said.contains("ms for a synchronous write of etcd's log")
+            && said.contains("s ahead of the clock of the machine that runs Terraform"),
         "{said}"
     );
     lab.exec("c1", "rm /usr/local/bin/date")?.ok()?;
@@ -285,7 +285,7 @@ fn what_becomes_poor_after_founding_is_named() -> Result<()> {
     let (seen, _) = look(&terraform)?;
     let said = problems(&seen);
     ensure!(
-        said.contains("c1: port 2380 of its etcd is taken by nc (process "),
+        said.contains("c1: etcd's port 2380 is in use by nc (process "),
         "{said}"
     );
     let said = terraform.apply_fails()?;

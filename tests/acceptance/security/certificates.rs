@@ -189,7 +189,7 @@ fn certificates_are_issued_anew_before_they_end() -> Result<()> {
     let plan = scene.terraform.run(&["plan", "-no-color", "-input=false"])?;
     let said = format!("{} {}", plan.stdout, plan.stderr);
     ensure!(said.contains("Certificates of the cluster main have expired"), "{said}");
-    ensure!(!said.contains("has no quorum"), "{said}");
+    ensure!(!said.contains("Code: no-quorum"), "{said}");
     scene
         .terraform
         .apply()

@@ -174,11 +174,7 @@ fn the_tunnel_goes_on_through_another_member() -> Result<()> {
     lab.exec("b1", "systemctl stop etcd-main.service")?.ok()?;
     let planned = terraform.run(&["plan", "-input=false", "-no-color", "-var=revision=2"])?;
     let words = planned.clone().ok()?;
-    ensure!(
-        words.contains("No member answers the tunnel now"),
-        "{words}{}",
-        planned.stderr
-    );
+    ensure!(words.contains("Code: tunnel-unanswered"), "{words}{}", planned.stderr);
     Ok(())
 }
 

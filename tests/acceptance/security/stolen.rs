@@ -68,7 +68,7 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     terraform.write("main.tf", &revoking(&FOUR, &serials)?)?;
     let said = terraform.apply_fails()?;
     ensure!(
-        said.contains("A certificate that is in use can't be revoked") && said.contains("Server b1"),
+        said.contains("A certificate that is in use can't be revoked") && said.contains("The member on server b1"),
         "{said}"
     );
     ensure!(

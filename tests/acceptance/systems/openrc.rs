@@ -27,7 +27,7 @@ fn members_run_under_openrc() -> Result<()> {
     let three = Configuration::new(&lab, &HOSTS, VERSION)?.member("snapshots", "{ schedule = \"minutely\" }");
     lab.close_port("c1", "a1", 2380)?;
     terraform.configure(&three.render())?;
-    terraform.refuses(&["to a1 port 2380", "though something listened there"])?;
+    terraform.refuses(&["to a1 port 2380", "though a process was listening on it"])?;
     lab.open_ports("a1")?;
     terraform.converge(&three.render())?;
     ensure!(terraform.attributes("etcd_server.a1")?["init_system"] == "openrc");

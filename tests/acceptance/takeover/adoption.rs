@@ -165,7 +165,7 @@ fn without_the_keys_of_its_authorities_a_cluster_keeps_them() -> Result<()> {
     let applied = terraform.apply()?;
     ensure!(
         applied.contains("7 imported, 0 added, 0 changed, 0 destroyed")
-            && applied.contains("The private keys of the authorities of main are not known"),
+            && applied.contains("Code: authority-keys-unknown"),
         "{applied}"
     );
     terraform.nothing_to_do()?;
@@ -175,7 +175,7 @@ fn without_the_keys_of_its_authorities_a_cluster_keeps_them() -> Result<()> {
     lab.exec("a1", "rm /etc/etcd/main/pki/server.crt")?.ok()?;
     let said = terraform.apply_fails()?;
     ensure!(
-        said.contains("the private key of the authority for clients is needed"),
+        said.contains("the private key of the CA for clients is missing"),
         "{said}"
     );
     let with_keys = configuration.provider("certificate_authorities", keys);
@@ -189,6 +189,9 @@ fn without_the_keys_of_its_authorities_a_cluster_keeps_them() -> Result<()> {
     let stranger = imports.replace("\"main\"", "\"other\"");
     terraform.write("main.tf", &(with_keys.render() + &stranger))?;
     let said = terraform.apply_fails()?;
-    ensure!(said.contains("this provider made no cluster \"other\" there"), "{said}");
+    ensure!(
+        said.contains("this provider created no cluster \"other\" there"),
+        "{said}"
+    );
     Ok(())
 }

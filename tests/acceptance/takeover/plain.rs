@@ -328,7 +328,7 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
         "7 to import, 0 to add, 4 to change, 0 to destroy".to_owned(),
         format!("\"{scheme}://203.0.113.11:2380\" -> \"{scheme}://a1.main.etcd.internal:2380\""),
         format!(
-            "- \"{}\" = \"not-adopted: runs the member, which was not adopted yet\" -> null",
+            "- \"{}\" = \"not-adopted: this service still runs the member, which has not been adopted yet\" -> null",
             kind.service()
         ),
     ] {

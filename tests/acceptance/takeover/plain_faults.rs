@@ -69,7 +69,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     refused(
         &terraform,
         &port,
-        &["Server c1: it listens for peers on port 2380, and the server's peer_port is 2390."],
+        &["Server c1: the member listens for peers on port 2380, but the server's peer_port is 2390."],
     )?;
     let two = ["a1", "b1"];
     let fewer = configuration(&lab, &two, VERSION, Kind::Debian)?.render() + &imports_of(&two)?;
@@ -77,7 +77,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
         &terraform,
         &fewer,
         &[
-            "It has a member",
+            "The cluster has a member",
             "(n-c1, http://203.0.113.30:2380) that runs on none of these servers",
         ],
     )?;
@@ -86,7 +86,10 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     refused(
         &terraform,
         &newer,
-        &["It runs etcd 3.6.16 and is still to be adopted. Adopt it with a version of 3.6"],
+        &[
+            "runs etcd 3.6.16 and has not been adopted yet",
+            "`version` set to a release of 3.6",
+        ],
     )?;
     ensure!(hosts(&lab)? == before, "a refusal changed something");
 
@@ -96,7 +99,10 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     refused(
         &terraform,
         &whole,
-        &["Access control is on in it (etcdctl auth enable), and the provider has no certificate of its user root"],
+        &[
+            "(etcdctl auth enable)",
+            "the provider has no certificate for the user root",
+        ],
     )?;
     ctl(&lab, "a1", "--user root:secret auth disable")?;
 
@@ -119,7 +125,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     refused(
         &terraform,
         &whole,
-        &["its data directory belongs to another user than its process"],
+        &["data directory is not owned by the user that runs etcd"],
     )?;
     owned_by("etcd")?;
 
@@ -177,7 +183,7 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     refused(
         &terraform,
         &configured,
-        &["was adopted, and its peer URL stays http://203.0.113", "on c1 the name"],
+        &["was adopted, but its peer URL stays http://203.0.113", "on c1 the name"],
     )?;
     one_cluster(&lab, &HOSTS)?;
     lab.exec("c1", "mv /root/nsswitch.conf /etc/nsswitch.conf")?.ok()?;
@@ -219,7 +225,7 @@ fn a_member_that_was_imported_and_has_lost_its_data_is_replaced_as_the_refusal_s
         &short.render(),
         &[
             "server c1: the provider has not adopted this member yet",
-            "If its data is lost",
+            "If the member's data is lost",
         ],
     )?;
     let lost = { member_list(&lab, "a1")?.into_iter() }.find(|one| one.name.contains("c1"));
@@ -229,7 +235,7 @@ fn a_member_that_was_imported_and_has_lost_its_data_is_replaced_as_the_refusal_s
     lab.exec("c1", "systemctl disable etcd")?.ok()?;
     terraform.write("main.tf", &configured)?;
     let plan = terraform.run(&["plan", "-no-color"])?.ok()?;
-    ensure!(!plan.contains("has no quorum"), "{plan}");
+    ensure!(!plan.contains("Code: no-quorum"), "{plan}");
     let said = terraform.apply_fails()?;
     lab.exec("c1", crate::messages::advice::between(&said, "If not, run `", "`")?)?
         .ok()?;

@@ -205,7 +205,7 @@ fn answers_are_bounded() {
         let cost = cost_of("hostile::etcd::a_call", kind);
         assert!(cost.took < TIME / 2, "{kind}: {:?}", cost.took);
         assert!(cost.error.contains("a1.main.test"), "{kind}: {}", cost.error);
-        let too_much = cost.error.contains("longer than any of etcd");
+        let too_much = cost.error.contains("longer than any answer that etcd gives");
         assert_eq!(too_much, kind != "allowed", "{kind}: {}", cost.error);
     }
 }

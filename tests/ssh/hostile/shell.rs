@@ -115,7 +115,11 @@ fn time_outs_hold() {
             "{kind}: {:?}",
             cost.took
         );
-        assert!(cost.error.contains("did not end within 4s"), "{kind}: {}", cost.error);
+        assert!(
+            cost.error.contains("did not finish within 4s"),
+            "{kind}: {}",
+            cost.error
+        );
     }
 }
 
@@ -149,7 +153,7 @@ fn an_upload_is_not_held_up_for_ever() {
     for (kind, cost) in kinds.into_iter().zip(waited) {
         let cost = cost.join().expect("a cost");
         assert!(cost.took < Duration::from_secs(90), "{kind}: {:?}", cost.took);
-        let names = ["root@127.0.0.1", "/nowhere/at/all", "took nothing for 60 s"];
+        let names = ["root@127.0.0.1", "/nowhere/at/all", "accepted no data for 60 s"];
         assert!(
             names.iter().all(|name| cost.error.contains(name)),
             "{kind}: {}",

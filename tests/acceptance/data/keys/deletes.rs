@@ -42,7 +42,7 @@ fn under_an_alias_a_user_goes_only_with_its_cluster() -> Result<()> {
         .text();
     ensure!(plan.matches("were not refreshed").count() == 1, "{plan}");
     ensure!(
-        !plan.contains("depends_on") && !plan.contains("could not be looked at"),
+        !plan.contains("depends_on") && !plan.contains("Code: access-not-observed"),
         "{plan}"
     );
     is_kept(&terraform, "destroy", &["-target=etcd_user.app"])?;

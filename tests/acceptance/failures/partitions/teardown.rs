@@ -84,7 +84,7 @@ fn while_everything_is_destroyed() -> Result<()> {
     for host in ["b1", "b2"] {
         for words in [
             format!("Server {host} was left as it is"),
-            format!("Server {host} was not cleared"),
+            format!("Server {host} was not cleaned up"),
         ] {
             ensure!(said.contains(&words), "not said: {words}\n{said}");
         }

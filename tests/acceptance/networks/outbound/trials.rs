@@ -121,11 +121,7 @@ fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
     for host in lab.hosts() {
         on(&lab, host, "touch -d '-400 days' /etc/etcd-links/main/key")?;
     }
-    ensure!(
-        terraform
-            .converge(&three.render())?
-            .contains("for links are to be replaced")
-    );
+    ensure!(terraform.converge(&three.render())?.contains("Code: link-keys-due"));
     // With its default penalties, this OpenSSH would block the home's address after three or four tries.
     (0..6).try_for_each(|_| thief("id", "Permission denied"))?;
     steal()?;

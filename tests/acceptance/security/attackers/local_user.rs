@@ -58,7 +58,7 @@ fn a_program_that_others_can_change_is_refused() -> Result<()> {
         Ok(())
     };
     refused(&[
-        "another user than root",
+        "a user other than root",
         &format!("{folder} 528287:0 755"),
         "chown root:root",
         "Nothing was changed",
@@ -80,7 +80,7 @@ fn a_program_that_others_can_change_is_refused() -> Result<()> {
     // Later it is drift, and nothing is done with it.
     lab.exec("a1", &format!("chmod o+w {folder}"))?.ok()?;
     let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
-    ensure!(plan.contains("another user than root can change it"), "{plan}");
+    ensure!(plan.contains("a user other than root can modify the binary"), "{plan}");
     lab.exec("a1", &format!("chmod o-w {folder}"))?.ok()?;
     terraform.nothing_to_do()?;
     terraform.destroy().map(drop)
