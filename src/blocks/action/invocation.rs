@@ -114,7 +114,13 @@ impl<'a> Invocation<'a> {
             ),
             Obstacle::Late(error) => self.busy(&error),
             Obstacle::Stopped => self.stopped(),
-            Obstacle::Refused(name, refusal) => self.trouble("was not restarted completely", format!("The member on {name}: {refusal}.")),
+            Obstacle::Refused { server, refusal, down } => {
+                let mut detail = format!("The member on {server} was not restarted: {refusal}.");
+                if !down.is_empty() {
+                    detail += &format!("\n\nThe members on these servers are down: {}.", down.join(", "));
+                }
+                self.trouble("was not restarted completely", detail)
+            }
             Obstacle::Unfinished(name) => {
                 let detail = format!(
                     "An earlier change of the cluster was interrupted, and has to be finished before {name} is restarted. Run `terraform apply`, and \

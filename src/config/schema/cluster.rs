@@ -170,8 +170,8 @@ attributes! {
         pub survivor: String [required],
         /// The servers that are permanently lost. They must no longer be in `servers`.
         pub lost: BTreeSet<String> [required, of_type(Type::List(Box::new(Type::String)))],
-        /// Confirms the loss, with the text that the error shows if it is missing: `<cluster> goes on from <survivor>, and what only <lost> had is
-        /// lost`.
+        /// Confirms the data loss with this sentence, which the error also shows: `Recover <cluster> from <survivor>, and lose the writes that only
+        /// <lost> had`.
         pub accept_data_loss: String [required],
     }
 

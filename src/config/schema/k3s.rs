@@ -102,7 +102,8 @@ attributes! {
         /// Options of `k3s server` by their names, without dashes in front, such as `{ "disable" = jsonencode(["traefik"]) }`. Lists are written
         /// with `jsonencode`.
         pub config: Option<BTreeMap<String, String>>,
-        /// What happens to `/var/lib/rancher/k3s` when this resource is destroyed: `keep_data` (the default) renames it, and `delete_data` deletes it.
+        /// What happens to `/var/lib/rancher/k3s` when this resource is destroyed: `keep_data` (the default) renames it, and `delete_data` deletes it
+        /// and `/var/lib/kubelet`.
         pub on_destroy: Option<String> [default("keep_data"), check(on_destroy)],
         /// The cluster's token. Needed if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive],
@@ -145,7 +146,7 @@ attributes! {
     /// The attribute `install`.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
     pub struct Install as INSTALL {
-        /// The path of a `k3s` binary that is already on the server. Only root may be able to change it.
+        /// The path of a `k3s` binary that is already on the server. The binary must be writable only by root.
         pub host_path: Option<String> [check(checks::path)],
         /// The path of a `k3s` binary on the machine that runs Terraform, which is copied to the server.
         pub upload: Option<String> [check(checks::path)],

@@ -123,7 +123,7 @@ attributes! {
     /// The attribute `binary`.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct BinaryModel as BINARY {
-        /// The path of an `etcd` binary, or of a directory with it, that is already on the server. Only root may be able to change it.
+        /// The path of an `etcd` binary, or of a directory with it, that is already on the server. The binary must be writable only by root.
         pub host_path: Option<String> [check(checks::path)],
         /// The path of a local `etcd` binary, or of a directory with `etcd`, `etcdctl` and `etcdutl`, that is copied to the server.
         pub upload: Option<String> [check(checks::path)],

@@ -38,7 +38,7 @@ attributes! {
         /// How host keys are checked. `strict` (the default): a host key has to be in `known_hosts_file` or in `ssh.host_key` of the server. `accept_new`:
         /// the first key that a server or its bastion presents is trusted and pinned in the server's state. Environment: `ETCD_SSH_HOST_KEY_CHECKING`.
         pub(super) host_key_checking: Option<String>,
-        /// How long one attempt to connect may take, from `2s` to `1h`, such as `15s` (the default).
+        /// How long one attempt to connect may take, from `1s` to `1h`, such as `15s` (the default).
         pub(super) connect_timeout: Option<String>,
         /// How often the provider sends a keep-alive message, from `2s` to `1h`, such as `15s` (the default). The provider closes the connection after
         /// three unanswered messages.

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Builder, Delay, Lab};
+use etcd_lab::{Builder, Delay};
 
 use crate::harness::complaint::Complaint;
 use crate::harness::configuration::Configuration;

@@ -9,7 +9,6 @@ use crate::harness::configuration::Configuration;
 use crate::harness::extent::Extent;
 use crate::harness::outside::{ctl, eventually, leader, leftovers, member_list, one_cluster};
 use crate::harness::scene::{Scene, VERSION};
-use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::prefix;
 

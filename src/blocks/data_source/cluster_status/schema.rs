@@ -146,7 +146,7 @@ attributes! {
         /// The source address of the connection, as `to` sees it. Behind a NAT it may differ from the address at which other servers reach `from`. Null if
         /// it is not known.
         source_address: String [computed],
-        /// The round-trip time in ms, in steps of a quarter, 1 at least. The kernel measures it if the server has `ss`. Otherwise it comes from etcd's
+        /// The round-trip time in ms, in steps of 25%, and at least 1. The kernel measures it if the server has `ss`. Otherwise it comes from etcd's
         /// probes, whose value is too low in the first minutes. If the value is close to the preflight's measurement, that measurement is shown.
         rtt_ms: f64 [computed],
         /// The packet loss from `from` to `to` since the connections were opened, in percent, rounded down. It is 0 until `from` has sent 500 packets. Null

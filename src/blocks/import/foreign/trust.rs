@@ -40,7 +40,7 @@ pub(super) async fn look(
     let read = on_each(connections, models, READ, false, |server, host| {
         let files = seen[server].foreign_member.certificates.clone();
         async move {
-            let script = Script::new("reading the certificates of the authorities")
+            let script = Script::new("reading the CA certificates")
                 .set("peer", &files.peer_authority)
                 .set("client", &files.client_authority)
                 .set("certificate", &files.certificate)

@@ -179,7 +179,10 @@ impl Life<'_> {
     }
 
     fn ctl(&self, arguments: &str) -> Result<String> {
-        ctl(self.lab, self.wanted.hosts.first().context("no host")?, arguments)
+        // Another change of the same step may have left a host without its member.
+        let mut answers = self.wanted.hosts.iter().map(|host| ctl(self.lab, host, arguments));
+        let first = answers.next().context("no host")?;
+        first.or_else(|error| answers.find_map(Result::ok).ok_or(error))
     }
 
     /// Each snapshot has its own name in a key, by which a restored cluster is known.
