@@ -11,6 +11,7 @@
 //! | `service_kill UNIT`, `service_reset UNIT…` | kills its processes; forgets its failures |
 //! | `service_enable UNIT…`, `service_enable_new UNIT…` | starts it at boot. The second one is faster, for a file that was not there before |
 //! | `service_disable UNIT…`, `service_retire UNIT…` | does not start it at boot. The second one stops it too |
+//! | `service_disable_old UNIT…` | a faster `service_disable`, for a unit whose file is removed later |
 //! | `services_prepare`, `services_reload` | before the first unit file is written; after one was changed or removed |
 //! | `services_stop_soon UNITS COMMAND` | stops them after the script has ended, and runs the command |
 //! | `reboot_soon` | reboots the machine after the script has ended |

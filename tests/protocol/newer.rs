@@ -215,7 +215,7 @@ async fn a_pass_is_opened_renewed_and_closed() {
         private: renewed.private,
     };
     let closed = client.close_ephemeral_resource(request).await.unwrap().into_inner();
-    assert_eq!(closed.diagnostics[0].detail, "pass-1+");
+    assert_eq!(closed.diagnostics[0].detail, "pass-1+\n\nCode: closed");
 }
 
 /// Identities, display names and resources, and what was said.

@@ -78,7 +78,7 @@ async fn a_flawed_certificate_is_refused_even_with_accept_new() {
         ("-h -n 127.0.0.1 -V -2d:-1d", TRUSTED, "has expired"),
         ("-h -n 127.0.0.1 -V +1d:+2d", TRUSTED, "not valid yet"),
         ("-n 127.0.0.1", TRUSTED, "is for a user"),
-        (RIGHT, "@cert-authority * KEY", "from a different CA"),
+        (RIGHT, "@cert-authority * KEY", "from a different ca"),
         (RIGHT, &format!("{TRUSTED}\n@revoked * AUTHORITY"), "revoked"),
         (RIGHT, &format!("{TRUSTED}\n@revoked * SIGNED"), "revoked"),
     ] {

@@ -268,7 +268,7 @@ mod tests {
             said(misspelt)
         );
         let other = r#"{"cluster": "main", "server": "b1", "servers": {"a1": {"private_address": "10.0.0.11"}}}"#;
-        assert!(said(other).contains(r#"no "b1" among"#), "{}", said(other));
+        assert!(said(other).contains(r#"no server "b1""#), "{}", said(other));
         let without = r#"{"cluster": "main", "server": "a1"}"#;
         assert!(said(without).contains("servers is missing"), "{}", said(without));
     }

@@ -312,7 +312,7 @@ mod tests {
         assert!(!log(28, 0, 0).is_read() && !log(28, 0, 27).is_read() && log(28, 0, 28).is_read());
         // After a raft snapshot of everything there is nothing to apply, and nothing is ever measured.
         assert!(log(28, 28, 0).is_read() && !log(29, 28, 0).is_read());
-        assert_eq!(log(29, 28, 0).to_string(), "it has applied 28 of 29");
+        assert_eq!(log(29, 28, 0).to_string(), "it has applied 28 of 29 committed entries");
     }
 
     fn any_seen() -> impl Strategy<Value = Seen> {

@@ -16,7 +16,7 @@ rest_member() {
   [ -d "$etc" ] || return 0
   rest_snapshots "$1"
   if has_unit "$unit"; then
-    service_disable "$unit"
+    service_disable_old "$unit"
     service_begin stop "$unit"
     tries=0
     while [ "$(service_value MainPID "$unit")" != 0 ] && [ $tries -lt 20 ]; do
@@ -108,7 +108,7 @@ remove_member() {
   if has_unit "$unit"; then
     account=$(unit_user "$unit")
     binaries=$(binaries_of "$unit")
-    service_disable "$unit"
+    service_disable_old "$unit"
     service_do stop "$unit"
     unit_remove "$unit"
     services_reload

@@ -56,6 +56,7 @@ service_disable() {
   for rc_unit in "$@"; do rc-update --quiet del "${rc_unit%.service}" default >/dev/null 2>&1 || true; done
   sync_names /etc/runlevels/default/.
 }
+service_disable_old() { service_disable "$@"; }
 service_retire() { service_disable "$@"; service_do stop "$@" 2>/dev/null || true; }
 services_prepare() { (umask 022; mkdir -p "$rc_units"); }
 # rc_put FILE TEXT

@@ -11,7 +11,9 @@ sync_enabled() { sync_names /etc/systemd/system/*.wants/. /etc/systemd/system/*.
 service_enable() { fit_sandbox; systemctl --quiet enable -- "$@" && sync_enabled; }
 service_enable_new() { fit_sandbox; systemctl --quiet --no-reload enable -- "$@" && sync_enabled; }
 service_disable() { systemctl --quiet disable -- "$@" 2>/dev/null || true; sync_enabled; }
-service_retire() { systemctl --quiet disable --now -- "$@" 2>/dev/null || true; sync_enabled; }
+# A reload reads all units, and systemd does nothing else meanwhile. The next boot reads the links by itself.
+service_disable_old() { systemctl --quiet --no-reload disable -- "$@" 2>/dev/null || true; sync_enabled; }
+service_retire() { systemctl --quiet --no-reload disable --now -- "$@" 2>/dev/null || true; sync_enabled; }
 services_prepare() { :; }
 services_reload() { fit_sandbox; systemctl daemon-reload; }
 services_stop_soon() {

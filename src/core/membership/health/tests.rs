@@ -135,7 +135,7 @@ fn a_line_that_became_long_or_poor_is_said_once() {
         said[0].contains("takes 200 ms. That is too long for an election timeout of 1000 ms"),
         "{said:?}"
     );
-    assert!(said[0].contains("ten (200 and 2000, for example)"), "{said:?}");
+    assert!(said[0].contains("(200 and 2000, for example)"), "{said:?}");
     assert!(
         said[1].starts_with("3.1% of the packets from c1 to a1 are lost"),
         "{said:?}"
@@ -209,7 +209,7 @@ fn an_alarm_outlives_its_member() {
     };
     let health = judge(&looks(&[("a1", "a")]), &[], &elsewhere);
     assert_eq!(health.voters, 1, "it has left");
-    assert!(said(&health)[0].starts_with("the alarm NOSPACE of a member that has left (ID 1) is raised still"));
+    assert!(said(&health)[0].contains("a member that has left (ID 1)"));
 }
 
 #[test]

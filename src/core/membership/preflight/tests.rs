@@ -186,7 +186,7 @@ fn slow_and_full_disks_are_told_from_those_that_will_do() {
     let slow = disk(vec![210.0; 5], 50_000);
     assert!(refused(&slow)[0].starts_with("b1: half of the synchronous writes to /var/lib/etcd take 210 ms or more"));
     assert!(warned(&slow).is_empty());
-    assert!(refused(&disk(Vec::new(), 100))[0].starts_with("b1: 100 MiB are free in /var/lib/etcd"));
+    assert!(refused(&disk(Vec::new(), 100))[0].starts_with("b1: only 100 MiB are free in /var/lib/etcd"));
     assert!(warned(&disk(vec![1.0], 1000))[0].starts_with("On b1 only 1000 MiB are free"));
 }
 
