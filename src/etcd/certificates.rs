@@ -44,7 +44,9 @@ pub enum CertificateError {
     /// The text isn't a certificate in PEM form.
     #[error("this is not a certificate in PEM form: {0}")]
     NotACertificate(String),
-    #[error("the certificate of {subject} is not a CA certificate: its basic constraints lack CA:TRUE")]
+    #[error(
+        "the certificate of {subject} is not a CA certificate: its basic constraints lack CA:TRUE. Give the certificate of the CA itself"
+    )]
     NotACa { subject: String },
     #[error("the private key of the CA {subject} can't be read. It must be an unencrypted key in PEM form ({why})")]
     UnreadableKey {
@@ -54,13 +56,16 @@ pub enum CertificateError {
         why: String,
     },
     /// The key belongs to another certificate.
-    #[error("the private key does not match the certificate of the CA {subject}")]
+    #[error(
+        "the private key does not match the certificate of the CA {subject}. Give the private key that belongs to this certificate"
+    )]
     OtherKey {
         /// The authority's subject.
         subject: String,
     },
     #[error(
-        "the CA {subject} expired at {not_after}: no member and no client would trust the certificates that it signs"
+        "the CA {subject} expired at {not_after}: no member and no client would trust the certificates that it signs. Use a CA that is still valid: see \
+         the guide \"TLS\""
     )]
     ExpiredCa { subject: String, not_after: OffsetDateTime },
     #[error("the certificate of {subject} can't be issued: {why}")]

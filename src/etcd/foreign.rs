@@ -84,7 +84,10 @@ impl Endpoint {
 #[strum(prefix = "adoption-")]
 pub enum Obstacle {
     /// It is not said, or not said well, where it listens.
-    #[error("{option} is {value:?}, which is not a list of URLs with ports that are all http or all https")]
+    #[error(
+        "{option} is {value:?}, which is not a list of URLs with ports that are all http or all https. Correct that option in the member's current \
+         configuration, and restart the member before you adopt it"
+    )]
     #[strum(serialize = "invalid-urls")]
     Urls { option: &'static str, value: String },
     /// One with TLS, the other one without.
@@ -110,7 +113,10 @@ pub enum Obstacle {
         problem: &'static str,
     },
     /// A number that is none.
-    #[error("{option} is {value:?}, which is not a number of milliseconds")]
+    #[error(
+        "{option} is {value:?}, which is not a number of milliseconds. Correct that option in the member's current configuration, and restart the member \
+         before you adopt it"
+    )]
     #[strum(serialize = "invalid-timing")]
     Milliseconds { option: &'static str, value: String },
     /// An option of which nothing could be adopted.

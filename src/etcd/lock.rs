@@ -25,7 +25,8 @@ const RETRY: Duration = Duration::from_millis(500);
 pub enum LockError {
     /// Another run holds the lock.
     #[error(
-        "{holder} holds the cluster lock, and did not finish in time. If that run has died, its lock expires {} later. Then apply again",
+        "{holder} holds the cluster lock, and did not finish in time. Wait for that run to finish. If that run has died, its lock expires {} later. Then \
+         apply again",
         humantime::format_duration(OUTLIVES)
     )]
     Held {
@@ -38,10 +39,10 @@ pub enum LockError {
     /// An alarm is raised, and too few servers gave theirs.
     #[error(
         "an alarm (NOSPACE or CORRUPT) keeps etcd from writing, so it can't store the cluster's lock. In that case the provider takes the lock on the \
-         servers of the voting members instead, but it reached too few of those servers"
+         servers of the voting members instead, but it reached too few of those servers. Restore SSH access to those servers"
     )]
     TooFew,
-    #[error("the cluster's lock could not be taken: no member answers")]
+    #[error("the cluster's lock could not be taken: no member answers. Check that the members are running")]
     NoMemberAnswers,
 }
 

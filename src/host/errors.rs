@@ -13,7 +13,9 @@ pub(super) const DIALLING: &str = "opening a TCP connection";
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The name has no address.
-    #[error("{server}: the name {host} can't be resolved: {detail}")]
+    #[error(
+        "{server}: the name {host} can't be resolved: {detail}. Check the name's spelling, and that the name resolves on the machine that runs Terraform"
+    )]
     Resolve {
         /// `user@host:port`.
         server: String,
@@ -125,7 +127,10 @@ pub enum ConnectError {
         gaps: Vec<Gap>,
     },
     /// The machine let none of the credentials in.
-    #[error("{server}: authentication failed. Tried: {}. The server accepts: {offered}", if .tried.is_empty() { "nothing (no credentials were given)".to_owned() } else { .tried.join("; ") })]
+    #[error(
+        "{server}: authentication failed. Tried: {}. The server accepts: {offered}. Check the user and its key or password in `ssh`",
+        if .tried.is_empty() { "nothing (no credentials were given)".to_owned() } else { .tried.join("; ") }
+    )]
     Authentication {
         /// `user@host:port`.
         server: String,
@@ -136,7 +141,8 @@ pub enum ConnectError {
     },
     /// None of the credentials could be tried. The fault is local, so a retry won't help.
     #[error(
-        "{server}: no usable credentials: {}. The server accepts: {offered}. Nothing was sent. Correct the credentials in `ssh`",
+        "{server}: no usable credentials: {}. The server accepts: {offered}. Nothing was sent. Correct the credentials in `ssh` of the etcd_server or of \
+         the provider",
         if .tried.is_empty() { "no credentials were given".to_owned() } else { .tried.join("; ") }
     )]
     Unusable {
@@ -339,7 +345,8 @@ pub enum RunError {
         waited: Duration,
     },
     /// The script was not sent.
-    #[error("{server}: \"{title}\" did not begin within {}s, since an earlier step is still running on the server", waited.as_secs())]
+    #[error("{server}: \"{title}\" did not begin within {}s, since an earlier step is still running on the server. Wait for that step to finish, and apply \
+        again", waited.as_secs())]
     Busy {
         /// `user@host:port`.
         server: String,
@@ -358,7 +365,8 @@ pub enum RunError {
     },
     /// The script ran, but its answer can't be used.
     #[error(
-        "{server}: the output of \"{title}\" can't be used: {fault}. Either the server is damaged, or it is not the server that you expect"
+        "{server}: the output of \"{title}\" can't be used: {fault}. Either the server is damaged, or it is not the server that you expect. Check the \
+         server's address, and log in to check the machine"
     )]
     Answer {
         /// `user@host:port`.
@@ -418,7 +426,9 @@ pub enum UploadError {
         source: std::io::Error,
     },
     /// Other bytes than expected arrived; nothing was put in place.
-    #[error("{server}: {path} arrived with sha256 {seen} instead of {expected}; nothing was changed")]
+    #[error(
+        "{server}: {path} arrived with sha256 {seen} instead of {expected}; nothing was changed. Apply again to repeat the upload"
+    )]
     Checksum {
         /// `user@host:port`.
         server: String,
@@ -429,7 +439,7 @@ pub enum UploadError {
         seen: String,
     },
     /// The connection ended, or the user asked to stop, in the middle; nothing was put in place.
-    #[error("{server}: the upload of {path} was interrupted: {detail}")]
+    #[error("{server}: the upload of {path} was interrupted: {detail}. Apply again to repeat the upload")]
     Broken {
         /// `user@host:port`.
         server: String,

@@ -212,7 +212,8 @@ pub fn root_error(stderr: &str) -> RootError {
         };
     }
     let said = match stderr.trim().is_empty() {
-        true => "the login shell exited without any output. Check the user's shell in /etc/passwd, and the shell's startup files (~/.bashrc)".to_owned(),
+        true => "the login shell exited without any output. On the server, check the SSH user's shell in /etc/passwd, and the shell's startup files \
+            (~/.bashrc)".to_owned(),
         false => last_lines(stderr, 5),
     };
     RootError::Other { said }

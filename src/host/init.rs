@@ -136,7 +136,8 @@ impl InitSystem {
             Self::Other(name) => Some((
                 format!("Server {server} runs neither systemd nor OpenRC"),
                 format!(
-                    "The server's init process (PID 1) is {name}. Members run as services, so a server needs systemd or OpenRC."
+                    "The server's init process (PID 1) is {name}. Members run as services, so a server needs systemd or OpenRC. Use a machine or an image \
+                     that has one of them."
                 ),
             )),
             Self::Systemd { .. } | Self::OpenRc { .. } => None,

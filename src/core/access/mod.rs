@@ -130,7 +130,9 @@ pub enum AccessRefusal {
     #[strum(serialize = "request-too-large")]
     RequestTooLarge(usize),
     /// `name` is escaped, and `flaw` goes on from it.
-    #[error("the name \"{name}\" {flaw}. So the provider can't pass the name to Terraform unchanged. {advice}")]
+    #[error(
+        "the name \"{name}\" {flaw}. That is the name of a key, user or role in etcd, and the provider can't pass the name to Terraform unchanged. {advice}"
+    )]
     #[strum(serialize = "key-not-text")]
     NameNotText {
         name: String,

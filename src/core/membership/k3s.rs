@@ -110,7 +110,7 @@ impl fmt::Display for K3sRefusal {
             Self::OtherData(path) => write!(
                 f,
                 "holds the data of a different k3s installation in {path}, which would become part of the new cluster. If you don't need that data, move \
-                 it out of that directory"
+                 it out of that directory, and apply again"
             ),
             Self::Foreign(what) => write!(
                 f,
@@ -119,9 +119,9 @@ impl fmt::Display for K3sRefusal {
             ),
             Self::Lacks(what) => f.write_str(what),
             Self::Removed => f.write_str(
-                "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server holds \
-                 data, so there is no cluster to join. This server's data may be the last copy, and was not changed. Bring the other servers back. If \
-                 they are gone, restore a snapshot with k3s",
+                "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server holds data, \
+                 so there is no cluster to join. This server's data may be the last copy, and was not changed. Bring the other servers back. If they are \
+                 gone, restore a snapshot with k3s: see \"Recover from quorum loss\" in the guide \"k3s across networks\"",
             ),
             Self::Unprepared => f.write_str(
                 "does not have the addresses of its cluster yet, so k3s was not started. Apply again, without `-target`: etcd_k3s_cluster \
@@ -334,10 +334,15 @@ pub enum NotNow {
     )]
     OtherAddress,
     /// There is a quorum, and no member list that most members confirm.
-    #[error("the cluster has a quorum, but a majority of its members did not report the same member list in time")]
+    #[error(
+        "the cluster has a quorum, but a majority of its members did not report the same member list in time. Usually a member is slow, or another run is \
+         changing the list. Check that Terraform reaches all servers, and apply again"
+    )]
     InDoubt,
     /// This other server is being started as the first one.
-    #[error("server {0} is bootstrapping the cluster, and is not ready yet")]
+    #[error(
+        "server {0} is bootstrapping the cluster, and is not ready yet. Apply again when k3s is ready on that server"
+    )]
     Founding(String),
     /// This server runs with other options, of those that all servers must share.
     #[error("server {0} has different k3s options")]

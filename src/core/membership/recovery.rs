@@ -80,7 +80,7 @@ impl fmt::Display for RecoveryRefusal {
             RecoveryRefusal::Unreached(why) => write!(
                 f,
                 "could not be inspected, and is not named in `lost`. Its member may still be running and form a quorum with other members. Bring the \
-                 server back, or name it in `lost` if it is gone for good. The error was: {why}"
+                 server back, or name it in `lost` if it is gone for good. Then apply again. The error was: {why}"
             ),
             RecoveryRefusal::Leader => f.write_str(
                 "has a member that has a leader, so the cluster has a quorum, and there is nothing to recover. Remove `recovery` from the configuration, \

@@ -157,12 +157,12 @@ pub fn defragment(
 pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Result<Option<u64>, String> {
     if let Some(name) = wanted {
         let Some(one) = members.iter().find(|one| one.name == name) else {
-            return Err(format!("server {name} has no member in the member list"));
+            return Err(format!("server {name} has no member in the member list. Name a server that has a voting member"));
         };
         return match one {
             one if one.id == leader => Ok(None),
             one if !one.voter => Err(format!(
-                "the member on {name} is a learner: it has no vote, so it cannot become the leader"
+                "the member on {name} is a learner: it has no vote, so it cannot become the leader. Name a server that has a voting member"
             )),
             one if one.says.is_none() => Err(Unsafe::Unresponsive(name.to_owned()).to_string()),
             one => Ok(Some(one.id)),
@@ -172,7 +172,8 @@ pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Resul
     let fit = fit.filter_map(|one| Some((one.says.as_ref()?.applied, one.id)));
     match fit.max() {
         Some((_, id)) => Ok(Some(id)),
-        None => Err("no voting member other than the leader answers".to_owned()),
+        None => Err("no voting member other than the leader answers, so no member can take over the leadership. Bring the other members back, and run this \
+            action again".to_owned()),
     }
 }
 
@@ -192,7 +193,7 @@ pub enum History {
 pub fn compaction(current: i64, history: History) -> Result<Option<i64>, String> {
     match history {
         History::From(revision) if revision > current => Err(format!(
-            "revision {revision} does not exist yet: the cluster is at revision {current}"
+            "revision {revision} does not exist yet: the cluster is at revision {current}. Name that revision or an earlier one"
         )),
         History::From(revision) => Ok((revision > 0).then_some(revision)),
         History::Keep(revisions) => Ok(Some(current.saturating_sub(revisions)).filter(|revision| *revision > 0)),

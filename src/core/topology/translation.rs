@@ -93,7 +93,9 @@ pub enum TranslationError {
         "the pool has no address left for server {server}. Give the cluster a larger pool. The other servers keep their addresses"
     )]
     PoolFull { server: ServerName },
-    #[error("server {server}: {address} is not an IPv4 address, and only IPv4 addresses can be translated")]
+    #[error(
+        "server {server}: {address} is not an IPv4 address, and only IPv4 addresses can be translated. Give the server an IPv4 address"
+    )]
     NotIpv4 {
         server: ServerName,
         field: AddressField,
@@ -116,7 +118,8 @@ pub enum TranslationError {
     NoRelay { server: ServerName },
     /// The embedded etcd has its ports and no others.
     #[error(
-        "server {server}: the embedded etcd of k3s always uses port 2379 for clients and 2380 for peers, so port {port} can't be used"
+        "server {server}: the embedded etcd of k3s always uses port 2379 for clients and 2380 for peers, so port {port} can't be used. Leave that port at \
+         its default"
     )]
     Port {
         server: ServerName,

@@ -27,7 +27,8 @@ pub enum Unfit {
     #[error("it has the critical extension {0}, which etcd does not know")]
     CriticalExtension(String),
     #[error(
-        "a test certificate for {names} fails verification ({why}). If the CA has name constraints, they must permit all of these names"
+        "the provider made a test certificate for {names} under this CA, and that certificate fails verification ({why}). If the CA has name constraints, \
+         they must permit all of these names"
     )]
     Rejected { names: String, why: String },
 }

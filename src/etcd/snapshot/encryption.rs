@@ -25,7 +25,10 @@ pub enum DecryptionError {
     InvalidKey,
     #[error("`age_identity` (or ETCD_AGE_IDENTITY) can't be read: {0}")]
     Flawed(Flaw),
-    #[error("the snapshot is encrypted for different keys than the keys in `age_identity`")]
+    #[error(
+        "the snapshot is encrypted for different keys than the keys in `age_identity` (or ETCD_AGE_IDENTITY). Add the age private key of a recipient for \
+         which the snapshot was encrypted"
+    )]
     OtherKey,
     #[error("the snapshot is damaged or truncated, so it can't be decrypted. Use an earlier snapshot")]
     Damaged,

@@ -72,8 +72,8 @@ impl ClusterComplaints<'_> {
     fn dialled_names(&self) -> String {
         let named = self.cluster.servers.values().filter_map(|server| match server.public_address.as_ref()?.parse() {
             Ok(Address::Name(name)) => Some(format!(
-                "\n\nThe other servers reach {} by the name {name}. Check on those servers that all A records of that name are right: `getent ahostsv4 \
-                 {name}`.",
+                "\n\nThe other servers reach {} by the name {name}. If that name resolves to a wrong address, they cannot connect to that member. Check on \
+                 those servers that all A records of that name are right: `getent ahostsv4 {name}`.",
                 server.name
             )),
             _ => None,

@@ -128,13 +128,14 @@ impl Sight {
     /// [`NotAdoptable`].
     pub fn member(&self, service: &str, server: &ServerModel) -> Result<(ForeignMember, Version), NotAdoptable> {
         if !self.loaded && !self.ours {
-            return Err(NotAdoptable::because(format!("there is no service {service}")));
+            return Err(NotAdoptable::because(format!("there is no service {service}. In adopted_from, name the systemd service that runs etcd")));
         }
         let Some(executable) = &self.executable else {
-            return Err(NotAdoptable::because(format!("the service {service} does not run")));
+            return Err(NotAdoptable::because(format!("the service {service} does not run. Only a running member can be adopted, so start that service first")));
         };
         if self.version.is_empty() {
-            let problem = format!("the service {service} runs {executable}, which does not identify itself as etcd");
+            let problem = format!("the service {service} runs {executable}, which does not identify itself as etcd. Only a service whose main process is \
+                etcd can be adopted");
             return Err(NotAdoptable::because(problem));
         }
         let version = Version::parse(&self.version).map_err(|error| NotAdoptable::because(error.to_string()))?;
@@ -210,13 +211,13 @@ fn misplaced(foreign_member: &ForeignMember, server: &ServerModel) -> Vec<String
         let ports: Vec<String> = urls.iter().map(|url| url.port.to_string()).collect();
         if !urls.iter().any(|url| url.port == port) {
             obstacles.push(format!(
-                "the member listens for {what} on port {}, but the server's {attribute} is {port}",
+                "the member listens for {what} on port {}, but the server's {attribute} is {port}. Set {attribute} to the port that the member uses",
                 ports.join(", ")
             ));
         } else if !urls.iter().any(|url| url.port == port && url.takes(&addresses)) {
             obstacles.push(format!(
                 "the member listens for {what} neither on the server's private_address {} nor on the loopback address. So the provider can't reach the \
-                 member through the server's SSH connection",
+                 member through the server's SSH connection. Have the member listen on one of these addresses too",
                 server.private_address
             ));
         }
@@ -270,9 +271,9 @@ mod tests {
         let (foreign_member, version) = sight().member("etcd.service", &server()).unwrap();
         assert!(!foreign_member.tls && version.to_string() == "3.5.30");
         let none = Sight::default();
-        assert_eq!(said(&none, &server()), "there is no service etcd.service");
+        assert!(said(&none, &server()).starts_with("there is no service etcd.service. "));
         let stopped = Sight { loaded: true, ..none };
-        assert_eq!(said(&stopped, &server()), "the service etcd.service does not run");
+        assert!(said(&stopped, &server()).starts_with("the service etcd.service does not run. "));
         let other = Sight {
             version: String::new(),
             ..sight()

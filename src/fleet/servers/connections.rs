@@ -66,7 +66,10 @@ impl fmt::Debug for AuthorityKeys {
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
     /// The provider has no configuration, or one that is not known yet.
-    #[error("the provider's configuration is not known yet, so servers can't be reached")]
+    #[error(
+        "the provider's configuration is not known yet, so servers can't be reached. First apply the resources that the provider block depends on \
+         (`-target`)"
+    )]
     NotConfigured,
     /// The SSH configuration is of no use.
     #[error(transparent)]

@@ -143,7 +143,8 @@ impl Service {
         if !raw.flatmap.is_empty() {
             return Err(Diagnostic::error(
                 format!("{name}: the state is in a form from before Terraform 0.12"),
-                "No version of this provider wrote such state. Remove the resource from the state and import it.",
+                "No version of this provider wrote such state, so the provider can't read it. Remove the resource from the state and import it. Removing \
+                 it with `terraform state rm` changes nothing on the servers.",
             )
             .into());
         }
@@ -166,7 +167,8 @@ impl Service {
                     format!("{name}: the state can't be read"),
                     // Report only the position: the text there may be a secret.
                     format!(
-                        "The state has invalid JSON at line {}, column {}.",
+                        "The state has invalid JSON at line {}, column {}. Restore an earlier version of the state, or remove the resource from the state \
+                         and import it.",
                         error.line(),
                         error.column()
                     ),
@@ -462,7 +464,7 @@ impl Service {
         if answer.state.is_null() && !answer.diagnostics.has_errors() {
             answer.diagnostics.push(Diagnostic::error(
                 format!("{}: nothing to import", entry.name),
-                format!("No object was found with {said}."),
+                format!("No object was found with {said}. Check the ID or identity of the import."),
             ));
         }
         let imported = if answer.diagnostics.has_errors() {

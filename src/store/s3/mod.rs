@@ -51,7 +51,7 @@ pub enum S3Error {
     #[error("the store's {0}, in the provider's `s3` or in Amazon's environment variables")]
     Setting(&'static str),
     /// The store's answers contradict each other.
-    #[error("the store accepted the object, but did not store all of it")]
+    #[error("the store accepted the object, but did not store all of it. Check the store, and try again")]
     NotStored,
     /// The listing has no end.
     #[error(

@@ -46,7 +46,10 @@ pub(crate) enum BinaryError {
         "server {server} has no etcd at {path}: binary.host_path has to be the etcd binary, or a directory that contains it"
     )]
     NotThere { server: String, path: String },
-    #[error("the binary at {path} on server {server} is etcd {found}, but `version` is {wanted}")]
+    #[error(
+        "the binary at {path} on server {server} is etcd {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of \
+         the wanted version"
+    )]
     OtherVersion {
         server: String,
         path: String,
@@ -55,7 +58,8 @@ pub(crate) enum BinaryError {
         wanted: Version,
     },
     #[error(
-        "{path} has the SHA-256 sum {found}, but binary.sha256 is {wanted}. Nothing was changed on server {server}"
+        "{path} has the SHA-256 sum {found}, but binary.sha256 is {wanted}. Nothing was changed on server {server}. Check that the file is the build that \
+         you want. If it is, correct binary.sha256, and apply again"
     )]
     OtherSum {
         server: String,

@@ -89,15 +89,17 @@ pub(crate) enum BringUpError {
         code: &'static str,
     },
     /// The service failed while it was waited for.
-    #[error("the member's service on server {server} failed. The last lines of its log:\n{log}")]
+    #[error(
+        "the member's service on server {server} failed. Correct the cause that the log shows, and apply again. The last lines of its log:\n{log}"
+    )]
     Failed {
         server: String,
         /// From the journal.
         log: String,
     },
     #[error(
-        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last}\n\
-         The last lines of its log:\n{log}",
+        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last}\nUsually a peer port is blocked. Check \
+         that the servers reach each other at their peer ports, and apply again.\nThe last lines of its log:\n{log}",
         humantime::format_duration(Duration::from_secs(.waited.as_secs()))
     )]
     NoHealth {
@@ -147,8 +149,8 @@ pub(crate) enum BringUpError {
     /// The members disagree on their list.
     #[error(
         "the member of server {server} was not changed. The cluster has a quorum, but a majority of its members did not report the same member list in \
-         time. A member may be slow, or another run may be changing the list. If Terraform can't reach a server, fix that first. Then apply again. If a \
-         plan reports a split brain, follow its advice"
+         time. So the provider can't tell whether the change is safe. Usually a member is slow, or another run is changing the list. If Terraform can't \
+         reach a server, fix that first. Then apply again. If a plan reports a split brain, follow its advice"
     )]
     InDoubt { server: String },
     /// The snapshot that it is to start with is of a newer etcd.
@@ -186,11 +188,15 @@ pub(crate) enum BringUpError {
     },
     /// Others can't dial it by its name.
     #[error(
-        "the member of server {server} was adopted, but its peer URL stays {url} for now: {why}. Correct that, and apply again"
+        "the member of server {server} was adopted, but its peer URL stays {url} for now: {why}. The member keeps running at that URL. The provider \
+         changes the URL to the member's DNS name only when all servers reach the member by that name. Correct the name resolution or the connection, and \
+         apply again"
     )]
     Rename { server: String, url: String, why: String },
     /// Something on the server is in the way of snapshots by a timer.
-    #[error("server {server} can't take scheduled snapshots: {why}. Nothing was changed on this server")]
+    #[error(
+        "server {server} can't take scheduled snapshots: {why}. Nothing was changed on this server. Correct that, and apply again"
+    )]
     Scheduled { server: String, at: Setting, why: String },
     /// No certificate to talk to the members with.
     #[error(transparent)]

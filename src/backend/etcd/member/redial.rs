@@ -73,9 +73,9 @@ impl BringUp<'_> {
             .values("stale")
             .map(|far| {
                 format!(
-                    "the member is still connected to {far}, an address that no server of the cluster has any more. The connection could not be closed \
-                     by the provider, which needs `ss` of iproute2, and a kernel with INET_DIAG_DESTROY. The member reconnects when that connection \
-                     breaks"
+                    "the member is still connected to {far}, an address that no server of the cluster has any more. The connection could not be closed by \
+                     the provider: closing it needs `ss` of iproute2 and a kernel with INET_DIAG_DESTROY on the member's server. No action is needed. The \
+                     member reconnects when that connection breaks, which can take minutes"
                 )
             })
             .collect();

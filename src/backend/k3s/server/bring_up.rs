@@ -86,7 +86,8 @@ impl BringUp<'_> {
             }
         }
         Err(self.not_now(
-            "none of the servers through which it could join has a token in /var/lib/rancher/k3s/server/token"
+            "none of the servers through which it could join has a token in /var/lib/rancher/k3s/server/token. Check that k3s runs on the other servers, \
+             and apply again"
                 .to_owned(),
         ))
     }
@@ -172,7 +173,8 @@ impl BringUp<'_> {
             },
             Obstacle::Halted(failed) => {
                 let why =
-                    format!("the rolling restart stopped, because {failed} did not become healthy after its restart");
+                    format!("the rolling restart stopped, because {failed} did not become healthy after its restart. Fix the error that is reported for \
+                        {failed}, and apply again");
                 not_now(why, Vec::new())
             }
             Obstacle::Refused(_, Some(damage)) => {
@@ -211,25 +213,26 @@ fn reason(refusal: &MemberRefusal, down: &[Down]) -> String {
     };
     match *refusal {
         MemberRefusal::NoQuorum => format!(
-            "the cluster has no quorum: no server that responds has an etcd leader. Bring back {names} first. If only this change can bring the cluster \
-             back, run `{}` on this server. Then apply again",
+            "the cluster has no quorum: no server that responds has an etcd leader. Bring back {names} first. Then apply again. The cluster may also be \
+             down because of a setting that this apply corrects. In that case, run `{}` on this server before you apply: a stopped k3s keeps its data, and \
+             the apply starts it with the new settings",
             by_hand::stop("k3s")
         ),
         MemberRefusal::NoCluster => format!(
-            "no server that responds has an etcd leader, so there is no cluster to join. Bring back {names} first"
+            "no server that responds has an etcd leader, so there is no cluster to join. Bring back {names} first, and apply again"
         ),
         MemberRefusal::Quorum { others, healthy } => format!(
             "its old etcd member has lost its data, and can't be removed without a quorum. {} of the {others} other voters have to agree, but only \
-             {healthy} are healthy. Bring back {names} first",
+             {healthy} are healthy. Bring back {names} first, and apply again",
             quorum(others)
         ),
         MemberRefusal::NoRoom { voters, healthy } => format!(
             "only {healthy} of {voters} voters are healthy, so no member can be added. Bring back {names} first, or remove dead servers from the \
-             configuration"
+             configuration. Then apply again"
         ),
         MemberRefusal::Restart { voters, healthy } => format!(
             "a restart would cause quorum loss. Of {voters} voting members, {} have to stay healthy during the restart, but only {healthy} of the other \
-             members are healthy. Bring back {names} first",
+             members are healthy. Bring back {names} first, and apply again",
             quorum(voters)
         ),
         _ => refusal.to_string(),

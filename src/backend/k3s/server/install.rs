@@ -265,9 +265,10 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
     }
     is_wanted(install, &path, sum.as_deref()).map_err(&failed)?;
     match (found, &server.version) {
-        (None, _) => Err(failed(format!("there is no k3s binary at {path}"))),
+        (None, _) => Err(failed(format!("there is no k3s binary at {path}. Correct `install`, and apply again"))),
         (Some(found), Some(wanted)) if version_text(&found) != version_text(wanted) => Err(failed(format!(
-            "the binary at {path} is k3s {found}, but `version` is {wanted}"
+            "the binary at {path} is k3s {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of the wanted \
+             version"
         ))),
         (Some(version), _) => Ok(Program { path, version, sum }),
     }
@@ -287,7 +288,8 @@ async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
 fn is_wanted(install: &Install, path: &str, found: Option<&str>) -> Result<(), String> {
     match (&install.sha256, found) {
         (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
-            "{path} has the SHA-256 {found}, but `sha256` is {wanted}. Nothing was changed on this server"
+            "{path} has the SHA-256 {found}, but `sha256` is {wanted}. Nothing was changed on this server. Check that the file is the build that you want. \
+             If it is, correct `sha256`, and apply again"
         )),
         _ => Ok(()),
     }

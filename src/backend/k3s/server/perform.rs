@@ -287,7 +287,8 @@ impl Backend for Reached<'_, '_> {
 
     fn still_differs_error(&self, _: &Installed) -> BringUpError {
         self.up.not_now(
-            "its files still differ from the configuration after each time that the provider writes them".to_owned(),
+            "its files still differ from the configuration after each time that the provider writes them. Check whether another program changes the files, \
+             and apply again".to_owned(),
         )
     }
 
@@ -361,7 +362,8 @@ impl Backend for Reached<'_, '_> {
     }
 
     async fn no_answer_error(&self, _: Duration, (): ()) -> BringUpError {
-        self.failure("k3s is running on this server, but its etcd member did not become a voter in time")
+        self.failure("k3s is running on this server, but its etcd member did not become a voter in time. Check that the servers reach each other at their \
+            peer ports, and apply again")
             .await
     }
 

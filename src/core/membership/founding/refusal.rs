@@ -40,7 +40,7 @@ pub(crate) fn port_taken(port: u16, process: &str) -> String {
     match cluster.and_then(|name| name.strip_suffix(".service")) {
         Some(cluster) => format!(
             "port {port} is in use by the preflight check of the etcd cluster {cluster}, which a different run of this provider started on this server. \
-             The port is released when that run finishes, or within 45 s if that run was interrupted. Then apply again"
+             The port is released when that run finishes, or within 45 s if that run was interrupted. Wait for that. Then apply again"
         ),
         None => format!(
             "port {port} is in use by {process}. Choose a different port with the server's peer_port or client_port. If that process is not needed, stop \

@@ -10,8 +10,9 @@ impl fmt::Display for Remark {
         match self {
             Self::SlowDisk(ms) => write!(
                 f,
-                "takes {ms:.0} ms for a synchronous write of etcd's log, on average since the member started. Every write to the cluster waits for such \
-                 a disk write, and a leader with such a disk loses its leadership. A synchronous write should take 10 ms or less"
+                "takes {ms:.0} ms for a synchronous write of etcd's log, on average since the member started. Every write to the cluster waits for such a \
+                 disk write, and a leader with such a disk loses its leadership. A synchronous write should take 10 ms or less. Reduce other load on that \
+                 disk, or give the member a faster disk"
             ),
             Self::Clock(ms) => {
                 let direction = if *ms < 0 { "behind" } else { "ahead of" };
@@ -53,11 +54,12 @@ impl fmt::Display for Problem {
             } => write!(
                 f,
                 "it is unknown whether there is a quorum. {healthy} of {voters} voting members are known to be healthy, and {quorum} are needed. The \
-                 servers of {unreached} members could not be reached"
+                 servers of {unreached} members could not be reached. Restore SSH access to those servers, and check again"
             ),
             Self::Leaders => write!(
                 f,
-                "the members follow different leaders: an election is under way, or the network is partitioned"
+                "the members follow different leaders: an election is under way, or the network is partitioned. Check again in a minute. If the leaders \
+                 still differ, check the connections between the members in `links`"
             ),
             Self::Unreached(name, why) => write!(f, "{name}: its server can't be reached: {why}"),
             Self::Stopped(name, state, log) => write!(
@@ -71,7 +73,7 @@ impl fmt::Display for Problem {
             Self::SlowDisk(name, ms) => write!(
                 f,
                 "{name}: its disk takes {ms:.0} ms for a synchronous write. Heartbeats and every write to the cluster wait for the disk. A synchronous \
-                 write should take 10 ms or less"
+                 write should take 10 ms or less. Reduce other load on that disk, or give the member a faster disk"
             ),
             Self::Timing(pair, ms, election) => write!(
                 f,
@@ -89,19 +91,23 @@ impl fmt::Display for Problem {
                 pair.from, pair.to
             ),
             Self::Unhealthy(name, why) => write!(f, "{name}: etcd is not healthy: {why}"),
-            Self::NotListed(name) => write!(f, "{name}: the member is not in the cluster's member list"),
+            Self::NotListed(name) => write!(f, "{name}: the member is not in the cluster's member list. Before you apply, rule out a split brain: see \
+                \"Split brain\" in the guide \"Troubleshooting\""),
             Self::Foreign(name) => write!(
                 f,
-                "the member list has the member {name}, which is on none of the configured servers"
+                "the member list has the member {name}, which is on none of the configured servers. Add that member's server to `servers`, or remove the \
+                 member with `etcdctl member remove` if it is gone for good"
             ),
-            Self::Alarm(name, alarm) => write!(f, "{name}: the alarm {alarm} is raised"),
+            Self::Alarm(name, alarm) => write!(f, "{name}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
+                and for CORRUPT"),
             Self::AlarmElsewhere(who, alarm) => write!(
                 f,
                 "the alarm {alarm} of {who} is still raised, and blocks writes to the cluster; the action `etcd_disarm_alarms` disarms the alarm"
             ),
             Self::NearlyFull(name, percent) => write!(
                 f,
-                "{name}: its database has reached {percent}% of the quota; at 100% etcd refuses writes"
+                "{name}: its database has reached {percent}% of the quota; at 100% etcd refuses writes. Compact and defragment the database: see the guide \
+                 \"When the database is full\""
             ),
             Self::Certificate(name, kind, days) if *days < 0 => {
                 write!(

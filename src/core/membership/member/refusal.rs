@@ -200,9 +200,9 @@ impl fmt::Display for MemberRefusal {
             ),
             MemberRefusal::JoinFirst { voters, servers } => write!(
                 f,
-                "the cluster has {voters} voting members for its {servers} servers, so a restart would cause a temporary quorum loss. The missing \
-                 members have to join first. Nothing was changed on this server. If they have joined by now, apply again, without `-target`. If they \
-                 can't join with a changed `version` or option, revert that change, apply, and make the change afterwards. If a server is to have no \
+                "the cluster has {voters} voting members for its {servers} servers, so a restart would cause a temporary quorum loss. The missing members \
+                 have to join first. Nothing was changed on this server. Usually it is enough to apply again, without `-target`, once they have joined. If \
+                 they can't join with a changed `version` or option, revert that change, apply, and make the change afterwards. If a server is to have no \
                  member, remove it from `servers`"
             ),
             MemberRefusal::Disagree(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
@@ -216,19 +216,22 @@ impl fmt::Display for MemberRefusal {
                  settings afterwards",
             ),
             MemberRefusal::NoQuorum => f.write_str(
-                "this change restarts the member, but the cluster has no quorum: no member that responds has a leader. Nothing was changed on this \
-                 server. Bring a quorum back, and apply again. If only this change can bring the quorum back, look at the list of members below. If \
-                 this member is listed as having no leader, stop its service. Then apply again",
+                "this change restarts the member, but the cluster has no quorum: no member that responds has a leader. Nothing was changed on this server. \
+                 Bring a quorum back, and apply again. The cluster may also be down because of a setting that this apply corrects. In that case, and if \
+                 the list below says that this member has no leader, stop its service. Then apply again: a stopped member keeps its data, and starts with \
+                 the new settings",
             ),
             MemberRefusal::AuthorityEnded => f.write_str(
                 "the CA that the member trusts has expired, and this apply rotates it. The apply also changes `version` or `peer_port`, which only works \
-                 while the members can connect to each other. Put both attributes back as they were, and apply. Change them after the CA is rotated",
+                 while the members can connect to each other. With an expired CA they cannot. Put both attributes back as they were, and apply. Change \
+                 them after the CA is rotated",
             ),
             MemberRefusal::Unlisted => f.write_str(
                 "the member is running, but is not in the cluster's member list: it was removed, and its process has not exited yet. Stop the member's \
-                 service, and apply again. The member then joins again",
+                 service, and apply again. The member then joins again, and gets its data from the other members",
             ),
-            MemberRefusal::Copied => f.write_str("this server has the data of a different member, or a different server is running with this member's data"),
+            MemberRefusal::Copied => f.write_str("this server has the data of a different member, or a different server is running with this member's \
+                data. See \"A member with copied or outdated data\" in the guide \"Troubleshooting\""),
             MemberRefusal::Version { minor, last } if minor < last => write!(
                 f,
                 "`version` is etcd 3.{minor}, but the cluster has converted its data for 3.{last}, and an older etcd does not start on that data. Set \

@@ -91,7 +91,8 @@ impl From<Finding<'_>> for Note {
             }
             Finding::Slow(name, place, ms) => {
                 let text = format!(
-                    "On {name} one in four synchronous writes to {place} takes {ms:.0} ms or more. A write should take {WRITE_WARNS_MS:.0} ms or less"
+                    "On {name} one in four synchronous writes to {place} takes {ms:.0} ms or more. A write should take {WRITE_WARNS_MS:.0} ms or less. \
+                     This does not stop the apply, but etcd waits for such a write at each change. For production, put the data directory on a faster disk"
                 );
                 Self::new("disk-slow", Severity::Warning, text)
             }
@@ -103,7 +104,8 @@ impl From<Finding<'_>> for Note {
             }
             Finding::NearlyFull(name, place, mib) => {
                 let text = format!(
-                    "On {name} only {mib} MiB are free in {place}: less than the {FREE_WARNS_MIB} MiB that etcd's database may grow to"
+                    "On {name} only {mib} MiB are free in {place}: less than the {FREE_WARNS_MIB} MiB that etcd's database may grow to. This does not stop \
+                     the apply. Free up disk space there before the database grows"
                 );
                 Self::new("disk-nearly-full", Severity::Warning, text)
             }

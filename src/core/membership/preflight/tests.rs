@@ -180,7 +180,8 @@ fn slow_and_full_disks_are_told_from_those_that_will_do() {
     assert_eq!(
         warned(&disk(writes, 50_000)),
         [
-            "On b1 one in four synchronous writes to /var/lib/etcd takes 25 ms or more. A write should take 10 ms or less"
+            "On b1 one in four synchronous writes to /var/lib/etcd takes 25 ms or more. A write should take 10 ms or less. This does not stop the \
+             apply, but etcd waits for such a write at each change. For production, put the data directory on a faster disk"
         ]
     );
     let slow = disk(vec![210.0; 5], 50_000);
@@ -208,7 +209,8 @@ fn slow_and_lossy_networks_are_named() {
     assert_eq!(
         warned(&found),
         [
-            "Between the networks A and C a round trip takes up to 201 ms, and 1.9% of the packets are lost, which slows down writes"
+            "Between the networks A and C a round trip takes up to 201 ms, and 1.9% of the packets are lost, which slows down writes. The cluster still \
+             works, so no action is needed if slower writes are acceptable. See the guide \"Latency\""
         ]
     );
     let stray = findings(vec![pair(
