@@ -157,8 +157,8 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             }
             SharedRefusal::AuthoritySwapped { subject } => {
                 let detail = format!(
-                    "{subject} is a CA of this cluster already, in the other role: the peer CA can't become the client CA, or the reverse. Every \
-                     client could act as a member of the cluster. Use a new CA."
+                    "{subject} is a CA of this cluster already, in the other role: the peer CA can't become the client CA, or the reverse. Every client \
+                     could act as a member of the cluster. Use a new CA, one that this cluster has not used in either role."
                 );
                 Diagnostic::error("Peers and clients need separate CAs", detail).at(CLUSTER.tls())
             }
@@ -177,8 +177,8 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             }
             SharedRefusal::NoTunnels { name } => {
                 let detail = "The SSH server there does not forward TCP connections. Without forwarding, the provider needs bash on the server, and \
-                    `MaxSessions 4` or more. Nothing was changed. Provide both, or write `AllowTcpForwarding local` into the server's sshd_config. \
-                    Then run the command again.";
+                    `MaxSessions 4` or more. Nothing was changed. Install bash and set `MaxSessions`, or write `AllowTcpForwarding local` into the \
+                    server's sshd_config. Then run the command again.";
                 Diagnostic::error(format!("etcd on server {name} could not be reached over SSH"), detail)
             }
             SharedRefusal::ServerAccessDenied { name, error } => {

@@ -336,8 +336,8 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::LinkKeysDue { server } => {
                 let summary = format!("The SSH link keys of server {server} are due for rotation");
-                let detail = "The keys of the SSH links that `outbound_only` servers use are a year old, or their rotation was not finished. \
-                    `terraform apply` rotates the keys if it reaches all servers that have links.";
+                let detail = "The keys of the SSH links that `outbound_only` servers use are a year old, or their rotation was not finished. `terraform \
+                    apply` rotates the keys if it reaches all servers that have links. No other action is needed.";
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(server))
             }
             Warning::AuthorityEnded {
@@ -388,8 +388,9 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::AuthorityInCommon { reason, severity } => {
                 let detail = format!(
-                    "Peers and clients have a CA in common: {reason}. Every client could act as a member of the cluster. Use two unrelated CAs. Or \
-                     configure only the two intermediate CAs, without the CA that signed them: members trust an intermediate CA directly."
+                    "Peers and clients have a CA in common: {reason}. With a shared CA, every client could act as a member of the cluster. Use two \
+                     unrelated CAs. Or configure only the two intermediate CAs, without the CA that signed them: members trust an intermediate CA \
+                     directly."
                 );
                 let said = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
                 Diagnostic { severity, ..said }.at(CLUSTER.tls().client_ca_certificate())
@@ -397,7 +398,9 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::AuthorityOfUnknownIssuer { client, peer } => {
                 let detail = format!(
                     "{} signed {}, the client CA. The configuration does not include the certificate of {}. If {}, the peer CA, signed that \
-                     certificate, every client can act as a member of the cluster. Use a peer CA that can't sign other CAs (`pathlen:0`).",
+                     certificate, every client can act as a member of the cluster. If you know that the peer CA did not sign that certificate, directly \
+                     or through other CAs, no action is needed. To rule it out and clear this warning, use a peer CA that can't sign other CAs \
+                     (`pathlen:0`).",
                     client.issuer, client.subject, client.issuer, peer.subject
                 );
                 Diagnostic::warning(code, "Client certificates may chain to the peer CA", detail)
@@ -406,7 +409,7 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::SnapshotMayBeOld { member, revision } => {
                 let detail = format!(
                     "The member on {member} had no leader when the snapshot was taken. The snapshot holds that member's data, up to revision \
-                     {revision}. Other members may have newer data."
+                     {revision}. Other members may have newer data. Keep this snapshot, and take a new one when the cluster has a leader again."
                 );
                 Diagnostic::warning(code, "The snapshot may be out of date", detail).at(SNAPSHOT.member())
             }
@@ -427,10 +430,12 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::SnapshotRevisionDropped { newest, before, taken } => {
                 let choice = match taken {
                     true => {
-                        "`newest` is the latest snapshot. If you need the earlier data, write the path of the older snapshot into `restore.snapshot_file`."
+                        "The attribute `newest` of this data source is the latest snapshot, with the lower revision. If you need the earlier data, \
+                         write the path of the older snapshot into `restore.snapshot_file`."
                     }
                     false => {
-                        "The latest snapshot is of an empty cluster, so `newest` is the last snapshot that has data."
+                        "The latest snapshot is of an empty cluster, so this data source skips it: the attribute `newest` is the most recent snapshot \
+                         that has data. No action is needed to restore that data."
                     }
                 };
                 let detail = format!(
@@ -445,7 +450,8 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::OldSnapshotsStay { file, error } => {
                 let detail = format!(
-                    "The new snapshot {file} is stored, but older snapshots next to it could not be deleted: {error}. The next snapshot tries again."
+                    "The new snapshot {file} is stored, but older snapshots next to it could not be deleted: {error}. The next snapshot tries again. If \
+                     this warning repeats, correct that error, or the snapshots will pile up."
                 );
                 Diagnostic::warning(code, "Old snapshots could not be deleted", detail).at(SNAPSHOT.directory())
             }

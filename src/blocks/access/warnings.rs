@@ -59,7 +59,8 @@ impl From<Warning<'_>> for Diagnostic {
             ),
             Warning::Left { what, why } => (
                 format!("{what} was left in the cluster's data"),
-                format!("{why} This run destroys the cluster too, so Terraform forgets the resource. Member data that is moved aside still contains it."),
+                format!("{why} This run destroys the cluster too, so Terraform forgets the resource. Member data that is moved aside still contains it. \
+                    No action is needed."),
             ),
             Warning::MayRemain { what, why, command } => (
                 format!("{what} may remain in etcd"),
@@ -99,9 +100,9 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::PermissionNotText { cluster, role } => (
                 format!("The role {role:?} has a permission that Terraform can't represent"),
                 format!(
-                    "The key of the permission is not UTF-8 in normal form C, or has characters that control a terminal. The state shows the \
-                     permission without a key, and the next change of the role revokes the permission. `sudo etcdctl-{cluster} role get` on a server \
-                     lists the permissions of a role."
+                    "The key of the permission is not UTF-8 in normal form C, or has characters that control a terminal. The state shows the permission \
+                     without a key, and the next change of the role revokes the permission. `sudo etcdctl-{cluster} role get` on a server lists the \
+                     permissions of a role. If clients need that permission, grant it with etcdctl to a role that Terraform does not manage."
                 ),
             ),
         };

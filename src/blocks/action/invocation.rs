@@ -110,14 +110,16 @@ impl<'a> Invocation<'a> {
         let error = match obstacle {
             Obstacle::NoQuorum => self.trouble(
                 "has no quorum",
-                "No member of a quorum answers, so nothing was changed. `data \"etcd_cluster_status\"` shows the state of each member.",
+                "No member of a quorum answers, so nothing was changed. `data \"etcd_cluster_status\"` shows the state of each member. Bring a majority \
+                 of the members back, and invoke the action again.",
             ),
             Obstacle::Late(error) => self.busy(&error),
             Obstacle::Stopped => self.stopped(),
             Obstacle::Refused { server, refusal, down } => {
                 let mut detail = format!("The member on {server} was not restarted: {refusal}.");
                 if !down.is_empty() {
-                    detail += &format!("\n\nThe members on these servers are down: {}.", down.join(", "));
+                    detail += &format!("\n\nThe members on these servers are down: {}. Bring these members back, and invoke the action \
+                        again.", down.join(", "));
                 }
                 self.trouble("was not restarted completely", detail)
             }

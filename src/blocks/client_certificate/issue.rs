@@ -50,7 +50,7 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<Issued, Diagno
     };
     let Some(certificate) = text(client.certificate()) else {
         return Err(at(
-            "The cluster has no client CA, so it accepts clients without certificates.".to_owned(),
+            "The cluster has no client CA, so it accepts clients without certificates. Remove this etcd_client_certificate.".to_owned(),
         ));
     };
     let given = text(CERTIFICATE.client_ca_private_key_wo()).or_else(|| text(CERTIFICATE.client_ca_private_key()));

@@ -21,7 +21,7 @@ pub fn validate(config: &Value) -> Diagnostics {
         diagnostics.push(at(
             CERTIFICATE.cluster().any(),
             "The cluster has no TLS",
-            "`tls.enabled` is false, so clients of this cluster need no certificates.",
+            "`tls.enabled` is false, so clients of this cluster need no certificates. Remove this etcd_client_certificate.",
         ));
     }
 
@@ -30,7 +30,8 @@ pub fn validate(config: &Value) -> Diagnostics {
         && !config.get(CERTIFICATE.lifetime()).is_unknown()
     {
         let text =
-            "`renew_before` has to be shorter than `lifetime`. Otherwise every apply would issue a new certificate.";
+            "`renew_before` is as long as `lifetime` or longer, so every apply would issue a new certificate. Make `renew_before` shorter than \
+             `lifetime`, or leave it out to renew when a third of the lifetime is left.";
         diagnostics.push(at(CERTIFICATE.renew_before().any(), "Invalid renew_before", text));
     }
     diagnostics

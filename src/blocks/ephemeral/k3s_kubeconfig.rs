@@ -56,7 +56,7 @@ impl K3sKubeconfig {
                 .at(KUBECONFIG.server())
         };
         let Some(server) = cluster.servers.get(name) else {
-            return Err(failed("The cluster's `servers` has no server of this name.".to_owned()));
+            return Err(failed("The cluster's `servers` has no server of this name. Set `server` to one of the keys of the cluster's `servers`.".to_owned()));
         };
         let host = self
             .connections

@@ -71,7 +71,9 @@ impl FoundServer {
 pub(crate) async fn find(connections: &Connections, given: &Given) -> Result<Found, Diagnostics> {
     let name = &given.cluster;
     if given.adopted_from.is_some() {
-        let problem = "The provider can't adopt a k3s that was installed by other means. Leave adopted_from out.";
+        let problem = "The import has adopted_from, but the provider can't adopt a k3s that was installed by other means. Nothing was changed on any \
+            server. Leave adopted_from out if this provider installed k3s: the import then only reads the servers. If a different tool installed k3s, \
+            remove the import and its resources from the configuration, and keep managing k3s with that tool.";
         return Err(refused(name, problem));
     }
     let servers = ask_all(connections, name, &given.servers, |host| async move {
@@ -118,7 +120,7 @@ fn together(name: &str, given: &Value, servers: &BTreeMap<String, FoundServer>) 
             let list =
                 { servers.iter() }.filter_map(|(server, found)| Some(format!("{server} has {}", found.id.as_ref()?)));
             return Err(format!(
-                "The servers belong to different k3s clusters of this name: {}.",
+                "The servers belong to different k3s clusters of this name: {}. List only the servers of one cluster in `servers` of the import.",
                 list.collect::<Vec<_>>().join(", ")
             ));
         }

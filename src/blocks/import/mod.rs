@@ -224,7 +224,7 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
                 .iter()
                 .filter_map(|(server, member)| Some(format!("{server} has {}", member.token.as_ref()?)));
             return Err(format!(
-                "The servers belong to different clusters of this name: {}.",
+                "The servers belong to different clusters of this name: {}. List only the servers that share one token in `servers` of the import.",
                 list.collect::<Vec<_>>().join(", ")
             ));
         }
@@ -234,7 +234,8 @@ fn together(name: &str, servers: &Value, members: &BTreeMap<String, FoundMember>
         .find_map(|(server, member)| Some((server, options(member.configuration.as_ref()?))));
     let Some((server, options)) = configured else {
         return Err(format!(
-            "None of the servers {} has a member of the cluster {name:?}.",
+            "None of the servers {} has a member of the cluster {name:?}. The servers have the cluster's token, but no member's configuration. Check \
+             that `servers` of the import lists the servers that run the members.",
             names()
         ));
     };

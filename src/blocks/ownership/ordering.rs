@@ -47,8 +47,8 @@ pub(crate) fn refuse_swap(session: &Session, prior: &Value, planned: &Value, cha
     let (leaving, coming) = (list(&before, &after), list(&after, &before));
     let detail = format!(
         "This plan removes {leaving}, adds {coming}, and changes {change}. Terraform removes members first. The remaining members are too few for a \
-         rolling restart without quorum loss, and {coming} can't join until they have restarted. Nothing was changed. Change the servers in one \
-         apply, and {change} in the next. If the new server itself causes the change, add {coming} in one apply and remove {leaving} in the next; if \
+         rolling restart without quorum loss, and {coming} can't join until they have restarted. Nothing was changed. Change the servers in one apply, \
+         and {change} in the next.\n\nIf the new server itself causes the change, add {coming} in one apply and remove {leaving} in the next; if \
          {leaving} is down, remove it first."
     );
     Some(two_applies(detail))

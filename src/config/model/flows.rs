@@ -174,7 +174,8 @@ pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>, remote_agents: Option<bool
         networks.windows(2).all(|pair| pair.first() == pair.last())
     };
     if remote_agents == Some(false) && share_network(false) && !share_network(true) {
-        return Err("an agent is in a different network than the servers, but remote_agents is false: set it to true here and in etcd_k3s_cluster".into());
+        return Err("an agent is in a different network than the servers, but remote_agents is false: set it to true in the options of this function \
+            call and in etcd_k3s_cluster".into());
     }
     let is_one_network = share_network(true) && remote_agents != Some(true);
     let vxlan = Service {

@@ -56,7 +56,8 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
     let cluster_error = |problem: String| hindered(Code::AdoptionClusterUnfit, name, &problem);
     if service == format!("etcd-{name}.service") {
         return Err(cluster_error(format!(
-            "The provider's own service for this cluster would also be called {service}. Give the cluster a different name."
+            "The provider's own service for this cluster would also be called {service}. Give the cluster a different name in Terraform, both in the \
+             import and in the etcd_cluster. The running etcd needs no change."
         )));
     }
     let mut models = BTreeMap::new();
@@ -68,7 +69,8 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
     let tls = seen.values().any(|one| one.foreign_member.tls);
     if seen.values().any(|one| one.foreign_member.tls != tls) {
         return Err(cluster_error(
-            "Some members use TLS, and others don't. First configure all members the same way.".to_owned(),
+            "Some members use TLS, and others don't. First configure all members the same way, with the tool that manages the cluster now. Then import \
+             again.".to_owned(),
         ));
     }
     let mut cluster = describe(given, service, &seen);
@@ -231,7 +233,8 @@ async fn ask(
             }
             Err(error) => {
                 let problem =
-                    format!("The member on server {server} does not answer: {error}. All members have to be healthy.");
+                    format!("The member on server {server} does not answer: {error}. All members have to be healthy. Repair that member, and import \
+                        again.");
                 diagnostics.append(hindered(Code::AdoptionMemberUnresponsive, name, &problem));
             }
         }
@@ -245,7 +248,7 @@ async fn ask(
 /// The member list, confirmed by a quorum.
 async fn listed(answers: &BTreeMap<String, Answer>) -> Result<Vec<Member>, String> {
     let Some(answer) = answers.values().find(|answer| !answer.status.is_learner) else {
-        return Err("The cluster has no voting member among these servers.".to_owned());
+        return Err("The cluster has no voting member among these servers. List the servers of all members in `servers` of the import.".to_owned());
     };
     let asked = match answer.api.confirm_quorum(READ).await {
         Ok(()) => answer.api.members(READ).await,
@@ -255,7 +258,7 @@ async fn listed(answers: &BTreeMap<String, Answer>) -> Result<Vec<Member>, Strin
         if error.needs_user() {
             AUTHENTICATION.to_owned()
         } else {
-            format!("The cluster has no quorum, or does not return its member list: {error}.")
+            format!("The cluster has no quorum, or does not return its member list: {error}. Repair the cluster, and import again.")
         }
     })
 }
@@ -272,21 +275,21 @@ fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<Stri
             .iter()
             .map(|(server, status)| format!("{server} is in {:x}", status.cluster_id));
         problems.push(format!(
-            "These servers are members of different clusters: {}.",
+            "These servers are members of different clusters: {}. List only the servers of one cluster in `servers` of the import.",
             list.collect::<Vec<_>>().join(", ")
         ));
         return problems;
     }
     for (server, status) in statuses {
         if !status.has_leader() {
-            problems.push(format!("The member on server {server} has no leader."));
+            problems.push(format!("The member on server {server} has no leader. Bring back its connection to a quorum first."));
         }
         if status.is_learner {
-            problems.push(format!("The member on server {server} is a learner. Promote it first."));
+            problems.push(format!("The member on server {server} is a learner. Promote it first, with `etcdctl member promote`."));
         }
         if !status.errors.is_empty() {
             problems.push(format!(
-                "The member on server {server} reports: {}.",
+                "The member on server {server} reports: {}. Correct that first.",
                 status.errors.join(", ")
             ));
         }

@@ -67,7 +67,7 @@ pub(super) async fn look(
         let ([peer, client, certificate, key], unreadable) = files;
         if !unreadable.is_empty() {
             let problem = format!(
-                "Server {server}: the user that the member runs as can't read {}. Give that user or one of its groups read access.",
+                "Server {server}: the user that the member runs as can't read {}. Give that user or one of its groups read access, and import again.",
                 unreadable.join(", ")
             );
             return Err(hindered(Code::AdoptionMemberUnfit, name, &problem));
@@ -75,7 +75,8 @@ pub(super) async fn look(
         for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
             let Some((fingerprint, text)) = file.as_deref().and_then(authority) else {
                 let problem = format!(
-                    "Server {server}: the member's trusted-ca-file for {what} has to contain exactly one CA certificate. Correct that file first."
+                    "Server {server}: the member's trusted-ca-file for {what} has to contain exactly one CA certificate. The file is missing, has \
+                     several certificates, or has a certificate that is not a CA's. Correct that file first, and import again."
                 );
                 return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
             };
@@ -87,7 +88,9 @@ pub(super) async fn look(
     let mut kinds = BTreeMap::new();
     for (kind, all) in [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().zip(&authorities) {
         let [certificate] = all.values().collect::<Vec<_>>()[..] else {
-            let problem = format!("The members trust different {kind} CAs. All members have to trust the same CA.");
+            let problem = format!("The members trust different {kind} CAs. All members have to trust the same CA. Nothing was changed. Compare the \
+                members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
+                With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again.");
             return Err(hindered(Code::AdoptionUnsupportedAuthority, name, &problem));
         };
         let authority = object!(AUTHORITY {

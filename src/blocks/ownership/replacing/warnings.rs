@@ -41,8 +41,8 @@ impl From<Finding<'_>> for Diagnostic {
             }
             Finding::AreNew { cluster, servers } => {
                 let detail = format!(
-                    "These servers have none of the cluster's files, as after a reinstallation: {}. Their members are missing, so the cluster \
-                     tolerates fewer failures. Replace no further machine until `terraform apply` has brought these members back.",
+                    "These servers have none of the cluster's files, as after a reinstallation: {}. Their members are missing, so the cluster tolerates \
+                     fewer failures. Run `terraform apply`. Replace no further machine until `terraform apply` has brought these members back.",
                     servers.join(", ")
                 );
                 Diagnostic::warning(code, format!("The cluster {cluster} has lost members"), detail)

@@ -76,22 +76,23 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
             ClusterRefusal::ClusterIdentityChanged { path, before } => {
                 let before = before.map_or_else(String::new, |before| format!(" ({before:?})"));
                 let detail = format!(
-                    "The members of the cluster are running and hold data. A different {path} would make it a different, empty cluster. Nothing was \
-                     changed. Set {path} back to its previous value{before}. To run a second cluster, add another etcd_cluster, with its own name, \
-                     servers and ports."
+                    "The configuration changes {path}, but the members of the cluster are running and hold data. A different {path} would make it a \
+                     different, empty cluster. Nothing was changed. Set {path} back to its previous value{before}. To run a second cluster, add another \
+                     etcd_cluster, with its own name, servers and ports."
                 );
                 Diagnostic::error("The identity of a running cluster can't be changed", detail).at(path)
             }
             ClusterRefusal::ClusterRestoreChanged => {
                 let summary = "`restore` can't be changed after the bootstrap has begun";
-                let detail = "A server already has data from this bootstrap, or the plan could not check all servers. Nothing was changed. Set \
-                    `restore` back to its previous value, and apply. To start over with a different snapshot, run `terraform destroy` first, which \
-                    moves that data aside.";
+                let detail = "The configuration changes `restore`, which is possible only while no server has data. A server already has data from this \
+                    bootstrap, or the plan could not check all servers. Nothing was changed. Set `restore` back to its previous value, and apply. To \
+                    start over with a different snapshot, run `terraform destroy` first, which moves that data aside.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
             }
             ClusterRefusal::ClusterTokenReused => {
-                let detail = "With the `token` of the lost cluster, the new cluster would get the same cluster ID. Clients and old members could not \
-                    tell the two apart. Nothing was changed. Give `token` a different value, or leave it out, and run the command again.";
+                let detail = "The plan replaces a cluster whose data is lost, but the configuration still sets the same `token`. With the `token` of \
+                    the lost cluster, the new cluster would get the same cluster ID. Clients and old members could not tell the two apart. Nothing was \
+                    changed. Give `token` a different value, or leave it out, and run the command again.";
                 Diagnostic::error("A new cluster needs a new token", detail).at(CLUSTER.token())
             }
             ClusterRefusal::CertificateInUse {
@@ -101,19 +102,20 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 serial,
             } => {
                 let detail = format!(
-                    "The member on server {server} still uses the certificate {serial} (/etc/etcd/{cluster}/pki/{file}.crt). Revoking it would cut \
-                     the member off from the other members. Nothing was changed. If the server is lost, remove it from the configuration first. If \
-                     the key has leaked and you still control the server, delete that file on the server, and apply without this entry in \
-                     `tls.revoked`: the apply issues a new certificate. Then add the entry again, and apply."
+                    "The member on server {server} still uses the certificate {serial} (/etc/etcd/{cluster}/pki/{file}.crt), which `tls.revoked` lists. \
+                     Revoking it would cut the member off from the other members. Nothing was changed. If the server is lost, remove it from the \
+                     configuration first. If the key has leaked and you still control the server, delete that file on the server, and apply without \
+                     this entry in `tls.revoked`: the apply issues a new certificate. Then add the entry again, and apply."
                 );
                 Diagnostic::error("A certificate that is in use can't be revoked", detail).at(CLUSTER.tls().revoked())
             }
             ClusterRefusal::ServerStillInUse { name } => {
                 let detail = format!(
-                    "The member on server {name} is running and holds data of the cluster, so the server was not changed. If its etcd_member is in \
-                     the state, keep server {name} in `servers`, remove the member in one apply, and remove the server in the next. This is needed \
-                     with `create_before_destroy`, where Terraform deletes members last. If the member is in no Terraform state, keep server {name} \
-                     in `servers` and add its etcd_member: `terraform apply` takes the member over.{TAINTED}"
+                    "This run tried to remove server {name} from the cluster, but the server's member has not left. The member on server {name} is running \
+                     and holds data of the cluster, so the server was not changed. If its etcd_member is in the state, keep server {name} in `servers`, \
+                     remove the member in one apply, and remove the server in the next. This is needed with `create_before_destroy`, where Terraform \
+                     deletes members last. If the member is in no Terraform state, keep server {name} in `servers` and add its etcd_member: `terraform \
+                     apply` takes the member over.{TAINTED}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry(name))
@@ -155,8 +157,9 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 Diagnostic::error("There is nothing to recover", detail).at(CLUSTER.recovery())
             }
             ClusterRefusal::RecoveryAdoptedCluster => {
-                let detail = "`recovery` does not work for an adopted cluster: the cluster was created by other means, and its members have \
-                    different identities than this provider assigns.";
+                let detail = "`recovery` does not work for an adopted cluster: the cluster was created by other means, and its members have different \
+                    identities than this provider assigns. Remove `recovery`, and bring back enough members for a quorum. If that is not possible, take \
+                    a snapshot from the survivor, and see \"Restore from a snapshot\" in the guide \"Disaster recovery\".";
                 unrecoverable(detail).at(CLUSTER.recovery().survivor())
             }
             ClusterRefusal::RecoveryUnknownServer { name, at } => unrecoverable(format!(
@@ -171,8 +174,8 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 unrecoverable(detail).at(CLUSTER.recovery().lost())
             }
             ClusterRefusal::RecoverySameToken => {
-                let detail = "The recovered cluster is a new cluster, so that no member of the old cluster can rejoin it. Set `token` to a different \
-                    value.";
+                let detail = "The configuration has a `recovery` block, but `token` is still the token of the old cluster. The recovered cluster needs \
+                    a token of its own, so that no member of the old cluster can rejoin it. Set `token` to a different value, and run the command again.";
                 Diagnostic::error("A recovery needs a new token", detail).at(CLUSTER.token())
             }
         };

@@ -86,14 +86,15 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The revision may have gone back in the recovery", detail)
             }
             Warning::WithoutTls => {
-                let detail = "Everyone who reaches the members' ports can read and change all data of the cluster. Disable TLS only if a network of \
-                    your own protects every connection.";
+                let detail = "Everyone who reaches the members' ports can read and change all data of the cluster. If a network of your own protects \
+                    every connection, no action is needed. Otherwise remove `enabled = false` from `tls` before you create the cluster: an existing \
+                    cluster can't be changed to TLS.";
                 Diagnostic::warning(code, "The cluster runs without TLS", detail).at(CLUSTER.tls().enabled())
             }
             Warning::AllRestarted => {
-                let detail = "A CA of the cluster has expired and is being replaced. Until then, the members can't connect to each other, so a \
-                    rolling restart is not possible. All members are stopped and started again with their data. The cluster does not respond for \
-                    some seconds.";
+                let detail = "A CA of the cluster has expired and is being replaced. Until then, the members can't connect to each other, so a rolling \
+                    restart is not possible. All members are stopped and started again with their data. The cluster does not respond for some seconds. \
+                    Apply when your clients can tolerate that pause.";
                 Diagnostic::warning(code, "All members are restarted at once", detail)
             }
             Warning::AuthoritiesReplaced { issuing } => {
@@ -101,10 +102,11 @@ impl From<Warning<'_>> for Diagnostic {
                     "Step 2 of 3: the new CAs issue the members' certificates, without a restart. A client that trusts only the old CA can't connect \
                      after this step. Next, give your clients certificates from the new client CA. Then apply once more, to remove the old CAs."
                 } else {
-                    "Step 1 of 3: a rolling restart makes the members trust both the old and the new CAs. Next, have your clients trust \
-                     `certificate_authorities.client.trusted`, and restart clients that read their CA file only at startup, such as Kubernetes. Do \
-                     that before the next apply, which performs step 2. If a server runs both a member and an etcd_k3s_server, one extra apply \
-                     restarts k3s before step 2."
+                    "Step 1 of 3: a rolling restart makes the members trust both the old and the new CAs. After this apply, have your clients trust \
+                     `certificate_authorities.client.trusted`, and restart clients that read their CA file only at startup, such as Kubernetes. Then \
+                     apply again for step 2, after which a client that trusts only the old CA can't connect. Any apply continues the rotation, even an \
+                     apply for a different change. If a server runs both a member and an etcd_k3s_server, the rotation takes four applies: one extra \
+                     apply restarts k3s before step 2."
                 };
                 Diagnostic::warning(code, "The CAs are being rotated", detail)
             }
@@ -112,8 +114,8 @@ impl From<Warning<'_>> for Diagnostic {
                 let names = new.map_or_else(|| "Another network".to_owned(), |new| format!("Network {new}"));
                 let detail = format!(
                     "{names} is new to the cluster, and the apply measures its round trips before it changes anything. If they are longer than the \
-                     current ones, the apply raises heartbeat_interval and election_timeout, with a rolling restart. To keep the current values, set \
-                     both attributes explicitly."
+                     current ones, the apply raises heartbeat_interval and election_timeout, with a rolling restart. No action is needed. To keep the \
+                     current values instead, set both attributes explicitly."
                 );
                 Diagnostic::warning(code, "The timing of the members may change", detail)
             }
@@ -168,8 +170,8 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("Server {name} was not reached");
                 let detail = format!(
                     "The server's /etc/hosts and its member's configuration {are} unchanged, and so {are} the peer addresses that the server uses. A \
-                     later apply brings them up to date. If the machine is permanently lost, remove it from the configuration. If a different \
-                     machine replaces it, write that machine's addresses. {why}"
+                     later apply brings them up to date. If the machine is permanently lost, remove it from the configuration. If a different machine \
+                     replaces it, write that machine's addresses into the etcd_server. {why}"
                 );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry(name))
             }
@@ -187,29 +189,36 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ServerOfAnotherCluster { name, token } => {
                 let detail =
-                    format!("The server belongs to a different cluster with the same name, whose token is {token:?}.");
+                    format!("The server belongs to a different cluster with the same name, whose token is {token:?}. The files of that cluster were not \
+                        touched. No action is needed if you expect that cluster on {name}. Otherwise check whether the server's addresses lead to the \
+                        right machine.");
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::ServerOfAnotherMember { name, member } => {
                 let detail = format!(
-                    "The machine holds a different member of the same cluster, {member}. The files of that member were not touched."
+                    "The machine holds a different member of the same cluster, {member}. The files of that member were not touched. No action is needed \
+                     if you renamed the server, or gave its address to {member}. Otherwise check whether the addresses of {name} lead to the right \
+                     machine."
                 );
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::DataKept { name, directory } => {
                 let detail = format!(
-                    "The provider removed a member that was in no Terraform state. The member's data is in {directory} on the server."
+                    "The provider removed a member that was in no Terraform state. The member's data is in {directory} on the server. No action is \
+                     needed. When you no longer need that data, delete it on {name} to free the disk space."
                 );
                 Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
             }
             Warning::AuthorityKeysUnknown { cluster, foreign } => {
                 let detail = if foreign {
-                    "Adopted members get new certificates, and issuing them needs the private keys of the peer CA and the client CA. Set both keys \
-                     in the provider (certificate_authorities). Until then nothing is changed on any server."
+                    "The cluster was imported, but the provider's configuration lacks a private key of the CAs that the members trust now. Adopted \
+                     members get new certificates, and issuing them needs the private keys of the peer CA and the client CA. Set both keys in the \
+                     provider (certificate_authorities), as `peer_private_key` and `client_private_key` under the cluster's name, and apply. Until then \
+                     nothing is changed on any server."
                 } else {
-                    "The keys were only in the lost state, and are on no server. The members keep running as they are. But without the keys no \
-                     certificate can be issued, no member can join, and the provider can't make any change for which it has to query the members. If \
-                     you have the keys, set them in the provider (certificate_authorities)."
+                    "The cluster was imported without the private keys of its CAs. The keys were only in the lost state, and are on no server. The \
+                     members keep running as they are. But without the keys no certificate can be issued, no member can join, and the provider can't \
+                     make any change for which it has to query the members. If you have the keys, set them in the provider (certificate_authorities)."
                 };
                 let summary = format!("The private keys of the CAs of {cluster} are not known");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.certificate_authorities())
@@ -217,7 +226,8 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::NamesLost { list } => {
                 let detail = format!(
                     "The certificates that the members present to clients are valid for these names, but the new certificates will not be: {}. If \
-                     clients connect by such a name, reconfigure them first to use the member's private address, public address or new name.",
+                     clients connect by such a name, reconfigure them first to use the member's private address, public address or new name. If no \
+                     client uses these names, no action is needed.",
                     list.join("; ")
                 );
                 Diagnostic::warning(code, "New certificates lack some names of members", detail)

@@ -31,14 +31,15 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
             K3sClusterRefusal::ClusterIdentityChanged { name } => {
-                let detail = "The change would make it a different cluster, on servers that hold the data of this cluster. Nothing was changed. Set \
-                    the attribute back to its previous value. To run a second cluster, add another etcd_k3s_cluster, on different servers.";
+                let detail = "The configuration changes this attribute of a cluster that already exists. The change would make it a different cluster, \
+                    on servers that hold the data of this cluster. Nothing was changed. Set the attribute back to its previous value. To run a second \
+                    cluster, add another etcd_k3s_cluster, on different servers.";
                 Diagnostic::error(format!("The {name} of a running k3s cluster can't be changed"), detail).at(name)
             }
             K3sClusterRefusal::ServiceRunning { service, running } => {
                 let detail = format!(
-                    "{service} is running on {}. Without the address translation that this resource manages, it would lose its peers. Nothing was \
-                     changed. Run `{}` there, and repeat the Terraform command.",
+                    "{service} is running on {}. Without the address translation that this resource manages, and that this run would remove, the \
+                     service would lose its peers. Nothing was changed. Run `{}` there, and repeat the Terraform command.",
                     running.join(", "),
                     by_hand::disable(service)
                 );
@@ -46,10 +47,10 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
             }
             K3sClusterRefusal::ServerStillInUse { name } => {
                 let detail = format!(
-                    "k3s is running on server {name} and would no longer reach the other servers, so the server was not changed. If its \
-                     etcd_k3s_server is in the state, remove that resource in one apply, and the server in the next. This is needed with \
-                     `create_before_destroy`, where Terraform deletes k3s last. If it is in no Terraform state, keep the server in `servers` and add \
-                     its etcd_k3s_server: `terraform apply` takes k3s over.{TAINTED}"
+                    "This run tried to remove server {name} from the cluster. k3s is running on server {name} and would no longer reach the other servers, so \
+                     the server was not changed. If its etcd_k3s_server is in the state, remove that resource in one apply, and the server in the next. \
+                     This is needed with `create_before_destroy`, where Terraform deletes k3s last. If it is in no Terraform state, keep the server in \
+                     `servers` and add its etcd_k3s_server: `terraform apply` takes k3s over.{TAINTED}"
                 );
                 let summary = format!("The cluster is still in use on server {name}");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))

@@ -45,8 +45,8 @@ impl From<Warning<'_>> for Diagnostic {
         match warning {
             Warning::EvenServers { voters } => {
                 let detail = format!(
-                    "{voters} servers tolerate no more failures than {} do. The additional server only adds something that can fail. Use an odd \
-                     number of servers.",
+                    "{voters} servers tolerate no more failures than {} do. The additional server only adds something that can fail. Use an odd number \
+                     of servers. The cluster works as it is, so no action is needed if the even number is only a step in adding or replacing servers.",
                     voters - 1
                 );
                 Diagnostic::warning(code, "The cluster has an even number of servers", detail).at(K3S_CLUSTER.servers())
@@ -70,7 +70,7 @@ impl From<Warning<'_>> for Diagnostic {
                     }
                 };
                 let detail = format!(
-                    "With this `agent_token`, k3s no longer admits agents with `join_token`, or with another agent token. Give them \
+                    "With this `agent_token`, k3s no longer admits agents with `join_token`, or with another agent token. Give the agents \
                      `agent_join_token` of an etcd_k3s_server.{change}"
                 );
                 Diagnostic::warning(code, "Agents need the agent token", detail)
@@ -98,11 +98,14 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ServerOfAnotherCluster { name, other } => {
                 let detail =
-                    format!("The server belongs to a different cluster with the same name, whose ID is {other}.");
+                    format!("The server belongs to a different cluster with the same name, whose ID is {other}. The files of that cluster were not \
+                        touched. No action is needed if you expect that cluster on {name}. Otherwise check whether the server's addresses lead to the \
+                        right machine.");
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::DataKept { name, path } => {
-                let detail = format!("The data of k3s is in {path} on the server.");
+                let detail = format!("The data of k3s is in {path} on the server. The server has left the cluster, and no action is needed. When you no \
+                    longer need that data, delete it on {name} to free the disk space.");
                 Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
             }
         }

@@ -34,7 +34,8 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
             K3sServerRefusal::OptionsDiffer { server, other, one } => {
                 let detail = format!(
                     "On server {server}, {one} as on server {other}. All servers of a k3s cluster must have the same value. k3s refuses a new server \
-                     whose value differs, but reports no difference for a server that has already joined."
+                     whose value differs, but reports no difference for a server that has already joined. Set the same value in `config` of every \
+                     etcd_k3s_server."
                 );
                 let summary = format!("k3s servers {other} and {server} differ in {}", one.option);
                 Diagnostic::error(summary, detail)

@@ -82,8 +82,8 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::Restarts { server, options } => {
                 let detail = format!(
-                    "The provider derives these k3s options from the cluster and the server, and their values change: {}. The servers restart one at \
-                     a time, and their pods keep running.",
+                    "The provider derives these k3s options from the cluster and the server, and their values change: {}. The servers restart one at a \
+                     time, and their pods keep running. No action is needed.",
                     options.join(", ")
                 );
                 Diagnostic::warning(code, format!("k3s on server {server} restarts"), detail).at(K3S_SERVER.server())
@@ -142,8 +142,8 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, advice).at(K3S_SERVER.server())
             }
             Warning::TokenRotated => {
-                let detail = "k3s can't start again with the previous token. Write the new token into `token` or `token_wo`, and apply. The servers \
-                    restart one at a time.";
+                let detail = "The token was changed on the servers, outside of Terraform, and the configuration still has the previous token. k3s can't \
+                    start again with the previous token. Write the new token into `token` or `token_wo`, and apply. The servers restart one at a time.";
                 Diagnostic::warning(code, "The token of k3s was rotated", detail)
             }
             Warning::ProgramWritable { server, loose } => {
@@ -165,22 +165,23 @@ impl From<Warning<'_>> for Diagnostic {
                     }
                     false => "The next apply reinstalls the configured binary, and restarts k3s.",
                 };
-                let detail = format!("{binary} differs from the binary that the last apply left on the server. {next}");
+                let detail = format!("{binary} differs from the binary that the last apply left on the server. {next} If you did not replace the binary \
+                    yourself, find out what did before you apply.");
                 Diagnostic::warning(code, format!("The k3s binary was replaced on server {name}"), detail)
                     .at(K3S_SERVER.install())
             }
             Warning::MemberNotChanged { server, error } => {
                 let summary = format!("k3s on server {server} was not changed");
                 let detail = format!(
-                    "The server could not be reached, so its k3s options do not list the cluster's current servers yet. A later apply brings them up \
-                     to date. {error}"
+                    "The server could not be reached, so its k3s options do not list the cluster's current servers yet. Apply again when the server \
+                     responds, to bring the options up to date. {error}"
                 );
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.server())
             }
             Warning::ServerLeftBehind { server, command, error } => {
                 let detail = format!(
-                    "The server's member was removed from the cluster, but k3s is still installed there. If the machine ever comes back, run there \
-                     as root:\n\n  {command}\n\nThen reboot the machine. Its data stays in {DATA}. The server could not be reached: {error}"
+                    "The server's member was removed from the cluster, but k3s is still installed there. If the machine ever comes back, run there as \
+                     root:\n\n  {command}\n\nThen reboot the machine. The data of k3s stays in {DATA}. The server could not be reached: {error}"
                 );
                 Diagnostic::warning(code, format!("Server {server} was left as it is"), detail).at(K3S_SERVER.server())
             }

@@ -138,11 +138,12 @@ fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Val
         .and_then(|version| Version::parse(version).ok());
     let Some(version) = version else {
         return Err(format!(
-            "The member's service starts {executable}, but that binary does not report its version."
+            "The member's service starts {executable}, but that binary does not report its version. Run that binary with `--version` on the server to \
+             see why, repair it, and import again."
         ));
     };
     let file = yaml::options(configuration)
-        .map_err(|error| format!("The member's configuration file can't be read: {error}."))?;
+        .map_err(|error| format!("The member's configuration file can't be read: {error}. Repair that file on the server, and import again."))?;
     let data_dir = file.get("data-dir").and_then(serde_json::Value::as_str);
     Ok(object!(MEMBER {
         cluster,

@@ -104,16 +104,15 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 Diagnostic::error("The data does not fit into the quota", detail).at(MEMBER.config())
             }
             MemberBlockRefusal::VersionRevocationUnknown => {
-                let detail = "This provider can't configure revoked certificates for this version of etcd. Use an older version of etcd, or a newer \
-                    version of the provider.";
+                let detail = "The cluster has `tls.revoked`. This provider can't configure revoked certificates for this version of etcd. Use an older \
+                    version of etcd, or a newer version of the provider.";
                 Diagnostic::error("Certificates can't be revoked with this version of etcd", detail)
                     .at(MEMBER.version())
             }
             MemberBlockRefusal::VersionRejectsSourceAddress { server, sources } => {
                 let detail = format!(
-                    "Other servers see {server} connect from {}. Its certificate does not have that address, so etcd \
-                     3.4 would reject its connections. Set egress_addresses = [\"{}\"] of the server {server}, or \
-                     use etcd 3.5 or later, which accepts them.",
+                    "Other servers see {server} connect from {}. The member's certificate does not have that address, so etcd 3.4 would reject its \
+                     connections. Set egress_addresses = [\"{}\"] of the server {server}, or use etcd 3.5 or later, which accepts them.",
                     sources.join(", "),
                     sources.join("\", \"")
                 );
@@ -122,7 +121,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::VersionUnsupportedServer { name, why } => {
                 let detail =
-                    format!("The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers.");
+                    format!("The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers. But `version` of this member is a \
+                        release of 3.4. Set `version` of every etcd_member to 3.5 or later. If the cluster already runs 3.4, upgrade it in an apply of \
+                        its own, before you add or change server {name}.");
                 Diagnostic::error("etcd 3.4 does not work with this server", detail).at(MEMBER.version())
             }
             MemberBlockRefusal::LeavingNotAdopted { name, service } => {
@@ -136,8 +137,8 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             }
             MemberBlockRefusal::LeavingNotLost { name } => {
                 let detail = format!(
-                    "Server {name} responds, but the cluster's `recovery` lists it as lost. If only its data is gone, remove the server from `lost` \
-                     and keep it in the configuration. Nothing was changed."
+                    "Server {name} responds, but the cluster's `recovery` lists it as lost. If only its data is gone, remove the server from `lost` and \
+                     keep it in the configuration. If you want to give the server up, shut the machine down, and apply again. Nothing was changed."
                 );
                 Diagnostic::error(format!("Member {name} is not lost"), detail).at(MEMBER.server())
             }

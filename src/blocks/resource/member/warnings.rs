@@ -132,9 +132,10 @@ impl From<Warning<'_>> for Diagnostic {
                 format!("On server {server}, {reset}"),
             ),
             Warning::RestoredWithoutCompaction { cluster } => {
-                let detail = "Only a cluster that was bootstrapped empty compacts its history by default. Without compaction the database grows \
-                              until it is full. Unless a client compacts, as Kubernetes does, add these lines to `config` of every etcd_member:\n\n  \
-                              \"auto-compaction-mode\"      = \"periodic\"\n  \"auto-compaction-retention\" = \"8h\"";
+                let detail = "This cluster gets its data from a snapshot, so it will not compact its history: the provider turns compaction on by \
+                              default only in a cluster that was bootstrapped empty. Without compaction the database grows until it is full. Unless a \
+                              client compacts, as Kubernetes does, add these lines to `config` of every etcd_member:\n\n  \"auto-compaction-mode\"      \
+                              = \"periodic\"\n  \"auto-compaction-retention\" = \"8h\"";
                 Diagnostic::warning(
                     code,
                     format!("The restored cluster {cluster} has no automatic compaction"),
@@ -173,8 +174,8 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
             Warning::CertificateLifetimeExtended { cluster } => {
-                let detail = "This apply issues certificates for the members and for etcd's user root that are valid until their CA expires. No \
-                    member restarts for that, and the cluster then needs no further applies to renew them. For a shorter lifetime, set \
+                let detail = "This apply issues certificates for the members and for etcd's user root that are valid until their CA expires. No member \
+                    restarts for that, and the cluster then needs no further applies to renew them. No action is needed. For a shorter lifetime, set \
                     `tls.certificate_lifetime` of the etcd_cluster before you apply.";
                 Diagnostic::warning(
                     code,
@@ -185,8 +186,8 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::CertificatesLeftBehind { server, listed } => {
                 let detail = format!(
                     "The server has no member any more, but its certificates are still valid. If others may have access to its old disk, add the \
-                     certificates to `tls` of the cluster now, since the state will no longer list them:{listed}The guide \"A server that was \
-                     stolen\" has the steps."
+                     certificates to `tls` of the cluster now, to revoke them, since the state will no longer list them:{listed}The guide \"A server \
+                     that was stolen\" has the steps."
                 );
                 Diagnostic::warning(
                     code,
@@ -223,15 +224,15 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::UpgradeFromOldPatch { from } => {
                 let detail = format!(
-                    "The members run {from}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release \
-                     of 3.5 first, and apply."
+                    "The members run {from}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release of 3.5 \
+                     first, and apply. Then upgrade to 3.6 in a second apply."
                 );
                 Diagnostic::warning(code, "Upgrade to a later release of 3.5 first", detail).at(MEMBER.version())
             }
             Warning::UpgradeRestartsTwice { cluster } => {
                 let detail = "The members' raft logs contain requests of etcd's v2 API, which 3.6 can't read. So each member first restarts with its \
-                    old version, to write a raft snapshot. If that snapshot contains v2 keys, the apply stops before any member is upgraded. No \
-                    client may use the v2 API from now on.";
+                    old version, to write a raft snapshot. If that snapshot contains v2 keys, the apply stops before any member is upgraded. Before you \
+                    apply, make sure that no client uses the v2 API any more.";
                 Diagnostic::warning(code, format!("The members of cluster {cluster} restart twice"), detail)
                     .at(MEMBER.version())
             }
@@ -270,8 +271,8 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::FoundedBesideSnapshots { cluster, file } => {
                 let detail = format!(
                     "The bucket has snapshots of an earlier cluster with this name, such as {file}. Nothing was restored from them, and this cluster \
-                     never deletes them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply again. See \
-                     \"Restore from a bucket\" in the guide \"Disaster recovery\"."
+                     never deletes them. If you wanted an empty cluster, no action is needed. If you meant to restore, run `terraform destroy`, set \
+                     `restore` of the etcd_cluster, and apply again. See \"Restore from a bucket\" in the guide \"Disaster recovery\"."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} was bootstrapped empty"), detail)
                     .at(MEMBER.snapshots().s3())
@@ -310,8 +311,9 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "The member's data volume was on the server, but its configuration and certificates were not, as on a new machine with the old \
-                     volume. No quorum responded that could confirm that the data is up to date. {at} If the volume is an older copy, later writes \
-                     may be lost, and clients that have seen a higher revision have to be restarted."
+                     volume. No quorum responded that could confirm that the data is up to date. {at} If the volume is an older copy, later writes may \
+                     be lost, and clients that have seen a higher revision have to be restarted. If the volume is the member's original volume, no \
+                     action is needed."
                 );
                 let summary = format!("The member on server {server} continues with data that no quorum has confirmed");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.data_dir())
@@ -321,16 +323,16 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::MemberNotChanged { server, error } => {
                 let detail = format!(
-                    "The server could not be reached, so the member's configuration does not list the cluster's current members yet. The member \
-                     needs that list only to start without data. A later apply brings the configuration up to date. {error}"
+                    "The server could not be reached, so the member's configuration does not list the cluster's current members yet. The member needs \
+                     that list only to start without data. Apply again when the server responds, to bring the configuration up to date. {error}"
                 );
                 Diagnostic::warning(code, format!("Member {server} was not changed"), detail).at(MEMBER.server())
             }
             Warning::OthersNotVerified { server, others } => {
                 let detail = format!(
-                    "These members of the cluster did not answer before {server} was changed: {}. So the provider \
-                     could not verify that they and {server} reach each other. The cluster has a quorum without \
-                     them, but tolerates fewer failures.",
+                    "These members of the cluster did not answer before {server} was changed: {}. So the provider could not verify that they and \
+                     {server} reach each other. The cluster has a quorum without them, but tolerates fewer failures. Run `terraform plan` to see the \
+                     state of these members, and bring them back.",
                     others.join(", ")
                 );
                 Diagnostic::warning(code, "Some members did not answer", detail)
@@ -364,7 +366,8 @@ impl From<Warning<'_>> for Diagnostic {
                 let outcome = if was_last {
                     "The member was the last of its cluster. If etcd is running on the server, it was not stopped."
                 } else {
-                    "The member was removed from the cluster. If etcd is still running on the server, it exits when it reaches the other members."
+                    "The member was removed from the cluster. If etcd is still running on the server, it exits when it reaches the other members. The \
+                     removal itself needs no further action."
                 };
                 let revoke = match to_revoke {
                     Some(listed) => format!(
@@ -381,9 +384,9 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::LastMemberStopped { name, cluster, data } => {
                 let detail = format!(
-                    "This was the last member of the cluster {cluster}. It was stopped, and its data stays in {data} until the cluster is destroyed. \
-                     To keep the cluster, put the member on {name} back into the configuration: it then continues with its data. Until then no other \
-                     member can join."
+                    "This was the last member of the cluster {cluster}. It was stopped, and its data stays in {data} until the cluster is destroyed. If \
+                     you are destroying the cluster, no action is needed. To keep the cluster, put the member on {name} back into the configuration: it \
+                     then continues with its data. Until then no other member can join."
                 );
                 let summary = format!("The last member of cluster {cluster} is stopped on server {name}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())

@@ -29,7 +29,8 @@ pub(super) fn of(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissi
             Err(error) => wrong(format!("In {}, {error}.", describe_range(one))),
             Ok(range) => {
                 if all.insert(range, access).is_some_and(|before| before != access) {
-                    let detail = "Another permission gives the same keys a different access. etcd stores one access for each range.";
+                    let detail = "Another permission gives the same keys a different access. etcd stores one access for each range. Keep only one of \
+                        the two permissions. For both kinds of access, write \"readwrite\".";
                     wrong(format!("{} is listed twice. {detail}", describe_range(one)));
                 }
             }

@@ -35,7 +35,7 @@ impl From<ServerRefusal<'_>> for Diagnostic {
                 let found: Vec<String> = found.iter().map(ToString::to_string).collect();
                 let detail = format!(
                     "None of the server's interfaces has this address. The server's addresses are: {}. Either private_address is wrong, or the SSH \
-                     connection leads to a different machine.",
+                     connection leads to a different machine. Correct `private_address` or `ssh.host` of this etcd_server, and apply again.",
                     found.join(", ")
                 );
                 let summary = format!("Server {name} does not have the address {address}");

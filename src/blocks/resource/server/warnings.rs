@@ -39,8 +39,9 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::HostKeyNotChecked { name, lines } => {
                 let summary = format!("The host key of server {name} was not checked");
                 let detail = format!(
-                    "host_key_checking is accept_new, so the key that the server presented was pinned. These known_hosts lines refer to the server \
-                     or its bastion, but were not used:\n{}",
+                    "host_key_checking is accept_new, so the key that the server presented was pinned. These known_hosts lines refer to the server or \
+                     its bastion, but were not used:\n{}\n\nCompare the pinned key with the server's own key (`ssh-keygen -lf` on the server prints a \
+                     key's fingerprint). If the keys are the same, no action is needed.",
                     lines.join("\n")
                 );
                 Diagnostic::warning(code, summary, detail).at(SERVER.ssh().host_key())
@@ -72,8 +73,8 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::WeakerSandbox { name, cause } => {
                 let detail = format!(
-                    "{cause} The member still has a user of its own, and can't gain privileges. The attribute \
-                     `sandbox_omits` records this."
+                    "{cause} The member still has a user of its own, and can't gain privileges. The attribute `sandbox_omits` records this. No action \
+                     is needed."
                 );
                 Diagnostic::warning(code, format!("Services on server {name} get a weaker sandbox"), detail)
             }

@@ -31,12 +31,13 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::NotProtected { file, error } => {
                 let detail = format!(
-                    "{file} is stored, but could not be marked as protected: {error}. `keep` or `max_age` of other blocks may delete it."
+                    "{file} is stored, but could not be marked as protected: {error}. `keep` or `max_age` of other blocks may delete it. If you need \
+                     this snapshot, copy it to a different place."
                 );
                 Diagnostic::warning(code, "The snapshot is not protected", detail)
             }
             Warning::NotChecked { file, error } => {
-                let detail = format!("{file} can't be read: {error}. Keeping the last known state.");
+                let detail = format!("{file} can't be read: {error}. Keeping the last known state. Correct that error, and run `terraform plan` again.");
                 Diagnostic::warning(code, "The snapshot was not checked", detail)
             }
         }
