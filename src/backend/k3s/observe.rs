@@ -113,7 +113,9 @@ fn lacking(what: &str) -> String {
             "has a kernel that rejects the address translation rules (nft said: {why}). Load the modules nf_tables, nft_nat, nft_masq and nft_fib_ipv4, \
              or use a different kernel"
         ),
-        None if what == "systemd" => "does not run systemd. The provider runs k3s only with systemd. Use a server that runs systemd".to_owned(),
+        None if what == "systemd" => {
+            "does not run systemd. The provider runs k3s only with systemd. Use a server that runs systemd".to_owned()
+        }
         _ => format!(
             "lacks the command {what}, which address translation needs. Install it (packages nftables and iproute2)"
         ),

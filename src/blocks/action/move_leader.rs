@@ -19,7 +19,7 @@ use crate::plugin::value::Value;
 attributes! {
     /// The action's own attributes.
     struct Arguments as MOVE {
-        /// The server whose member is to become the leader. Default: the healthy voting member that has applied most of the log.
+        /// The server whose member is to become the leader. Default: the responding follower with the highest applied index.
         server: String,
     }
 }

@@ -29,8 +29,7 @@ pub fn validate(config: &Value) -> Diagnostics {
         && before >= lifetime
         && !config.get(CERTIFICATE.lifetime()).is_unknown()
     {
-        let text =
-            "`renew_before` is as long as `lifetime` or longer, so every apply would issue a new certificate. Make `renew_before` shorter than \
+        let text = "`renew_before` is as long as `lifetime` or longer, so every apply would issue a new certificate. Make `renew_before` shorter than \
              `lifetime`, or leave it out to renew when a third of the lifetime is left.";
         diagnostics.push(at(CERTIFICATE.renew_before().any(), "Invalid renew_before", text));
     }

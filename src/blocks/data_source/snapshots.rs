@@ -121,7 +121,8 @@ impl DataSource for Snapshots {
                 );
             }
             Err(error) => {
-                let detail = format!("{folder} can't be read: {error}. Check `directory`, and that the provider may read it.");
+                let detail =
+                    format!("{folder} can't be read: {error}. Check `directory`, and that the provider may read it.");
                 diagnostics.push(Diagnostic::error("The snapshots can't be listed", detail).at(SNAPSHOTS.directory()));
             }
         }

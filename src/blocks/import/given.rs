@@ -95,8 +95,11 @@ pub(crate) fn member(request: &ImportRequest, what: &str) -> Result<Given, Diagn
         adopted_from: service(&given, what)?,
     };
     if given.servers.entry(&given.server).is_null() {
-        let problem = format!("The `servers` of the import have no server {:?}. Correct `server` of the import, or add that server to \
-            `servers`.", given.server);
+        let problem = format!(
+            "The `servers` of the import have no server {:?}. Correct `server` of the import, or add that server to \
+            `servers`.",
+            given.server
+        );
         return Err(refused(what, &problem));
     }
     Ok(given)

@@ -157,7 +157,9 @@ pub fn defragment(
 pub fn successor(members: &[Member], leader: u64, wanted: Option<&str>) -> Result<Option<u64>, String> {
     if let Some(name) = wanted {
         let Some(one) = members.iter().find(|one| one.name == name) else {
-            return Err(format!("server {name} has no member in the member list. Name a server that has a voting member"));
+            return Err(format!(
+                "server {name} has no member in the member list. Name a server that has a voting member"
+            ));
         };
         return match one {
             one if one.id == leader => Ok(None),

@@ -128,14 +128,20 @@ impl Sight {
     /// [`NotAdoptable`].
     pub fn member(&self, service: &str, server: &ServerModel) -> Result<(ForeignMember, Version), NotAdoptable> {
         if !self.loaded && !self.ours {
-            return Err(NotAdoptable::because(format!("there is no service {service}. In adopted_from, name the systemd service that runs etcd")));
+            return Err(NotAdoptable::because(format!(
+                "there is no service {service}. In adopted_from, name the systemd service that runs etcd"
+            )));
         }
         let Some(executable) = &self.executable else {
-            return Err(NotAdoptable::because(format!("the service {service} does not run. Only a running member can be adopted, so start that service first")));
+            return Err(NotAdoptable::because(format!(
+                "the service {service} does not run. Only a running member can be adopted, so start that service first"
+            )));
         };
         if self.version.is_empty() {
-            let problem = format!("the service {service} runs {executable}, which does not identify itself as etcd. Only a service whose main process is \
-                etcd can be adopted");
+            let problem = format!(
+                "the service {service} runs {executable}, which does not identify itself as etcd. Only a service whose main process is \
+                etcd can be adopted"
+            );
             return Err(NotAdoptable::because(problem));
         }
         let version = Version::parse(&self.version).map_err(|error| NotAdoptable::because(error.to_string()))?;

@@ -21,7 +21,8 @@ pub(super) struct Bucket {
 
 impl Bucket {
     fn open(&self, path: &str) -> io::Result<Object> {
-        let unknown = || Error::other("the provider's `s3` is not known yet. First apply the resources that `s3` depends on");
+        let unknown =
+            || Error::other("the provider's `s3` is not known yet. First apply the resources that `s3` depends on");
         let settings = self.settings.as_ref().ok_or_else(unknown)?;
         let location = Location::parse(path).map_err(Error::other)?;
         settings.open(location, &self.stop).map_err(Error::other)

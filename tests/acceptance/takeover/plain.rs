@@ -334,7 +334,11 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
     ] {
         ensure!(planned.contains(&says), "the plan does not say {says}:\n{planned}");
     }
-    let warned = planned.contains("a1: a1.old.example; b1: b1.old.example");
+    ensure!(
+        !planned.contains("Code: cluster-lost"),
+        "a running cluster is called lost:\n{planned}"
+    );
+    let warned = planned.contains("Code: certificate-names-dropped") && planned.contains("b1.old.example");
     ensure!(warned == (kind != Kind::Debian), "of names that get lost:\n{planned}");
     ensure!(hosts()? == before, "the plan changed something");
 

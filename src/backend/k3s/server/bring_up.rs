@@ -172,9 +172,10 @@ impl BringUp<'_> {
                 source: late.into(),
             },
             Obstacle::Halted(failed) => {
-                let why =
-                    format!("the rolling restart stopped, because {failed} did not become healthy after its restart. Fix the error that is reported for \
-                        {failed}, and apply again");
+                let why = format!(
+                    "the rolling restart stopped, because {failed} did not become healthy after its restart. Fix the error that is reported for \
+                        {failed}, and apply again"
+                );
                 not_now(why, Vec::new())
             }
             Obstacle::Refused(_, Some(damage)) => {

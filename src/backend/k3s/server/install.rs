@@ -265,7 +265,9 @@ pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Durati
     }
     is_wanted(install, &path, sum.as_deref()).map_err(&failed)?;
     match (found, &server.version) {
-        (None, _) => Err(failed(format!("there is no k3s binary at {path}. Correct `install`, and apply again"))),
+        (None, _) => Err(failed(format!(
+            "there is no k3s binary at {path}. Correct `install`, and apply again"
+        ))),
         (Some(found), Some(wanted)) if version_text(&found) != version_text(wanted) => Err(failed(format!(
             "the binary at {path} is k3s {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of the wanted \
              version"

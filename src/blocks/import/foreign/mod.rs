@@ -232,9 +232,10 @@ async fn ask(
                 return Err(hindered(Code::AdoptionAccessControl, name, AUTHENTICATION));
             }
             Err(error) => {
-                let problem =
-                    format!("The member on server {server} does not answer: {error}. All members have to be healthy. Repair that member, and import \
-                        again.");
+                let problem = format!(
+                    "The member on server {server} does not answer: {error}. All members have to be healthy. Repair that member, and import \
+                        again."
+                );
                 diagnostics.append(hindered(Code::AdoptionMemberUnresponsive, name, &problem));
             }
         }
@@ -282,10 +283,14 @@ fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<Stri
     }
     for (server, status) in statuses {
         if !status.has_leader() {
-            problems.push(format!("The member on server {server} has no leader. Bring back its connection to a quorum first."));
+            problems.push(format!(
+                "The member on server {server} has no leader. Bring back its connection to a quorum first."
+            ));
         }
         if status.is_learner {
-            problems.push(format!("The member on server {server} is a learner. Promote it first, with `etcdctl member promote`."));
+            problems.push(format!(
+                "The member on server {server} is a learner. Promote it first, with `etcdctl member promote`."
+            ));
         }
         if !status.errors.is_empty() {
             problems.push(format!(

@@ -54,7 +54,9 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
     }
     diagnostics.append(preflight::diagnostics(cluster, &done.verdict));
     for (name, why) in &done.not_brought {
-        let text = format!("The snapshot could not be copied to the server: {why}. The cluster was not restored. Correct the cause, and apply again.");
+        let text = format!(
+            "The snapshot could not be copied to the server: {why}. The cluster was not restored. Correct the cause, and apply again."
+        );
         diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(at(name)));
     }
     diagnostics.append(

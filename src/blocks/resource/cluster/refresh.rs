@@ -5,6 +5,7 @@ use crate::backend::etcd::cluster::strangers;
 use crate::etcd::layout::unit_name;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::down::{Down, who_is_down};
+use crate::fleet::members::foreign;
 
 impl ClusterResource {
     /// The members of a state that take no part in their cluster.
@@ -18,6 +19,22 @@ impl ClusterResource {
         who_is_down(etcd_client.as_ref(), &self.connections, &cluster, &unit)
             .await
             .down
+    }
+
+    /// Whether the previous service of an imported cluster may still run a member. Its data is in none of the provider's directories.
+    async fn awaits_adoption(&self, cluster: &ClusterModel, state: &Value) -> bool {
+        let Some(service) = state.known(CLUSTER.adopted_from()) else {
+            return false;
+        };
+        let has_no_member = |server| async move {
+            let Ok(host) = self.connections.connect(server, READ, false).await else {
+                return false;
+            };
+            let sight = foreign::look(&host, &cluster.name, service).await;
+            sight.is_ok_and(|sight| sight.data.is_none())
+        };
+        let answers = futures::future::join_all(cluster.servers.values().map(has_no_member)).await;
+        answers.contains(&false)
     }
 
     /// The view that every server really has, and the state of the founding.
@@ -87,15 +104,18 @@ impl ClusterResource {
         state.set(CLUSTER.failure_domains(), failure_domains::value(topology));
         state.set(CLUSTER.links(), links::value(topology));
         measured::remember(&self.connections, &state);
-        let refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
+        let mut refreshed = phase(&state).refresh(cluster.token(), &cluster.founders(), &seen(&observed));
+        let awaits_adoption = refreshed.lost && self.awaits_adoption(cluster, &state).await;
+        refreshed.lost &= !awaits_adoption;
         let session = self.connections.session(cluster.token());
         diagnostics.append(note_refresh(&session, Kind::Etcd, &mut state, refreshed));
         let shown = { observed.iter() }.filter_map(|(name, seen)| Some((name.clone(), seen.as_ref().ok()?.shown())));
         session.seen.note_shown(shown.collect());
         session.seen.note_no_data(
-            observed
-                .values()
-                .all(|seen| seen.as_ref().is_ok_and(|seen| seen.holding.data.is_none())),
+            !awaits_adoption
+                && observed
+                    .values()
+                    .all(|seen| seen.as_ref().is_ok_and(|seen| seen.holding.data.is_none())),
         );
         let machines = observed.iter().map(|(name, seen)| {
             let holds = seen.as_ref().map_or(Holds::Unknown, |seen| match &seen.holding {

@@ -188,10 +188,11 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }
             Warning::ServerOfAnotherCluster { name, token } => {
-                let detail =
-                    format!("The server belongs to a different cluster with the same name, whose token is {token:?}. The files of that cluster were not \
+                let detail = format!(
+                    "The server belongs to a different cluster with the same name, whose token is {token:?}. The files of that cluster were not \
                         touched. No action is needed if you expect that cluster on {name}. Otherwise check whether the server's addresses lead to the \
-                        right machine.");
+                        right machine."
+                );
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::ServerOfAnotherMember { name, member } => {

@@ -97,15 +97,18 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }
             Warning::ServerOfAnotherCluster { name, other } => {
-                let detail =
-                    format!("The server belongs to a different cluster with the same name, whose ID is {other}. The files of that cluster were not \
+                let detail = format!(
+                    "The server belongs to a different cluster with the same name, whose ID is {other}. The files of that cluster were not \
                         touched. No action is needed if you expect that cluster on {name}. Otherwise check whether the server's addresses lead to the \
-                        right machine.");
+                        right machine."
+                );
                 Diagnostic::warning(code, format!("Server {name} was left as it is"), detail)
             }
             Warning::DataKept { name, path } => {
-                let detail = format!("The data of k3s is in {path} on the server. The server has left the cluster, and no action is needed. When you no \
-                    longer need that data, delete it on {name} to free the disk space.");
+                let detail = format!(
+                    "The data of k3s is in {path} on the server. The server has left the cluster, and no action is needed. When you no \
+                    longer need that data, delete it on {name} to free the disk space."
+                );
                 Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)
             }
         }

@@ -44,8 +44,7 @@ pub(super) fn plan(prior: &Value, planned: &mut Value, config: &Value) -> Option
         prior.get(K3S_SERVER.agent_join_token()).clone()
     };
     planned.set(K3S_SERVER.agent_join_token(), value);
-    let detail =
-        "`cluster` has only one of `agent_token` and `agent_token_id`. Pass the whole object of the etcd_k3s_cluster: `cluster = \
+    let detail = "`cluster` has only one of `agent_token` and `agent_token_id`. Pass the whole object of the etcd_k3s_cluster: `cluster = \
          etcd_k3s_cluster.<name>`. If the object passes through a module variable with an object type, add both attributes to that type.";
     (!token.is_unknown() && !id.is_unknown() && token.is_null() != id.is_null())
         .then(|| Diagnostic::error("Incomplete cluster", detail).at(K3S_SERVER.cluster()))

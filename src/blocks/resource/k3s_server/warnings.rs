@@ -165,8 +165,10 @@ impl From<Warning<'_>> for Diagnostic {
                     }
                     false => "The next apply reinstalls the configured binary, and restarts k3s.",
                 };
-                let detail = format!("{binary} differs from the binary that the last apply left on the server. {next} If you did not replace the binary \
-                    yourself, find out what did before you apply.");
+                let detail = format!(
+                    "{binary} differs from the binary that the last apply left on the server. {next} If you did not replace the binary \
+                    yourself, find out what did before you apply."
+                );
                 Diagnostic::warning(code, format!("The k3s binary was replaced on server {name}"), detail)
                     .at(K3S_SERVER.install())
             }

@@ -142,8 +142,11 @@ fn member_state(server: &str, cluster: Value, found: &FoundMember) -> Result<Val
              see why, repair it, and import again."
         ));
     };
-    let file = yaml::options(configuration)
-        .map_err(|error| format!("The member's configuration file can't be read: {error}. Repair that file on the server, and import again."))?;
+    let file = yaml::options(configuration).map_err(|error| {
+        format!(
+            "The member's configuration file can't be read: {error}. Repair that file on the server, and import again."
+        )
+    })?;
     let data_dir = file.get("data-dir").and_then(serde_json::Value::as_str);
     Ok(object!(MEMBER {
         cluster,

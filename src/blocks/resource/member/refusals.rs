@@ -120,10 +120,11 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     .at(MEMBER.version())
             }
             MemberBlockRefusal::VersionUnsupportedServer { name, why } => {
-                let detail =
-                    format!("The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers. But `version` of this member is a \
+                let detail = format!(
+                    "The server {name} of the cluster {why}, which needs etcd 3.5 or later on all servers. But `version` of this member is a \
                         release of 3.4. Set `version` of every etcd_member to 3.5 or later. If the cluster already runs 3.4, upgrade it in an apply of \
-                        its own, before you add or change server {name}.");
+                        its own, before you add or change server {name}."
+                );
                 Diagnostic::error("etcd 3.4 does not work with this server", detail).at(MEMBER.version())
             }
             MemberBlockRefusal::LeavingNotAdopted { name, service } => {

@@ -37,7 +37,9 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The snapshot is not protected", detail)
             }
             Warning::NotChecked { file, error } => {
-                let detail = format!("{file} can't be read: {error}. Keeping the last known state. Correct that error, and run `terraform plan` again.");
+                let detail = format!(
+                    "{file} can't be read: {error}. Keeping the last known state. Correct that error, and run `terraform plan` again."
+                );
                 Diagnostic::warning(code, "The snapshot was not checked", detail)
             }
         }

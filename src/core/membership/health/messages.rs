@@ -91,15 +91,21 @@ impl fmt::Display for Problem {
                 pair.from, pair.to
             ),
             Self::Unhealthy(name, why) => write!(f, "{name}: etcd is not healthy: {why}"),
-            Self::NotListed(name) => write!(f, "{name}: the member is not in the cluster's member list. Before you apply, rule out a split brain: see \
-                \"Split brain\" in the guide \"Troubleshooting\""),
+            Self::NotListed(name) => write!(
+                f,
+                "{name}: the member is not in the cluster's member list. Before you apply, rule out a split brain: see \
+                \"Split brain\" in the guide \"Troubleshooting\""
+            ),
             Self::Foreign(name) => write!(
                 f,
                 "the member list has the member {name}, which is on none of the configured servers. Add that member's server to `servers`, or remove the \
                  member with `etcdctl member remove` if it is gone for good"
             ),
-            Self::Alarm(name, alarm) => write!(f, "{name}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
-                and for CORRUPT"),
+            Self::Alarm(name, alarm) => write!(
+                f,
+                "{name}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
+                and for CORRUPT"
+            ),
             Self::AlarmElsewhere(who, alarm) => write!(
                 f,
                 "the alarm {alarm} of {who} is still raised, and blocks writes to the cluster; the action `etcd_disarm_alarms` disarms the alarm"

@@ -76,8 +76,10 @@ impl From<Finding<'_>> for Note {
         Self::new(
             code,
             Severity::Warning,
-            format!("{place} {seen}, which slows down writes. The cluster still works, so no action is needed if slower writes are acceptable. See the \
-                guide \"Latency\""),
+            format!(
+                "{place} {seen}, which slows down writes. The cluster still works, so no action is needed if slower writes are acceptable. See the \
+                guide \"Latency\""
+            ),
         )
     }
 }
