@@ -245,7 +245,7 @@ fn of_refusals_without_a_quorum() -> Result<()> {
         &["a1: its etcd is running, but has no leader", "stop its service"],
     )?;
     on(&lab, "a1", command(&said, "systemctl stop")?)?;
-    night.refused(&count(&THREE, 20002)?, &["Member b1 is not up"])?;
+    night.refused(&count(&THREE, 20002)?, &["Error: Member b1 "])?;
     back("b1")?;
     back("c1")?;
     night

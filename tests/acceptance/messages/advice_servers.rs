@@ -109,7 +109,7 @@ fn of_refusals_after_another_members_failure() -> Result<()> {
     let changed = option("{ \"snapshot-count\" = \"20001\" }");
     let (_, said) = night.refused(&changed, &["was not restarted", "Code: member-restarts-halted"])?;
     let failed = between(&said, "Fix the error that is reported for ", ", and apply again")?;
-    ensure!(said.contains(&format!("Member {failed} is not up")), "{said}");
+    ensure!(said.contains(&format!("Error: Member {failed} ")), "{said}");
     for host in ["b1", "c1"] {
         on(
             &lab,

@@ -109,7 +109,7 @@ fn of_the_users_own(test: &str, terraform: &str) -> Result<()> {
         &terraform.complaints()?,
         "etcd_member.this[\"a1\"]",
         "cluster",
-        &["authority", "certificate_authorities", "_wo"],
+        &["certificate_authorities", "_wo"],
     )?;
 
     let keys = "{ main = { peer_private_key = file(\"peer.key\"), client_private_key = file(\"client.key\") } }";

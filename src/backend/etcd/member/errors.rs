@@ -134,7 +134,9 @@ pub(crate) enum BringUpError {
     #[error("The member was not changed: {0}. Then apply again")]
     Clock(FarOff),
     /// It was not its turn.
-    #[error("the member of server {server} was not changed: {source}. Apply again, or raise timeouts")]
+    #[error(
+        "the member of server {server} was not changed: {source}. A higher value in `timeouts` lets the next apply wait longer"
+    )]
     Turn { server: String, source: TurnError },
     /// Another member did not come back from its restart.
     #[error(

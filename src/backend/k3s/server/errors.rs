@@ -91,7 +91,7 @@ pub(crate) enum BringUpError {
     #[error("k3s was not changed: {0}. Then apply again")]
     Clock(FarOff),
     /// It was not its turn.
-    #[error("server {server} was not changed: {source}. Apply again, or raise timeouts")]
+    #[error("server {server} was not changed: {source}. A higher value in `timeouts` lets the next apply wait longer")]
     Turn { server: String, source: TurnError },
     /// The service failed, or did not become ready.
     #[error("k3s on server {server} {what}. The last lines of its log:\n{log}")]

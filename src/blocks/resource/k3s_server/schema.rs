@@ -41,7 +41,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
         let plain = option.trim_end_matches('+');
         if let Some((_, why)) = OWNED.iter().find(|(owned, _)| *owned == plain) {
             diagnostics
-                .push(Diagnostic::error(format!("{plain} can't be set"), format!("In this provider {why}.")).at(at));
+                .push(Diagnostic::error(format!("{plain} can't be set"), format!("In this provider, {why}.")).at(at));
         } else if plain != option
             || !option
                 .bytes()

@@ -192,6 +192,6 @@ impl From<Warning<'_>> for Diagnostic {
 }
 
 fn of_option(code: &'static str, server: &str, one: &Difference, advice: &str) -> Diagnostic {
-    let detail = format!("On server {server}, {one} any more. {advice}");
+    let detail = format!("After this apply, on server {server}, {one} as it is now. {advice}");
     Diagnostic::warning(code, format!("The k3s option {} changes", one.option), detail)
 }

@@ -25,7 +25,8 @@ pub(super) fn log_in(session: &Session, user: &str, socket: Option<&Path>, key: 
     let (near, far) = ends.map_err(|_| {
         ssh2::Error::new(
             ErrorCode::Session(AGENT_PROTOCOL),
-            "a security key needs an agent with a Unix socket, and a directory for temporary files",
+            "the provider could not use the security key of your SSH agent. Check that SSH_AUTH_SOCK is a Unix socket and that TMPDIR is writable, on \
+             the machine that runs Terraform",
         )
     })?;
     // It ends when libssh2 closes its end.
