@@ -30,8 +30,8 @@ attributes! {
         /// Whether the server accepts no connections from other networks, as behind carrier-grade NAT. The server then keeps SSH connections (links) to the
         /// servers of other networks, and they reach its member through these links. Needs a unique `peer_port`, and etcd 3.5 or later. Default: false.
         pub outbound_only: Option<bool>,
-        /// Whether the SSH port of an `outbound_only` server is also reachable through its SSH links. It then appears on `127.0.0.1` of the servers that
-        /// accept the links, at port 10000 + `peer_port`. Default: false.
+        /// Whether Terraform can reach an `outbound_only` server through its SSH links. The server's SSH port then appears on `127.0.0.1` of the
+        /// servers that accept the links, at port 10000 + `peer_port`. Use one of these servers as `ssh.bastion`. Default: false.
         pub ssh_link: Option<bool>,
         /// The port for peers, the same inside and outside of the network. Default: 2380.
         pub peer_port: u16 [default(PEER_PORT)],
@@ -53,11 +53,11 @@ attributes! {
     /// A server's settings for its own connection.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct SshOverrides {
-        /// The host name or IP address for SSH connections to the server.
+        /// The host name or IP address for SSH connections to the server. Default: `public_address` or, if the server has none, `private_address`.
         pub host: Option<String>,
-        /// The SSH port of the server.
+        /// The SSH port of the server. Default: the provider's `ssh.port`.
         pub port: Option<u16> [check(checks::port)],
-        /// The user to log in as.
+        /// The user to log in as. Default: the provider's `ssh.user`.
         pub user: Option<String>,
         /// The server's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
         pub host_key: Option<String>,

@@ -316,7 +316,7 @@ fn a_ca_whose_certificates_would_be_rejected_is_unfit() {
     assert_eq!(unfit("nameConstraints=permitted;DNS:etcd.internal", 0), None);
     assert!(matches!(
         unfit("nameConstraints=permitted;DNS:example.com", 0),
-        Some(Unfit::Rejected { .. })
+        Some(Unfit::NameConstraints(_))
     ));
     assert!(matches!(unfit("keyUsage=keyCertSign", 1), Some(Unfit::NotYetValid(_))));
 }

@@ -8,7 +8,7 @@ use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{RootCertStore, crypto};
+use rustls::{CertificateError, RootCertStore, crypto};
 use time::{Duration, OffsetDateTime};
 use x509_parser::extensions::ParsedExtension;
 
@@ -27,8 +27,12 @@ pub enum Unfit {
     #[error("it has the critical extension {0}, which etcd does not know")]
     CriticalExtension(String),
     #[error(
-        "the provider made a test certificate for {names} under this CA, and that certificate fails verification ({why}). If the CA has name constraints, \
-         they must permit all of these names"
+        "its name constraints do not permit all of {0}. The members' names end in the cluster's `domain`, which you can set to a permitted one. \
+         The CA also has to permit the other names and addresses of that list"
+    )]
+    NameConstraints(String),
+    #[error(
+        "the provider made a test certificate for {names} under this CA, and that certificate fails verification ({why})"
     )]
     Rejected { names: String, why: String },
 }
@@ -37,15 +41,26 @@ pub enum Unfit {
 pub fn unfit(cert_pem: &str, requests: &[LeafRequest], now: OffsetDateTime) -> Option<Unfit> {
     let cert_pem = tidy(cert_pem);
     let rejected = |request: &LeafRequest| {
-        let why = verify(&cert_pem, request, now).err()?.to_string();
+        let error = verify(&cert_pem, request, now).err()?;
         let addresses = request.ip_addresses.iter().map(ToString::to_string);
         let names: Vec<String> = request.dns_names.iter().cloned().chain(addresses).collect();
-        Some(Unfit::Rejected {
-            names: names.join(", "),
-            why,
+        let names = names.join(", ");
+        Some(match violates_name_constraints(error.as_ref()) {
+            true => Unfit::NameConstraints(names),
+            false => Unfit::Rejected {
+                names,
+                why: error.to_string(),
+            },
         })
     };
     for_go(&cert_pem, now).or_else(|| requests.iter().find_map(rejected))
+}
+
+fn violates_name_constraints(error: &(dyn Error + 'static)) -> bool {
+    let Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) = error.downcast_ref() else {
+        return false;
+    };
+    matches!(other.0.downcast_ref(), Some(webpki::Error::NameConstraintViolation))
 }
 
 /// Go checks these fields of a trusted certificate, and rustls does not.

@@ -335,7 +335,7 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
         ensure!(planned.contains(&says), "the plan does not say {says}:\n{planned}");
     }
     ensure!(
-        !planned.contains("Code: cluster-lost"),
+        !planned.contains("Code: cluster-lost") && !planned.contains("Code: machines-are-new"),
         "a running cluster is called lost:\n{planned}"
     );
     let warned = planned.contains("Code: certificate-names-dropped") && planned.contains("b1.old.example");

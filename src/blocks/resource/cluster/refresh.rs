@@ -125,7 +125,10 @@ impl ClusterResource {
             });
             (name.as_str(), holds)
         });
-        diagnostics.append(replacing::note_machines(&session, &state, unwritten, machines));
+        let of_new_machines = replacing::note_machines(&session, &state, unwritten, machines);
+        if !awaits_adoption {
+            diagnostics.append(of_new_machines);
+        }
         rotation::refresh(&self.connections, cluster, &mut state).await;
         (state, diagnostics)
     }

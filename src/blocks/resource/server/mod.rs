@@ -314,7 +314,20 @@ fn not_reached(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
         ConnectionError::Connect(_) => (ssh, Some(Code::ServerUnreached)),
         _ => (ssh, None),
     };
-    Diagnostic::error(format!("Server {} can't be reached", server.name), error_chain(error))
+    let name = &server.name;
+    let summary = match error {
+        ConnectionError::Connect(
+            ConnectError::HostKeyChanged { .. }
+            | ConnectError::HostKeyUnknown { .. }
+            | ConnectError::HostKeyRevoked { .. }
+            | ConnectError::NotCertified { .. },
+        ) => format!("The SSH host key of server {name} is not trusted"),
+        ConnectionError::Connect(ConnectError::Authentication { .. } | ConnectError::Unusable { .. }) => {
+            format!("The SSH login to server {name} failed")
+        }
+        _ => format!("Server {name} can't be reached"),
+    };
+    Diagnostic::error(summary, error_chain(error))
         .at(path)
         .coded(code.map(Into::into))
 }
