@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::invocation::{self, COMMON, Invocation, Members, members, name_of, size};
-use crate::core::membership::upkeep::Member;
+use crate::core::membership::upkeep::{Member, room_to_defragment};
 use crate::core::reconcile::upkeep::defragment::{Backend, defragment};
 use crate::etcd::api::Status;
 use crate::fleet::members::room;
@@ -55,7 +55,11 @@ impl Backend for Members<'_> {
         let name = name_of(survey, id);
         let host = self.etcd_client.host(&name, QUESTION).await.ok()?;
         let free = room::free(&host, &survey.servers.cluster).await?;
-        Some((name, survey.healthy.get(&id)?.db_size_in_use?, free))
+        let mut in_use = survey.healthy.get(&id)?.db_size_in_use?;
+        if free < room_to_defragment(in_use) {
+            in_use = in_use_now(self, &name).await.unwrap_or(in_use);
+        }
+        Some((name, in_use, free))
     }
 
     async fn defragment(&self, seen: &Survey, id: u64) -> Result<u64, Diagnostic> {
@@ -81,6 +85,15 @@ impl Backend for Members<'_> {
         progress.say(format!("{name}: {} now, {} freed", size(now), size(won)));
         Ok(won)
     }
+}
+
+/// etcd counts the pages that a compaction has freed only two commits later, and a full database takes no writes that would cause them.
+async fn in_use_now(members: &Members<'_>, name: &str) -> Option<u64> {
+    let api = members.etcd_client.to(name, QUESTION).await.ok()?;
+    for _ in 0..2 {
+        api.commit(members.invocation.remaining()).await.ok()?;
+    }
+    api.status(QUESTION).await.ok()?.db_size_in_use
 }
 
 /// Waits until the member takes part in its quorum again, and has applied what was committed before.

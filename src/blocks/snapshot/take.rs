@@ -128,8 +128,11 @@ impl Taking<'_> {
         let etcd_client = etcd_client.map_err(TakeError::Unreached)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let answers = etcd_client.ask_all(&servers, QUESTION).await;
-        let found = comparison::of_statuses(&answers, &self.cluster.name, Kind::Etcd, servers.len()).await;
-        // An earlier step of this apply may have compared the hashes. A member that was replaced since has another ID.
+        let found = match self.member {
+            Some(_) => None,
+            None => comparison::of_answers(&answers, &self.cluster.name, Kind::Etcd, servers.len()).await,
+        };
+        // An earlier step of this apply may have seen more members. A member that was replaced since has another ID.
         let earlier = self.connections.session(self.cluster.token()).seen.disagreement();
         let is_suspect = |status: &Status| {
             [&found, &earlier]

@@ -33,6 +33,15 @@ impl Api {
         Ok((answer.hash(), answer.compact_version()))
     }
 
+    /// Makes the member commit its database, as a side effect of hashing the whole file.
+    ///
+    /// # Errors
+    /// [`ApiError`].
+    pub async fn commit(&self, timeout: Duration) -> Result<(), ApiError> {
+        let mut client = self.client();
+        self.call("hash", timeout, client.hash()).await.map(drop)
+    }
+
     /// Drops the history before a revision. With `physical`, etcd answers after it has removed the entries from the database.
     ///
     /// # Errors

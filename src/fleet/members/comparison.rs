@@ -71,26 +71,40 @@ async fn by_hashes(subject: &Subject, voters: &[&Asked]) -> Option<Disagreement>
 }
 
 /// Compares revisions and hashes. A difference counts if a second reading shows one too, since a compaction may run during the first.
-pub async fn of_survey(survey: &Survey, kind: Kind) -> Option<Disagreement> {
-    let voters: Vec<&Asked> = survey.answers.iter().filter(|(.., status)| has_voice(status)).collect();
+async fn confirmed_by_hashes(subject: &Subject, voters: &[&Asked]) -> Option<Disagreement> {
     if voters.len() < 2 {
         return None;
     }
-    let subject = subject(&survey.servers.cluster, kind, survey.servers.voters);
     let began = tokio::time::Instant::now();
-    let first = by_hashes(&subject, &voters).await;
+    let first = by_hashes(subject, voters).await;
     let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     tracing::info!(millis, "compared the members' data");
     first?;
-    by_hashes(&subject, &voters).await
+    by_hashes(subject, voters).await
+}
+
+/// Compares the revisions and hashes of a survey's voters.
+pub async fn of_survey(survey: &Survey, kind: Kind) -> Option<Disagreement> {
+    let voters: Vec<&Asked> = survey.answers.iter().filter(|(.., status)| has_voice(status)).collect();
+    confirmed_by_hashes(&subject(&survey.servers.cluster, kind, survey.servers.voters), &voters).await
+}
+
+/// The same for the voters among these answers. `servers` is the size of the cluster.
+pub async fn of_answers(answers: &[Asked], cluster: &str, kind: Kind, servers: usize) -> Option<Disagreement> {
+    confirmed_by_hashes(&subject(cluster, kind, servers), &under_one_leader(answers)).await
+}
+
+/// The parts of a split cluster have different leaders, and a warning of their own.
+fn under_one_leader(answers: &[Asked]) -> Vec<&Asked> {
+    let mut voters: Vec<&Asked> = answers.iter().filter(|(.., status)| has_voice(status)).collect();
+    let leader = voters.first().map(|(.., status)| status.leader);
+    voters.retain(|(.., status)| Some(status.leader) == leader);
+    voters
 }
 
 /// Compares revisions alone, and asks for nothing unless these statuses suggest a difference. `servers` is the size of the cluster.
 pub async fn of_statuses(answers: &[Asked], cluster: &str, kind: Kind, servers: usize) -> Option<Disagreement> {
-    let mut voters: Vec<&Asked> = answers.iter().filter(|(.., status)| has_voice(status)).collect();
-    // The parts of a split cluster have different leaders, and a warning of their own.
-    let leader = voters.first().map(|(.., status)| status.leader);
-    voters.retain(|(.., status)| Some(status.leader) == leader);
+    let voters = under_one_leader(answers);
     let positions: Vec<Position> = voters.iter().map(|(.., status)| position(status)).collect();
     if !suggest_difference(&positions) {
         return None;

@@ -112,7 +112,7 @@ impl ClusterComplaints<'_> {
             .then(|| Finding::MembersDiffer { name, found }.into())
     }
 
-    /// A warning if started members are in no `servers`. Once for a cluster and run.
+    /// A warning if started voters or any learners are in no `servers`. Once for a cluster and run.
     pub fn of_strangers(&self, members: &[Member]) -> Option<Diagnostic> {
         let servers = self.connections.session(self.cluster.token()).seen.servers()?;
         let known = self.etcd_client.names_of(members);
@@ -124,8 +124,11 @@ impl ClusterComplaints<'_> {
                     .rsplit_once('-')
                     .map(|(name, _)| name)
                     .filter(|_| matches!(self.kind, Kind::K3s)),
+                // A learner has no name before its first start.
+                { one.peer_urls.first().filter(|_| !one.has_started()) }
+                    .and_then(|url| url.split_once("://")?.1.split('.').next()),
             ];
-            one.has_started()
+            (one.has_started() || one.is_learner)
                 && !known.contains_key(&one.id)
                 && !names.into_iter().flatten().any(|name| servers.contains(name))
         };

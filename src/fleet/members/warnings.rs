@@ -32,7 +32,11 @@ impl From<Finding<'_>> for Diagnostic {
                     "The learner {} is not in the cluster's `servers`. etcd allows one learner at a time, so no member can join, and a replaced member \
                      could not come back. Add the learner's server to `servers`, or remove the learner. To remove it, run as root on a server:\n\n  \
                      etcdctl-{name} member remove {:x}",
-                    learner.name, learner.id
+                    match learner.has_started() {
+                        true => learner.name.clone(),
+                        false => format!("at {}", learner.peer_urls.join(", ")),
+                    },
+                    learner.id
                 );
                 Diagnostic::warning(
                     code,

@@ -228,6 +228,9 @@ fn error_code(body: &[u8]) -> String {
     code.chars().take_while(char::is_ascii_alphanumeric).take(60).collect()
 }
 
+/// S3's codes for a request that was signed for, or sent to, another region than the bucket's.
+const WRONG_REGION: [&str; 2] = ["AuthorizationHeaderMalformed", "PermanentRedirect"];
+
 /// The innermost error. The outer ones repeat it, with URLs that may have a token.
 pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
     match error.source() {
@@ -236,7 +239,21 @@ pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
             let text = error
                 .to_string()
                 .replace("Server returned non-2xx status code:", "the store answers");
-            text.trim_end_matches([':', ' ']).to_owned()
+            let text = text.trim_end_matches([':', ' ']);
+            match WRONG_REGION.iter().any(|code| text.ends_with(code)) {
+                true => format!("{text} (the provider's `s3.region` or `s3.endpoint` is not that of the bucket)"),
+                false => text.to_owned(),
+            }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_wrong_region_is_named() {
+        let said = |code: &str| super::cause(&std::io::Error::other(format!("400 Bad Request: {code}")));
+        assert!(said("AuthorizationHeaderMalformed").contains("s3.region"));
+        assert!(!said("InvalidArgument").contains("s3.region"));
     }
 }

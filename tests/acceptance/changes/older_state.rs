@@ -109,6 +109,7 @@ fn a_learner_that_no_state_has_is_named() -> Result<()> {
         "a1",
         &format!("member add stray --learner --peer-urls {peer} | grep ^ETCD >/run/stray"),
     )?;
+    terraform.coded("plan", &[])?.warned("unknown-learner", &[peer])?;
     let start = format!(
         "systemd-run -p EnvironmentFile=/run/stray /opt/etcd/{VERSION}/etcd --listen-peer-urls {peer} --listen-client-urls {client} \
          --advertise-client-urls {client}"

@@ -184,6 +184,23 @@ fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()
 }
 
 #[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_follower_with_a_damaged_value_gives_no_snapshot() -> Result<()> {
+    let lab = Builder::standard(&prefix("differs-snapshot")).only(&THREE).up()?;
+    let scene = Scene::found(&lab, &THREE)?;
+    let terraform = &scene.terraform;
+    to_lead(&lab, &THREE, "c1")?;
+    damage(&lab, "a1")?;
+    let file = terraform.work().join("main.db");
+    let path = format!("path = {}", quoted(&file.display().to_string()));
+    terraform.write("more.tf", &resource(&path))?;
+    terraform.coded("apply", &["-target=etcd_snapshot.main"])?.ok()?;
+    let saved = String::from_utf8_lossy(&std::fs::read(file)?).into_owned();
+    ensure!(saved.contains(MARKER), "the snapshot lacks the right value");
+    Ok(())
+}
+
+#[test]
 #[ignore = "by name: tests/slow comparison"]
 fn how_long_the_comparison_of_a_gibibyte_takes() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-large")).only(&THREE).up()?;

@@ -63,3 +63,44 @@ fn a_defragmentation_without_room_is_refused() -> Result<()> {
     on(&lab, "a1", "rm /var/lib/filler")?;
     terraform.coded("apply", &invoke)?.ok().map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_full_database_is_defragmented_in_the_room_that_its_compaction_needs() -> Result<()> {
+    let hosts = ["a1", "b1", "c1"];
+    let lab = Builder::standard(&prefix("just-room"))
+        .only(&hosts)
+        .all_on(FileSystem::Ext4)
+        .up()?;
+    let small =
+        Configuration::new(&lab, &hosts, VERSION)?.member("config", r#"{ "quota-backend-bytes" = "40000000" }"#);
+    let terraform = Scene::found_as(&lab, &hosts, &small)?.terraform;
+    terraform.write(
+        "action.tf",
+        "action \"etcd_defragment\" \"all\" {\n  config { cluster = etcd_cluster.main }\n}\n\
+         action \"etcd_compact\" \"all\" {\n  config {\n    cluster = etcd_cluster.main\n    keep = 1\n  }\n}\n",
+    )?;
+    ctl(
+        &lab,
+        "a1",
+        "version; head -c 900000 /dev/urandom >/tmp/value; while etcdctl put large </tmp/value; do :; done",
+    )?;
+    for host in hosts {
+        on(
+            &lab,
+            host,
+            "fallocate -l $(($(df -Pk /var/lib | awk 'NR == 2 { print $4 }') - 75000))K /var/lib/filler",
+        )?;
+    }
+    terraform.coded("apply", &["-invoke=action.etcd_compact.all"])?.ok()?;
+    terraform
+        .coded("apply", &["-invoke=action.etcd_defragment.all"])?
+        .ok()?;
+    for host in hosts {
+        let size: u64 = on(&lab, host, "stat -c %s /var/lib/etcd/main/member/snap/db")?
+            .trim()
+            .parse()?;
+        ensure!(size < 20_000_000, "the database on {host} still has {size} bytes");
+    }
+    Ok(())
+}

@@ -49,7 +49,7 @@ pub(crate) fn add_secret(member: &mut MemberModel, config: &Value) {
     let s3 = member.snapshots.as_mut().and_then(|snapshots| snapshots.s3.as_mut());
     if let Some(s3) = s3 {
         let key = config.known(MEMBER.snapshots().s3().secret_key_wo());
-        s3.secret_key = key.map(Secret::from);
+        s3.secret_key = key.map(|key| Secret::from(without_line_end(key)));
     }
 }
 
@@ -69,6 +69,7 @@ fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
     if (secret.is_null() && s3.known(BUCKET.access_key()).is_some())
         || secret
             .as_str()
+            .map(without_line_end)
             .is_some_and(|text| text.is_empty() || text.contains(char::is_control))
     {
         wrong(
@@ -76,6 +77,11 @@ fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
             "`access_key` needs `secret_key_wo`, as one line of text.".into(),
         );
     }
+}
+
+/// `file()` gives a key with the end of its line.
+fn without_line_end(key: &str) -> &str {
+    key.trim_end_matches(['\r', '\n'])
 }
 
 #[cfg(test)]

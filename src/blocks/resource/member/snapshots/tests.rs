@@ -101,6 +101,7 @@ fn a_wrong_bucket_is_refused_at_its_attribute() {
     };
     assert!(said("keep", Value::Null).is_empty());
     assert!(said("secret_key_wo", Value::Unknown).is_empty());
+    assert!(said("secret_key_wo", "from a file\r\n".into()).is_empty());
     for (name, value) in [
         ("endpoint", Value::from("http://s3.example.com")),
         ("folder", "/etcd".into()),
