@@ -52,7 +52,8 @@ pub fn command(layout: &Layout) -> String {
         layout.data_dir()
     );
     format!(
-        "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {} 2>/dev/null || true",
+        "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; \
+         ({}; {}) 2>/dev/null || true",
         by_hand::retire(&[layout.unit_name(), watcher::path_name(cluster)]),
         by_hand::remove(&of_cluster(&UNITS, cluster.as_str())),
         files.join(" "),
@@ -60,6 +61,7 @@ pub fn command(layout: &Layout) -> String {
         hosts_file::remove_by_hand(cluster),
         links(cluster.as_str()),
         by_hand::RELOAD,
+        by_hand::reset(&layout.unit_name()),
     )
 }
 

@@ -17,6 +17,7 @@ resource "etcd_cluster" "this" {
   name                = var.name
   servers             = etcd_server.this
   deletion_protection = var.deletion_protection
+  recovery            = var.recovery
   restore             = var.restore
   tls                 = var.tls
 }
@@ -29,6 +30,8 @@ resource "etcd_member" "this" {
   binary   = var.etcd_binary
   config   = var.etcd_config
   metrics  = var.metrics
+
+  allow_downgrade = var.allow_downgrade
 
   # An ephemeral value may be used only in the write-only attribute itself, and not in a condition.
   snapshots = var.snapshots == null ? null : merge(var.snapshots, {

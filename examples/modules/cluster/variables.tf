@@ -1,3 +1,9 @@
+variable "allow_downgrade" {
+  description = "`allow_downgrade` of `etcd_member`: permits a downgrade to the previous minor version."
+  type        = bool
+  default     = null
+}
+
 variable "client_name" {
   description = "The common name of the client certificate, which is etcd's user if RBAC is enabled."
   type        = string
@@ -38,6 +44,12 @@ variable "name" {
   description = "The name of the cluster."
   type        = string
   default     = "main"
+}
+
+variable "recovery" {
+  description = "`recovery` of `etcd_cluster`: recovers from quorum loss with the data of one server."
+  type        = any
+  default     = null
 }
 
 variable "restore" {

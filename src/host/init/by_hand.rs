@@ -29,6 +29,11 @@ pub fn restart(unit: &str) -> String {
     format!("systemctl restart {unit}")
 }
 
+/// Has systemd forget that a unit failed. It would list the unit as failed even without the unit's file.
+pub fn reset(unit: &str) -> String {
+    format!("systemctl reset-failed {unit}")
+}
+
 /// Prints the properties of a unit.
 pub fn show(unit: &str) -> String {
     format!("systemctl show {unit}")

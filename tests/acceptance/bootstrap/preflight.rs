@@ -306,7 +306,7 @@ fn a_server_that_comes_is_tried_first_and_may_slow_the_timing() -> Result<()> {
     lab.open_ports("a1")?;
     let said = terraform.apply()?;
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    ensure!(said.contains("Network C is new to the cluster"), "{said}");
+    ensure!(said.contains("new networks (C)"), "{said}");
     ensure!(
         said.contains("Between the networks A and C a round trip takes up to 2"),
         "{said}"

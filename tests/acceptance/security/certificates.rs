@@ -79,7 +79,8 @@ fn rotation(name: &str, one_way: f64) -> Result<()> {
         "certificates are issued in the second step"
     );
 
-    scene.terraform.apply().context("step 2")?;
+    let said = scene.terraform.apply().context("step 2")?;
+    ensure!(!said.contains("certificate-lifetime-extended"), "{said}");
     ensure!(started(&lab, &FIVE)? == both, "issuing needs no restart");
     for file in ["peer.crt", "peer-client.crt", "server.crt"] {
         ensure!(

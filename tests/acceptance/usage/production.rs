@@ -113,6 +113,26 @@ fn the_module_takes_the_five_steps_before_production() -> Result<()> {
     a_refused_reboot_stays_in_the_plan(&lab, &terraform)
 }
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_module_recovers_from_quorum_loss() -> Result<()> {
+    let lab = Builder::standard(&prefix("module-recovery")).only(&THREE).up()?;
+    let terraform = workplace(&lab)?;
+    terraform.converge(&usage("")?)?;
+    ctl(&lab, "a1", "put kept yes")?;
+    lab.power_off("b1")?;
+    lab.power_off("c1")?;
+    let text = usage(
+        "recovery = {\nsurvivor = \"a1\"\nlost = [\"b1\", \"c1\"]\n\
+         accept_data_loss = \"Recover main from a1, and lose the writes that only b1, c1 had\"\n}",
+    )?;
+    let is_lost = |line: &&str| line.contains("b1 = {") || line.contains("c1 = {");
+    let kept: Vec<&str> = text.lines().filter(|line| !is_lost(line)).collect();
+    terraform.converge(&kept.join("\n"))?;
+    ensure!(ctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
+    Ok(())
+}
+
 fn try_a_restore(lab: &Lab, store: &Store, identity: &str) -> Result<()> {
     let mut trial = workplace(lab)?;
     for (name, value) in [

@@ -111,11 +111,11 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The CAs are being rotated", detail)
             }
             Warning::TimingMayChange { new } => {
-                let names = new.map_or_else(|| "Another network".to_owned(), |new| format!("Network {new}"));
+                let names = new.unwrap_or_else(|| "not known yet".to_owned());
                 let detail = format!(
-                    "{names} is new to the cluster, and the apply measures its round trips before it changes anything. If they are longer than the \
-                     current ones, the apply raises heartbeat_interval and election_timeout, with a rolling restart. No action is needed. To keep the \
-                     current values instead, set both attributes explicitly."
+                    "The cluster gets servers in new networks ({names}). The apply measures their round trips before it changes anything. If those are \
+                     longer than the current round trips, the apply raises heartbeat_interval and election_timeout, with a rolling restart. No action \
+                     is needed. To keep the current values instead, set both attributes explicitly."
                 );
                 Diagnostic::warning(code, "The timing of the members may change", detail)
             }

@@ -57,6 +57,8 @@ pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError)
     };
     let what = if existed && error.changed_nothing() {
         "was not changed"
+    } else if existed && matches!(error, BringUpError::Connections(_) | BringUpError::Binary(_)) {
+        "could not be updated"
     } else if existed {
         "was not fully updated"
     } else {

@@ -40,7 +40,9 @@ pub(super) fn is_other(prior: &Value, planned: &Value) -> bool {
 pub(super) fn announcement(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_unset = |block: &Value| block.get(MEMBER.cluster().tls().certificate_lifetime()).is_null();
     let cluster = planned.known(MEMBER.cluster().name())?;
-    (is_unset(prior) && is_unset(planned)).then(|| Warning::CertificateLifetimeExtended { cluster }.into())
+    // A rotation issues other certificates anyway, and its new CAs end later than the present certificates.
+    let rotates = !planned.get(MEMBER.cluster().rotation()).is_null();
+    (is_unset(prior) && is_unset(planned) && !rotates).then(|| Warning::CertificateLifetimeExtended { cluster }.into())
 }
 
 /// The record of `before` without what has expired, and with these certificates in PEM.

@@ -350,7 +350,8 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let detail = format!(
                     "The cluster's `recovery` lists the server as permanently lost, so the member was only removed from the state. If the machine \
-                     comes back, its member can't join the recovered cluster {cluster}. In that case, run there as root:\n\n  {command}\n\n{error}"
+                     comes back, its member can't join the recovered cluster {cluster}. In that case, stop and uninstall the member. This \
+                     command, run there as root, does that and keeps the data under another name:\n\n  {command}\n\n{error}"
                 );
                 Diagnostic::warning(code, format!("Member {name} was only removed from the state"), detail)
                     .at(MEMBER.server())

@@ -19,8 +19,8 @@ fn judge(pair: &Pair, verdict: &mut Verdict) {
     if pair.may_be_apart && matches!(pair.outcome, Outcome::Closed(_) | Outcome::Stranger | Outcome::Other(_)) {
         let (one, other) = ((&pair.from).min(&pair.to), (&pair.from).max(&pair.to));
         let text = format!(
-            "{one} and {other} have the same `network`, so they connect by private address. If they are at two sites, give each site a \
-             `network` of its own."
+            "{one} has the same `network` as {other}, so they connect by private address. If they are at two sites, give each site a \
+             `network` of its own"
         );
         verdict.note(Note::new("network-may-be-two", Severity::Error, text));
     }
