@@ -98,7 +98,9 @@ const SERVERS: &str = r#"resource "etcd_server" "this" {
   name            = each.key
   network         = "n${substr(each.key, 1, 1) % 3}"
   private_address = "10.0.${var.number}.${substr(each.key, 1, 1)}"
-  public_address  = "198.51.${var.number}.${substr(each.key, 1, 1)}"
+  public_address  = "198.18.${var.number}.${substr(each.key, 1, 1)}"
+  # A plan tries the SSH port of a new server, and has to stay on this machine.
+  ssh = { host = "127.1.${var.number}.${substr(each.key, 1, 1)}", port = 1 }
 }
 "#;
 const MEMBERS: &str = r#"resource "etcd_cluster" "this" {

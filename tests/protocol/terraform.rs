@@ -227,6 +227,8 @@ async fn lines(servers: usize) -> Option<(usize, usize)> {
           network         = "n-${{each.key}}"
           private_address = "10.0.0.1"
           public_address  = "203.0.113.${{trimprefix(each.key, "s")}}"
+          # A plan tries the SSH port of a new server, and has to stay on this machine.
+          ssh = {{ host = "127.0.0.1${{trimprefix(each.key, "s")}}", port = 1 }}
         }}
         resource "etcd_cluster" "main" {{
           name    = "main"
