@@ -227,6 +227,9 @@ fn a_new_image_comes_to_one_server_at_a_time() -> Result<()> {
     let recipe = Section::of_page("docs/guides/replace-machines.md", "A new image on all servers")?.next("shell")?;
     let recipe = recipe.replace("aws_instance.etcd", "terraform_data.instance");
     scene.terraform.set_environment("TF_CLI_ARGS_apply", "-auto-approve");
+    // The recipe edits the known_hosts of its home.
+    let home = scene.terraform.work().display().to_string();
+    scene.terraform.set_environment("HOME", &home);
     let install = |host: &str| reinstall(&lab, host, HostKey::New);
     let said = with_cloud(&lab, &scene.terraform, install, || scene.terraform.shell(&recipe))?;
     ensure!(said.stdout.matches("Apply complete").count() == 3, "{said:?}");

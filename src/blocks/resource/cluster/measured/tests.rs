@@ -174,7 +174,7 @@ fn servers_of_a_known_network_change_no_timing_and_those_of_a_new_one_only_raise
     let three = cluster(&[("a1", "A"), ("b1", "B"), ("c1", "C")]);
     let (plan, warnings) = planned(&state, &three);
     assert!(TIMING.iter().all(|name| plan.get(name).is_unknown()));
-    assert!(warnings.iter().next().unwrap().detail.starts_with("Network C is new"));
+    assert!(warnings.iter().next().unwrap().detail.contains("new networks (C)"));
     let topology = topology(&three);
     for (ms, expected) in [(5.0, [Some(210), Some(2200)]), (400.0, [Some(400), Some(4000)])] {
         let (mut after, _) = planned(&state, &three);
