@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use etcd_lab::cache_folder;
+use etcd_lab::{cache_folder, offline};
 use tempfile::TempDir;
 
 const PROVIDER: &str = env!("CARGO_BIN_EXE_terraform-provider-etcd");
@@ -98,7 +98,7 @@ const SERVERS: &str = r#"resource "etcd_server" "this" {
   name            = each.key
   network         = "n${substr(each.key, 1, 1) % 3}"
   private_address = "10.0.${var.number}.${substr(each.key, 1, 1)}"
-  public_address  = "198.18.${var.number}.${substr(each.key, 1, 1)}"
+  public_address  = "203.0.113.${var.number % 50 * 5 + substr(each.key, 1, 1)}"
   # A plan tries the SSH port of a new server, and has to stay on this machine.
   ssh = { host = "127.1.${var.number}.${substr(each.key, 1, 1)}", port = 1 }
 }
@@ -116,6 +116,10 @@ resource "etcd_member" "this" {
 "#;
 
 fn main() -> Result<()> {
+    offline::confine_if_permitted(compare)
+}
+
+fn compare() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(arguments.rounds > 0, "--rounds: at least one is needed");
     ensure!(

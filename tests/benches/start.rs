@@ -51,8 +51,12 @@ struct Arguments {
     bench: bool,
 }
 
+fn main() -> Result<()> {
+    etcd_lab::offline::confine_if_permitted(measure)
+}
+
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+async fn measure() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(arguments.rounds > 0, "--rounds: at least one is needed");
     let client = Client::new()?;

@@ -39,7 +39,7 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
         ("tags", vec![Value::object([("key", "a".into())])].into()),
         (
             "servers",
-            Value::object([("a1", Value::object([("address", "10.0.0.1".into())]))]),
+            Value::object([("a1", Value::object([("address", "192.0.2.1".into())]))]),
         ),
     ]);
     let answer = plan(&mut client, &Value::Null, &config).await;
@@ -70,7 +70,7 @@ async fn a_create_has_defaults_and_unknowns_and_no_secrets() {
                 "servers",
                 Value::object([(
                     "a1",
-                    Value::object([("address", "10.0.0.1".into()), ("serial", Value::Unknown)])
+                    Value::object([("address", "192.0.2.1".into()), ("serial", Value::Unknown)])
                 )])
             ),
             ("id", Value::Unknown),
@@ -125,11 +125,11 @@ async fn an_update_keeps_what_it_may_and_marks_the_rest_unknown() {
 async fn a_cause_of_replacement_is_named_at_any_depth() {
     let mut client = client().await;
     let servers = |address: &str| Value::object([("a1", Value::object([("address", address.into())]))]);
-    let config = thing([("name", "one".into()), ("servers", servers("10.0.0.1"))]);
+    let config = thing([("name", "one".into()), ("servers", servers("192.0.2.1"))]);
     let state = value(create(&mut client, &config).await.new_state.as_ref());
     let changed = thing([
         ("name", Value::Unknown),
-        ("servers", servers("10.0.0.2")),
+        ("servers", servers("192.0.2.2")),
         ("note", "replace me".into()),
     ]);
     let answer = plan(&mut client, &state, &changed).await;

@@ -120,7 +120,7 @@ async fn terraform_makes_changes_and_destroys() {
               labels   = {{ a = "b" }}
               settings = {{ token = "hush-hush" }}
               ports    = [{{ number = 80 }}, {{ number = 81.5, open = false }}]
-              servers  = {{ a1 = {{ address = "10.0.0.1" }}, b1 = {{ address = "10.0.0.2" }} }}
+              servers  = {{ a1 = {{ address = "192.0.2.1" }}, b1 = {{ address = "192.0.2.2" }} }}
               tags     = [{{ key = "x" }}, {{ key = "y", value = "0" }}]
             }}
             output "half" {{ value = provider::things::half(8) }}
@@ -225,7 +225,7 @@ async fn lines(servers: usize) -> Option<(usize, usize)> {
           for_each        = toset([for i in range({servers}) : "s${{i}}"])
           name            = each.key
           network         = "n-${{each.key}}"
-          private_address = "10.0.0.1"
+          private_address = "192.0.2.1"
           public_address  = "203.0.113.${{trimprefix(each.key, "s")}}"
           # A plan tries the SSH port of a new server, and has to stay on this machine.
           ssh = {{ host = "127.0.0.1${{trimprefix(each.key, "s")}}", port = 1 }}

@@ -19,7 +19,7 @@ const WAITS: Option<pb::ClientCapabilities> = Some(pb::ClientCapabilities {
 const STATUS: &str = "etcd_cluster_status";
 const TUNNEL: &str = "etcd_tunnel";
 
-const IMPORTED: &str = r#"{"name":"main","servers":{"a1":{"network":"A","private_address":"10.0.0.11","ssh":{"host":"127.0.0.1","port":1}}}}"#;
+const IMPORTED: &str = r#"{"name":"main","servers":{"a1":{"network":"A","private_address":"192.0.2.11","ssh":{"host":"127.0.0.1","port":1}}}}"#;
 
 fn encoded<const N: usize>(schema: &Schema, given: [(&str, Value); N]) -> Option<pb::DynamicValue> {
     Some(encode(&Value::object(given), &attributes_type(&schema.attributes)).unwrap())
@@ -40,7 +40,7 @@ fn cluster() -> Value {
     let server = Value::object([
         ("name", "a1".into()),
         ("network", "A".into()),
-        ("private_address", "10.0.0.11".into()),
+        ("private_address", "192.0.2.11".into()),
         ("ssh", Value::object([("host", "127.0.0.1".into()), ("port", 1.into())])),
     ]);
     Value::object([

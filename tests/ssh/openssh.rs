@@ -94,7 +94,7 @@ fn only_the_first_key_of_a_bastion_itself_is_believed() {
     ]))
     .expect("read");
     let target = ssh
-        .target(&SshOverrides::default(), "10.0.0.1", Pins::default())
+        .target(&SshOverrides::default(), "192.0.2.1", Pins::default())
         .expect("understood");
     let jump = target.bastion.expect("a bastion");
     let outer = jump.bastion.expect("another one before it");

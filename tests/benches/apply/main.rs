@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use etcd_lab::{Builder, Delay, Lab, private_key_file};
+use etcd_lab::{Builder, Delay, Lab, System, build_root, offline, private_key_file};
 use serde_json::{Map, Value, json};
 
 use crate::pushed::Gathered;
@@ -60,8 +60,13 @@ struct Arguments {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(arguments.rounds > 0, "--rounds: at least one is needed");
+    build_root(System::default()).context("building the lab's root, which needs root's rights")?;
+    offline::confine_if_permitted(|| measure(&arguments))
+}
+
+fn measure(arguments: &Arguments) -> Result<()> {
     if !arguments.plans.is_empty() {
-        return { arguments.plans.iter() }.try_for_each(|clusters| plans::measure(&arguments, *clusters));
+        return { arguments.plans.iter() }.try_for_each(|clusters| plans::measure(arguments, *clusters));
     }
     let hosts: Vec<&str> = arguments.hosts.iter().map(String::as_str).collect();
     let lab = Builder::standard("bench").only(&hosts).up()?;
@@ -70,7 +75,7 @@ fn main() -> Result<()> {
         "--hosts: the lab has {:?} of these",
         lab.hosts()
     );
-    let bench = Bench::new(&lab, &arguments)?;
+    let bench = Bench::new(&lab, arguments)?;
     let mut slow = Vec::new();
     say(&table::head(hosts.len(), &arguments.etcd, &arguments.provider))?;
     for rtt in &arguments.rtt {

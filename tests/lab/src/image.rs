@@ -4,11 +4,13 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum as _;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::PASSWORD;
 use crate::command::must;
+use crate::offline::is_confined;
 use crate::spec::System;
 
 const SCRIPT: &str = include_str!("image.sh");
@@ -50,6 +52,19 @@ impl System {
     }
 }
 
+/// Builds what hosts with this system boot from, unless it is there. That downloads packages.
+///
+/// # Errors
+/// Without root or a network.
+pub fn build_root(system: System) -> Result<()> {
+    if system.is_vm() {
+        ensure_disk(system)
+    } else {
+        ensure(system)
+    }
+    .map(drop)
+}
+
 /// The root that hosts with this system share, made now if it isn't there.
 pub(crate) fn ensure(system: System) -> Result<PathBuf> {
     let folder = cache_folder().join("lab");
@@ -66,6 +81,14 @@ pub(crate) fn ensure(system: System) -> Result<PathBuf> {
     {
         return Ok(root);
     }
+    ensure!(
+        !is_confined(),
+        "the root of {system:?} is not built, and this run has no network. Build it first: cargo run --package etcd-lab -- roots {}",
+        system
+            .to_possible_value()
+            .context("a system without a name")?
+            .get_name()
+    );
     fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
     let lock = File::create(folder.join("lock")).context("making the lock of the lab's cache")?;
     flock(&lock, FlockOperation::LockExclusive).context("waiting for another run that makes a root")?;

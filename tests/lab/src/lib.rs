@@ -12,6 +12,7 @@
 //! * `image`: the shared Debian root. `machine`: boot, power, processes inside a host. `root_disk`: a disk that a power cut harms. `disk`: one that
 //!   is slow. `vm`: a host that qemu runs. `cgroup`, `command`: their building blocks.
 //! * [`Lab`]: brings all of it up, operates it, takes it down.
+//! * [`offline`]: the namespace without a way out in which tests run. `wanted`: the roots that have to be built before that.
 
 mod cgroup;
 mod command;
@@ -22,20 +23,23 @@ mod lab;
 mod machine;
 pub mod needs;
 mod network;
+pub mod offline;
 mod operate;
 mod root_disk;
 pub mod spec;
 mod traits;
 mod vm;
 mod wan;
+mod wanted;
 
 pub use command::Output;
 pub use hold::hold_packets;
-pub use image::{cache_folder, private_key_file};
+pub use image::{build_root, cache_folder, private_key_file};
 pub use lab::Lab;
 pub use spec::{Builder, FileSystem, Hairpin, HostSpec, Init, Ipv6, Public, Site, System};
 pub use traits::Trait;
 pub use wan::{CONTROLLER, Delay};
+pub use wanted::systems_of_tests;
 
 /// The password of the users `admin`, `ops` and `guest` on every host, for SSH and (for `ops`) for sudo.
 pub const PASSWORD: &str = "lab-password";

@@ -3,11 +3,12 @@
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::atomic::AtomicBool;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use etcd_lab::{Builder, Delay, Lab, System, hold_packets};
+use etcd_lab::{Builder, Delay, Lab, System, build_root, hold_packets, offline, systems_of_tests};
 
 /// Local virtual machines in separate networks behind NAT. Ends of a link are sites (A, B, C) or ctl, where Terraform runs.
 #[derive(Parser)]
@@ -105,6 +106,23 @@ enum Action {
     Egress { host: String, address: Ipv4Addr },
     /// Give a host another public address.
     SetPublic { host: String, address: Ipv4Addr },
+    /// Run a command in a network namespace that leads nowhere. Fails if anything tried to leave, and prints the addresses.
+    Offline {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
+        command: Vec<String>,
+    },
+    /// Build the roots of these systems, unless they are there. `offline` can't download them.
+    Roots {
+        #[arg(value_enum, default_values_t = [System::default()])]
+        systems: Vec<System>,
+    },
+    /// Build the roots of the tests that a test program runs with these arguments.
+    RootsFor {
+        /// The folder with the sources of the tests.
+        tests: PathBuf,
+        #[arg(last = true)]
+        arguments: Vec<String>,
+    },
     /// The background process of `up`, which delays the packets of the simulated internet.
     #[command(hide = true)]
     HoldPackets { namespace: PathBuf, rules: PathBuf },
@@ -179,8 +197,28 @@ fn main() -> Result<()> {
         Action::Unplug { host } => attach()?.plug(&host, false),
         Action::Egress { host, address } => attach()?.egress(&host, Some(address)),
         Action::SetPublic { host, address } => attach()?.set_public(&host, address),
+        Action::Offline { command } => offline::confine(|| run_offline(&command)).or_else(|error| {
+            // A backtrace would push the addresses off the screen.
+            eprintln!("lab offline: {error:#}");
+            std::process::exit(1)
+        }),
+        Action::Roots { systems } => systems.into_iter().try_for_each(build_root),
+        Action::RootsFor { tests, arguments } => systems_of_tests(&tests, &arguments)?
+            .into_iter()
+            .try_for_each(build_root),
         Action::HoldPackets { namespace, rules } => hold_packets(&namespace, &rules, &AtomicBool::new(false)),
     }
+}
+
+fn run_offline(command: &[String]) -> Result<()> {
+    let (program, rest) = command.split_first().context("no command")?;
+    let status = Command::new(program)
+        .args(rest)
+        .env("CARGO_NET_OFFLINE", "true")
+        .status();
+    let status = status.with_context(|| format!("starting {program}"))?;
+    ensure!(status.success(), "{program} ended with {status}");
+    Ok(())
 }
 
 fn up(mut lab: Builder, hosts: &[String], rtt: f64, dual_stack: bool) -> Result<()> {
