@@ -41,7 +41,11 @@ pub(super) fn announcement(prior: &Value, planned: &Value) -> Option<Diagnostic>
     let is_unset = |block: &Value| block.get(MEMBER.cluster().tls().certificate_lifetime()).is_null();
     let cluster = planned.known(MEMBER.cluster().name())?;
     // A rotation issues other certificates anyway, and its new CAs end later than the present certificates.
-    let rotates = !planned.get(MEMBER.cluster().rotation()).is_null();
+    let authorities = MEMBER.cluster().certificate_authorities();
+    let rotates = [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().any(|kind| {
+        let [before, after] = [prior, planned].map(|block| block.get(authorities).get(kind));
+        before.get(AUTHORITY.certificate()) != after.get(AUTHORITY.certificate())
+    });
     (is_unset(prior) && is_unset(planned) && !rotates).then(|| Warning::CertificateLifetimeExtended { cluster }.into())
 }
 
