@@ -24,6 +24,7 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
+use crate::plugin::verbatim::as_text;
 
 const KIND: &str = "user";
 
@@ -89,7 +90,7 @@ impl UserResource {
         let mut calls = access::user(wanted, observed.as_ref(), ours, is_enabled(api).await?)?;
         if updates && !wanted.old_data {
             // The plan did not show a role that was granted after it.
-            calls.retain(|call| !matches!(call, access::Call::RevokeRole(_, role) if !roles(prior).contains(role)));
+            calls.retain(|call| !matches!(call, access::Call::RevokeRole(_, role) if !shows_role(prior, role)));
         }
         cluster.check_passwords(api, &calls).await?;
         perform(api, calls, password.as_ref()).await
@@ -126,6 +127,15 @@ fn name(block: &Value) -> String {
 fn roles(block: &Value) -> BTreeSet<String> {
     let roles = block.known(USER.roles()).unwrap_or_default();
     roles.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// A state has a null in place of each role whose name was withheld.
+fn shows_role(state: &Value, role: &str) -> bool {
+    match as_text(role.as_bytes()) {
+        _ if roles(state).contains(role) => true,
+        Ok(_) => false,
+        Err(_) => state.known(USER.roles()).unwrap_or_default().contains(&Value::Null),
+    }
 }
 
 #[async_trait]
