@@ -8,8 +8,8 @@ use futures::future::join_all;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::SeenVoters;
 use crate::core::membership::damage::{Damage, copied};
+use crate::core::membership::{SeenVoters, quorum};
 use crate::etcd::api::Api;
 use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
@@ -129,6 +129,12 @@ impl Standing {
             leader: (self.led || leaderless).then_some(self.led),
         };
         voters.have_quorum()
+    }
+
+    /// Whether enough members answer to elect a leader.
+    pub fn may_elect(&self) -> bool {
+        let (all, well) = self.voters();
+        well + self.down.iter().filter(|one| one.why == Why::NoLeader).count() >= quorum(all)
     }
 
     /// How many vote, and how many of them take part.

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, one_cluster, status};
+use crate::harness::outside::{ctl, eventually, one_cluster, status, to_lead};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::prefix;
@@ -224,6 +224,8 @@ fn a_member_that_was_removed_by_hand_joins_anew() -> Result<()> {
     ctl(&lab, "a1", "put before removed")?;
     let id = toy.terraform.attributes(&member("b1"))?["member_id"].clone();
     let id = id.as_str().context("no member ID")?;
+    // The plan then meets the others while they elect a new leader.
+    to_lead(&lab, &THREE, "b1")?;
     // etcd removes no member before the others have been connected for five seconds ("unhealthy cluster").
     eventually("etcd takes b1 out", || {
         Ok(ctl(&lab, "a1", &format!("member remove {id}")).is_ok())

@@ -186,7 +186,7 @@ impl MemberResource {
         diagnostics.append(looked.of_ended(&ended).into_iter().collect());
         if seen.service != Service::Running {
             if seen.data == Data::Member && !awaits_adoption {
-                let survey = decoded.member.survey(&etcd_client, &decoded.topology).await;
+                let survey = looked.survey_after_election().await;
                 // A member that was taken out of the cluster ends by itself, and can't come back with its data.
                 let removed = |list: &MemberList| list.own.is_none() || seen.data_id.is_some_and(|id| !list.has(id));
                 if survey.as_ref().is_some_and(|survey| removed(&survey.list)) {
