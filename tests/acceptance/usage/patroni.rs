@@ -31,6 +31,18 @@ fn journal(lab: &Lab, host: &str) -> String {
     on(lab, host, "journalctl -u patroni -n 60 -o cat").unwrap_or_default()
 }
 
+/// Applies, and returns the number of rows that were inserted meanwhile. No insert may fail.
+fn writes_during_apply(lab: &Lab, terraform: &Terraform<'_>, primary: &str) -> Result<u32> {
+    let (mut apply, mut written) = (terraform.start(&["apply", "-auto-approve"])?, 0);
+    while !apply.ended()? {
+        sql(lab, primary, "insert into written values (1)").with_context(|| journal(lab, primary))?;
+        written += 1;
+    }
+    apply.wait()?.ok()?;
+    ensure!(written > 0, "nothing was written during the apply");
+    Ok(written)
+}
+
 fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str, logs_in: bool) -> Result<()> {
     unpacked::install(lab, host, "patroni")?;
     for (path, text) in terraform.output("files")?.as_object().context("no files")? {
@@ -111,13 +123,8 @@ fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
 
     // An upgrade of etcd causes no failover, and no write fails.
     terraform.write("main.tf", &with(new, 0)?)?;
-    let (mut upgrade, mut written) = (terraform.start(&["apply", "-auto-approve"])?, 0);
-    while !upgrade.ended()? {
-        sql(&lab, "a2", "insert into written values (1)").with_context(|| journal(&lab, "a2"))?;
-        written += 1;
-    }
-    upgrade.wait()?.ok()?;
-    ensure!(written > 0 && sql(&lab, "b2", "select pg_is_in_recovery()")? == "t");
+    let written = writes_during_apply(&lab, &terraform, "a2")?;
+    ensure!(sql(&lab, "b2", "select pg_is_in_recovery()")? == "t");
 
     // The primary dies after the first member of the next change has restarted.
     let processes = || MEMBERS.map(|host| on(&lab, host, "systemctl show -p MainPID etcd-main").ok());
@@ -128,23 +135,17 @@ fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
     ensure!(!roll.ended()?);
     lab.power_off("a2")?;
     let died = std::time::Instant::now();
-    // One change follows the other until the failover, which takes longer than each.
-    let mut round = 1;
-    while sql(&lab, "b2", "select pg_is_in_recovery()")? != "f" {
-        ensure!(died.elapsed().as_secs() < 300, "no failover");
-        if roll.ended()? {
-            roll.wait()?.ok()?;
-            round += 1;
-            terraform.write("main.tf", &with(new, round)?)?;
-            roll = terraform.start(&["apply", "-auto-approve"])?;
-        }
-    }
+    // Each new leader of etcd renews all leases, so changes without a pause could put the failover off for ever.
+    roll.wait()?.ok()?;
+    until(&lab, "b2", "select pg_is_in_recovery()", "f")?;
     eprintln!(
-        "{written} writes during the upgrade; the failover took {:?}, during {round} changes",
+        "{written} writes during the upgrade; the failover took {:?}",
         died.elapsed()
     );
-    roll.wait()?.ok()?;
     assert_eq!(sql(&lab, "b2", "select count(*) from written")?, written.to_string());
-    sql(&lab, "b2", "insert into written values (2)")?;
+
+    // The new primary keeps its role through the next change.
+    terraform.write("main.tf", &with(new, 2)?)?;
+    writes_during_apply(&lab, &terraform, "b2")?;
     one_cluster(&lab, &MEMBERS).map(drop)
 }
