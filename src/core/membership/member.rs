@@ -382,12 +382,13 @@ pub(super) fn before_restart<O>(memory: &Memory, desired: &Desired) -> Option<St
     // A member joins only with a minor version that another one runs.
     let brings_version = memory.changes_from.is_some()
         && minors.is_none_or(|(oldest, newest)| !(oldest..=newest).contains(&desired.minor));
-    if desired
-        .size
-        .join_comes_first(voters, brings_version || memory.precedes_joins)
-    {
-        let servers = desired.size.planned;
-        return Some(Step::Refuse(MemberRefusal::JoinFirst { voters, servers }));
+    let blocks_join = brings_version || memory.precedes_joins;
+    if desired.size.join_comes_first(voters, blocks_join) {
+        return Some(Step::Refuse(MemberRefusal::JoinFirst {
+            voters,
+            servers: desired.size.planned,
+            blocks_join,
+        }));
     }
     if leads && memory.others_wait {
         return Some(Step::LetOthersFirst);

@@ -169,6 +169,15 @@ fn taken_out(name: &str, extent: Extent) -> Result<()> {
         lab.exec("b1", "systemctl start --no-block k3s")?.ok()?;
         let changed = K3s::new(&lab, &HOSTS)?.server("config", servers::options("", "", ""));
         terraform.write("main.tf", &changed.render())?;
+        // b1 can't join with other shared options, and the two that are left can't restart without a quorum loss.
+        let before = processes(&lab, &HOSTS[..2])?;
+        let order = ["First revert that change and apply", "so that this server joins"];
+        terraform
+            .coded("apply", &[])?
+            .refused("member-restart-before-join", &order)?;
+        ensure!(processes(&lab, &HOSTS[..2])? == before, "a voter was restarted");
+        terraform.converge(&K3s::new(&lab, &HOSTS)?.render())?;
+        terraform.write("main.tf", &changed.render())?;
         terraform.apply()?;
         terraform.nothing_to_do()?;
         one_cluster(&lab, &HOSTS)?;

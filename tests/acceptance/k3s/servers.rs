@@ -286,6 +286,10 @@ fn destroys(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> 
 fn two_servers_restart_for_the_options_that_a_third_one_needs() -> Result<()> {
     let all = ["a1", "a2", "b1"];
     let lab = lab("k3s-two-three", &all)?;
+    // The kernel under the lab need not have WireGuard.
+    for host in all {
+        pods::wireguard_fails_for(&lab, host, "nothing")?;
+    }
     let terraform = Terraform::new(&lab, "1.15")?;
     for hosts in [&all[..2], &all] {
         terraform.converge(&K3s::new(&lab, hosts)?.with_pods().render())?;

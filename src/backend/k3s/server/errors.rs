@@ -76,7 +76,8 @@ pub(crate) enum BringUpError {
     /// k3s would not have it join.
     #[error(
         "server {server} did not join, because its options differ: {}, which is the value on server {other}. k3s refuses a server whose \
-         options differ from the cluster's. If you are changing the options on all servers, the other servers were not restarted in time: apply again",
+         options differ from the cluster's. If the other servers have restarted with the new options by now, apply again. If not, revert that \
+         change and apply, so that this server joins. Then make the change in a second apply",
         said(.differences)
     )]
     Differs {

@@ -51,7 +51,12 @@ pub enum MemberRefusal {
     },
     /// A restart would interrupt the quorum of a cluster that is to have enough voters.
     #[strum(serialize = "restart-before-join")]
-    JoinFirst { voters: usize, servers: usize },
+    JoinFirst {
+        voters: usize,
+        servers: usize,
+        /// Whether the missing members can't join with the change that this restart brings.
+        blocks_join: bool,
+    },
     /// The voters hold different data.
     #[strum(serialize = "data-differs")]
     Disagree(Box<Disagreement>),
@@ -198,13 +203,19 @@ impl fmt::Display for MemberRefusal {
                  again",
                 quorum(*voters)
             ),
-            MemberRefusal::JoinFirst { voters, servers } => write!(
-                f,
-                "the cluster has {voters} voting members for its {servers} servers, so a restart would cause a temporary quorum loss. The missing members \
-                 have to join first. Nothing was changed on this server. Usually it is enough to apply again, without `-target`, once they have joined. If \
-                 they can't join with a changed `version` or option, revert that change, apply, and make the change afterwards. If a server is to have no \
-                 member, remove it from `servers`"
-            ),
+            MemberRefusal::JoinFirst { voters, servers, blocks_join } => {
+                write!(
+                    f,
+                    "the cluster has {voters} voting members for its {servers} servers, so a restart would cause a temporary quorum loss. The missing \
+                     members have to join first. Nothing was changed on this server. "
+                )?;
+                f.write_str(match blocks_join {
+                    true => "They can't join while this apply changes `version` or an option that all servers share. First revert that change and \
+                             apply, so that they join. Then make the change in a second apply",
+                    false => "Apply again, without `-target`, once they have joined",
+                })?;
+                f.write_str(". If a server is to have no member, remove it from `servers`")
+            }
             MemberRefusal::Disagree(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
             MemberRefusal::Unsettled => f.write_str(
                 "the member runs with its new peer port, but the member list still has its previous peer URL. The list can't be updated, because no \
@@ -271,11 +282,14 @@ impl fmt::Display for MemberRefusal {
                      version that the other members run. "
                 )?;
                 if minor > other {
-                    write!(f, "If the other members have restarted with 3.{minor} by now, apply again. If not, set")?;
+                    write!(
+                        f,
+                        "If the other members have restarted with 3.{minor} by now, apply again. If not, set `version` of every member to 3.{other}, \
+                         and apply, so that this member joins. Then upgrade in a second apply"
+                    )
                 } else {
-                    f.write_str("Set")?;
+                    write!(f, "Set `version` of this member to 3.{other}, and apply")
                 }
-                write!(f, " `version` of this member to 3.{other}, and apply")
             }
         }
     }
