@@ -8,13 +8,13 @@ const SERVERS: [&str; 3] = ["a1", "a2", "b1"];
 const SECRET: &str = "only-for-agents-0123456789";
 
 /// Whether a server admits an agent on `host` with this token, as the user that agents log in as.
-fn admits(lab: &Lab, host: &str, url: &str, token: &str) -> Result<bool> {
+pub(super) fn admits(lab: &Lab, host: &str, url: &str, token: &str) -> Result<bool> {
     let password = token.rsplit(':').next().unwrap_or(token);
     let ask = format!("curl -sk -m 20 -o /dev/null -w '%{{http_code}}' -u node:{password} {url}/v1-k3s/config");
     Ok(on(lab, host, &ask)? == "200")
 }
 
-fn attribute(terraform: &Terraform<'_>, server: &str, name: &str) -> Result<String> {
+pub(super) fn attribute(terraform: &Terraform<'_>, server: &str, name: &str) -> Result<String> {
     let all = terraform.attributes(&format!("etcd_k3s_server.this[\"{server}\"]"))?;
     Ok(all[name]
         .as_str()

@@ -2,6 +2,7 @@
 
 mod adopted_options;
 pub(crate) mod adoption;
+mod kept_adoption;
 pub(crate) mod plain;
 pub(crate) mod plain_faults;
 mod query;

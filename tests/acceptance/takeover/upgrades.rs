@@ -25,6 +25,35 @@ resource "etcd_client_certificate" "app" {
 }
 "#;
 
+/// Blocks whose objects are in etcd's data, which is not kept. [`PUT_CONTENTS`] makes them again.
+const CONTENTS: &str = r#"
+resource "etcd_key" "motd" {
+  cluster    = etcd_cluster.main
+  key        = "/app/motd"
+  value      = "gr\u00fc\u00dfe"
+  depends_on = [etcd_member.this]
+}
+resource "etcd_role" "app" {
+  cluster     = etcd_cluster.main
+  name        = "app"
+  permissions = [{ access = "readwrite", prefix = "/app/" }]
+  depends_on  = [etcd_member.this]
+}
+resource "etcd_user" "app" {
+  cluster = etcd_cluster.main
+  name    = "app"
+  roles   = [etcd_role.app.name]
+}
+"#;
+
+const PUT_CONTENTS: [&str; 5] = [
+    "put /app/motd gr\u{fc}\u{df}e",
+    "role add app",
+    "role grant-permission app --prefix readwrite /app/",
+    "user add app --no-password",
+    "user grant-role app app",
+];
+
 /// The begin of the provider's block, and of what follows it.
 const PARTS: [&str; 2] = ["provider \"etcd\"", "resource \"etcd_server\""];
 
@@ -37,7 +66,7 @@ fn an_older_provider_is_followed() -> Result<()> {
     let lab = Builder::standard(&prefix("upgrade")).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.use_provider(&old)?;
-    let text = Configuration::new(&lab, &HOSTS, USUAL)?.render() + MORE;
+    let text = Configuration::new(&lab, &HOSTS, USUAL)?.render() + MORE + if kept.is_some() { CONTENTS } else { "" };
     terraform.configure(&text)?;
     if let Some(folder) = &kept {
         // The permits to found are gone as soon as members have started.
@@ -86,7 +115,7 @@ fn a_cluster_that_an_older_provider_left_to_a_power_cut_is_repaired() -> Result<
 }
 
 /// The first resource of this type as the file has it. `terraform show` reads no state of an older schema.
-fn stored(terraform: &Terraform<'_>, kind: &str) -> Result<serde_json::Value> {
+pub(super) fn stored(terraform: &Terraform<'_>, kind: &str) -> Result<serde_json::Value> {
     let state = fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
     let state: serde_json::Value = serde_json::from_str(&state)?;
     let mut resources = state["resources"].as_array().into_iter().flatten();
@@ -119,17 +148,22 @@ fn a_kept_cluster_with_machine_identities_is_followed() -> Result<()> {
     is_followed("machine-identities")
 }
 
-/// The files that an earlier release wrote on its servers are put back, and found the cluster once more, under the same IDs.
-fn is_followed(name: &str) -> Result<()> {
-    let release = Path::new(env!("CARGO_MANIFEST_DIR"))
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_with_a_key_a_user_and_a_role_is_followed() -> Result<()> {
+    is_followed("exact-values")
+}
+
+pub(super) fn kept_folder(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/protocol/states")
-        .join(name);
-    let lab = Builder::standard(&prefix(&format!("kept-{}", name.replace('.', ""))))
-        .only(&HOSTS)
-        .up()?;
-    let terraform = Terraform::new(&lab, "1.15")?;
+        .join(name)
+}
+
+/// Gives Terraform the kept state and configuration, with the way to this lab's servers. Returns the configuration.
+pub(super) fn configure_kept(lab: &Lab, terraform: &Terraform<'_>, release: &Path) -> Result<String> {
     let [begin, end] = PARTS;
-    let ours = Configuration::new(&lab, &HOSTS, USUAL)?.render();
+    let ours = Configuration::new(lab, &HOSTS, USUAL)?.render();
     let ours = &ours[ours.find(begin).context("no provider")?..ours.find(end).context("no server")?];
     let text = fs::read_to_string(release.join("main.tf"))?.replace("provider \"etcd\" {}\n", ours);
     fs::copy(
@@ -137,6 +171,17 @@ fn is_followed(name: &str) -> Result<()> {
         terraform.work().join("terraform.tfstate"),
     )?;
     terraform.configure(&text)?;
+    Ok(text)
+}
+
+/// The files that an earlier release wrote on its servers are put back, and found the cluster once more, under the same IDs.
+fn is_followed(name: &str) -> Result<()> {
+    let release = kept_folder(name);
+    let lab = Builder::standard(&prefix(&format!("kept-{}", name.replace('.', ""))))
+        .only(&HOSTS)
+        .up()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let text = configure_kept(&lab, &terraform, &release)?;
 
     let cluster = stored(&terraform, "etcd_cluster")?;
     for host in HOSTS {
@@ -154,6 +199,15 @@ fn is_followed(name: &str) -> Result<()> {
     let id = format!("{:x}", one_cluster(&lab, &HOSTS)?);
     let member = stored(&terraform, "etcd_member")?;
     ensure!(member["cluster_id"] == *id, "{id} is not {}", member["cluster_id"]);
+    if text.contains("resource \"etcd_key\"") {
+        for command in PUT_CONTENTS {
+            ctl(&lab, "a1", command)?;
+        }
+        let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
+        for block in ["# etcd_key.motd ", "# etcd_role.app ", "# etcd_user.app "] {
+            ensure!(!plan.contains(block), "{plan}");
+        }
+    }
     goes_on(&lab, &terraform, &text)
 }
 
@@ -246,7 +300,7 @@ pub(crate) fn put_back(lab: &Lab, host: &str, from: &Path, to: &Path) -> Result<
 }
 
 /// Writes configuration and state for `tests/protocol/upgrades.rs`. Nothing in them expires.
-fn keep_state(terraform: &Terraform, folder: &Path) -> Result<()> {
+pub(super) fn keep_state(terraform: &Terraform, folder: &Path) -> Result<()> {
     let text = fs::read_to_string(terraform.work().join("main.tf"))?;
     let [begin, end] = PARTS.map(|part| text.find(part).context("a part is missing"));
     // The way to the lab's servers is of this machine.
