@@ -177,7 +177,7 @@ pub(super) fn configure_kept(lab: &Lab, terraform: &Terraform<'_>, release: &Pat
 /// The files that an earlier release wrote on its servers are put back, and found the cluster once more, under the same IDs.
 fn is_followed(name: &str) -> Result<()> {
     let release = kept_folder(name);
-    let lab = Builder::standard(&prefix(&format!("kept-{}", name.replace('.', ""))))
+    let lab = Builder::standard(&prefix(&format!("kept-{:.12}", name.replace('.', ""))))
         .only(&HOSTS)
         .up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
