@@ -77,7 +77,9 @@ fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
         .map(|system| (system, None))
         .into_iter()
         .chain(traits.map(|one| (System::Debian12, Some(one))));
-    let failed: Vec<_> = kinds.filter_map(|kind| Some((kind, forms(kind).err()?))).collect();
+    let failed: Vec<_> = kinds
+        .filter_map(|kind| Some((kind, forms("kinds", kind).err()?)))
+        .collect();
     ensure!(failed.is_empty(), "{failed:#?}");
     Ok(())
 }
@@ -85,11 +87,11 @@ fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow distributions"]
 fn a_cluster_forms_on_small_servers() -> Result<()> {
-    forms((System::Debian12, Some(Trait::Small)))
+    forms("kinds-small", (System::Debian12, Some(Trait::Small)))
 }
 
-fn forms((system, change): (System, Option<Trait>)) -> Result<()> {
-    let lab = Builder::standard(&prefix("kinds")).only(&HOSTS).all_with(system).up()?;
+fn forms(name: &str, (system, change): (System, Option<Trait>)) -> Result<()> {
+    let lab = Builder::standard(&prefix(name)).only(&HOSTS).all_with(system).up()?;
     if let Some(change) = change {
         HOSTS.iter().try_for_each(|host| lab.give(host, change))?;
     }

@@ -45,6 +45,14 @@ fn writes_during_apply(lab: &Lab, terraform: &Terraform<'_>, primary: &str) -> R
 
 fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str, logs_in: bool) -> Result<()> {
     unpacked::install(lab, host, "patroni")?;
+    if logs_in {
+        on(
+            lab,
+            host,
+            "rm -r /usr/bin/patroni /usr/lib/python3/dist-packages/patroni*",
+        )?;
+        unpacked::install(lab, host, "patroni-4")?;
+    }
     for (path, text) in terraform.output("files")?.as_object().context("no files")? {
         lab.write_file(host, path, text.as_str().context("no text")?.as_bytes())?;
     }
@@ -84,11 +92,11 @@ fn patroni_fails_over_while_members_roll() -> Result<()> {
     fails_over("patroni", ["3.5.30", "3.6.16"], false)
 }
 
-/// Debian's Patroni does not understand how etcd 3.6 says that a token has ended.
+/// With Patroni 4. The one of Debian 12 demotes the primary if the renewal of its lease is the first request with an invalid token.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_logs_in_and_fails_over_with_access_control() -> Result<()> {
-    fails_over("patroni-auth", ["3.5.16", "3.5.30"], true)
+    fails_over("patroni-auth", ["3.5.30", "3.6.16"], true)
 }
 
 fn fails_over(name: &str, [old, new]: [&str; 2], logs_in: bool) -> Result<()> {
