@@ -16,6 +16,7 @@
 //! * [`pairs`]: which directed pairs of members are connected.
 //! * [`recovery`]: whether a cluster that lost its quorum may go on from one member's data.
 //! * [`refounding`]: whether a plan makes a cluster in a founded one's place.
+//! * [`remedy`]: the ways out of refusals.
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
 //! * [`upkeep`]: defragmentation, who is to lead, how much history is kept.
 //! * [`preflight`]: the checks before the first change.
@@ -41,6 +42,7 @@ pub mod preflight;
 pub mod reboot;
 pub mod recovery;
 pub mod refounding;
+pub mod remedy;
 pub mod replacing;
 pub mod snapshot;
 pub mod sockets;
