@@ -1,0 +1,77 @@
+//! What stops a member from joining, and can be known before an old member leaves for it. The plan of a create and the apply's join both ask here.
+
+use super::remedy::Remedy;
+
+/// What is known of a member that is about to join without data. `None` is not known, and stops nothing. Sizes are in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JoinFacts {
+    /// Whether the keys of the CAs are there to issue its certificates. A member that needs no new certificates has all the keys that it needs.
+    pub has_ca_keys: Option<bool>,
+    /// The largest database file among the members.
+    pub database: Option<u64>,
+    pub quota: Option<u64>,
+    /// The smallest quota among the members that are there.
+    pub others_quota: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinRefusal {
+    NoCaKeys,
+    /// The member would raise NOSPACE for the whole cluster, with a quota below that of the others.
+    Quota {
+        quota: u64,
+        size: u64,
+        others: u64,
+    },
+}
+
+impl JoinRefusal {
+    pub fn remedy(&self) -> Remedy {
+        match self {
+            Self::NoCaKeys => Remedy::RotateCas,
+            Self::Quota { others, .. } => Remedy::RaiseQuota { bytes: *others },
+        }
+    }
+}
+
+pub fn obstacle(facts: &JoinFacts) -> Option<JoinRefusal> {
+    if facts.has_ca_keys == Some(false) {
+        return Some(JoinRefusal::NoCaKeys);
+    }
+    let (quota, size, others) = (facts.quota?, facts.database?, facts.others_quota?);
+    // With the quota of the others, a member makes a full cluster no fuller.
+    (quota <= size && quota < others).then_some(JoinRefusal::Quota { quota, size, others })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{JoinFacts, JoinRefusal, Remedy, obstacle};
+
+    fn with(quota: u64, database: u64, others: u64) -> JoinFacts {
+        JoinFacts {
+            has_ca_keys: Some(true),
+            database: Some(database),
+            quota: Some(quota),
+            others_quota: Some(others),
+        }
+    }
+
+    #[test]
+    fn a_quota_stops_a_join_only_if_it_makes_the_cluster_worse() {
+        assert_eq!(obstacle(&with(100, 101, 100)), None, "the cluster is full already");
+        assert_eq!(obstacle(&with(50, 40, 100)), None, "the data fits");
+        for size in [50, 101] {
+            let remedy = obstacle(&with(50, size, 100)).map(|refusal| refusal.remedy());
+            assert_eq!(remedy, Some(Remedy::RaiseQuota { bytes: 100 }));
+            assert_eq!(obstacle(&with(100, size, 100)), None, "the remedy leads out");
+        }
+    }
+
+    #[test]
+    fn only_what_is_known_stops_a_join() {
+        let mut facts = JoinFacts::default();
+        assert_eq!(obstacle(&facts), None);
+        facts.has_ca_keys = Some(false);
+        assert_eq!(obstacle(&facts), Some(JoinRefusal::NoCaKeys));
+    }
+}
