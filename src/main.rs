@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use terraform_provider_etcd::fleet::other_aliases;
+use terraform_provider_etcd::fleet::run_notes;
 use terraform_provider_etcd::plugin::serve::{About, serve};
 use terraform_provider_etcd::provider;
 
@@ -11,6 +11,6 @@ fn main() -> ExitCode {
         source: "crossnet/etcd",
         version: env!("CARGO_PKG_VERSION"),
     };
-    other_aliases::share_plans();
+    run_notes::share();
     serve(about, provider::provider())
 }

@@ -32,7 +32,7 @@ use crate::blocks::resource::snapshot::SnapshotResource;
 use crate::blocks::resource::user::UserResource;
 use crate::config::provider::PROVIDER;
 use crate::config::ssh_settings::{ConfigError, SSH, SshConfig};
-use crate::fleet::other_aliases;
+use crate::fleet::run_notes;
 use crate::fleet::servers::connections::{AuthorityKeys, Connections};
 use crate::plugin::block::{Action, Context, DataSource, Deferral, Ephemeral, Function, List, Provider, Resource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -151,7 +151,7 @@ impl Provider for Etcd {
     }
 
     fn refreshes(&self) {
-        other_aliases::refreshes();
+        run_notes::note_refresh();
     }
 
     fn resources(&self) -> &[Box<dyn Resource>] {

@@ -17,7 +17,7 @@ use crate::config::warnings::Warning;
 use crate::core::membership::preflight::{Findings, Outcome};
 use crate::core::topology::links::{Links, Traffic, links, near_end, relays};
 use crate::core::topology::{Endpoint, ServerName, Topology};
-use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::scripts::WHOLE_KEY;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, StepError, on_each};

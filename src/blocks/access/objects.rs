@@ -11,7 +11,7 @@ use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::random::fresh_incarnation;
 use crate::core::membership::incarnation::{Incarnation, is_superseded};
 use crate::etcd::api::{Api, ApiError};
-use crate::fleet::other_aliases::{self, Event};
+use crate::fleet::run_notes::{self, Event, Subject};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -84,20 +84,28 @@ impl Thing {
 
     /// Notes that this plan has one object of the thing come, or another one go. Returns whether both are so: its block has another address in the
     /// configuration. With `create_before_destroy` the new one was created before, and this process knows that.
-    pub fn moves(&self, connections: &Connections, goes: bool, own: Option<&Incarnation>) -> bool {
+    pub fn note_and_find_move(&self, connections: &Connections, goes: bool, own: Option<&Incarnation>) -> bool {
         let Some(token) = &self.token else { return false };
         let known = { connections.newest() }.and_then(|newest| newest.is_superseded(&self.known_as, own));
         // Both take a note of the plan.
         let (here, elsewhere) = (
             connections.session(token).plans.note_object(&self.known_as, goes),
-            other_aliases::has_opposite(&self.known_as, goes),
+            run_notes::note_and_find_opposite(&self.subject(), Event::planned(goes)).is_some(),
         );
         known.is_none() && (here || elsewhere)
     }
 
     /// It is created or deleted now, so the notes of this run's plan no longer count.
     pub fn done(&self) {
-        other_aliases::thing_done(&self.known_as);
+        run_notes::note(&self.subject(), Event::Done);
+    }
+
+    fn subject(&self) -> Subject {
+        Subject::Stored {
+            kind: self.kind.clone(),
+            token: self.token.clone().unwrap_or_default(),
+            name: self.name.clone(),
+        }
     }
 
     /// Refuses a plan that keeps this object, and deletes it at another address.
@@ -211,17 +219,15 @@ impl OwnerNote {
 
     /// Whether this run keeps the object that it names ([`Event::Comes`]), or deletes or replaces it ([`Event::Goes`]).
     pub(crate) fn in_this_run(&self) -> Option<Event> {
-        other_aliases::told(
-            &other_aliases::this_run()?,
-            &format!("object {}", self.object.as_ref()?),
-        )
+        let object = Subject::Object(self.object.as_ref()?.to_string());
+        run_notes::last(&run_notes::this_run()?, &object)
     }
 }
 
 /// Notes what this run does with an object, for [`OwnerNote::in_this_run`].
 pub(crate) fn note_object(object: Option<&Incarnation>, event: Event) {
     if let Some(object) = object {
-        other_aliases::tell(&format!("object {object}"), event);
+        run_notes::note(&Subject::Object(object.to_string()), event);
     }
 }
 

@@ -9,7 +9,8 @@ use crate::config::schema::access::{AUTH, KEY, name_of};
 use crate::config::schema::server::SERVER;
 use crate::core::access::AccessRefusal;
 use crate::core::membership::incarnation::Incarnation;
-use crate::fleet::other_aliases::{self, Event};
+use crate::fleet::command;
+use crate::fleet::run_notes::Event;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -87,7 +88,7 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
 
 /// Objects to a second block for the same thing. If the plan can't tell, the create of a key does.
 fn declare(connections: &Connections, (kind, thing): (&str, &Thing), planned: &Value) -> Option<Diagnostic> {
-    if name_of(planned).is_unknown() || !other_aliases::plans_once() {
+    if name_of(planned).is_unknown() || !command::plans_once() {
         return None;
     }
     if connections.session(&cluster_of(planned)?).plans.declare(thing.key()) {
@@ -126,7 +127,7 @@ fn refuse_moved(
     goes: bool,
     own: Option<&Incarnation>,
 ) -> Diagnostics {
-    if !thing.moves(connections, goes, own) || crate::fleet::other_aliases::is_told_to_destroy() {
+    if !thing.note_and_find_move(connections, goes, own) || command::is_told_to_destroy() {
         return Diagnostics::new();
     }
     let thing = thing.to_string();
@@ -143,7 +144,7 @@ pub async fn plan_destroy(
     // A saved plan may be applied on another machine, where only the private state can tell that the cluster stays.
     if let Some(token) = prior
         .known(AUTH.cluster().token())
-        .filter(|_| !other_aliases::is_told_to_destroy())
+        .filter(|_| !command::is_told_to_destroy())
     {
         connections.session(token).plans.await_cluster_plan().await;
     }

@@ -6,7 +6,7 @@ use crate::config::refusals::SharedRefusal;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::leaving::ClusterPlan;
-use crate::fleet::other_aliases;
+use crate::fleet::run_notes::{self, Event, Subject};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -46,7 +46,7 @@ impl Members {
                 connections
                     .session(token)
                     .plans
-                    .cluster_plan(other_aliases::skips_refresh())
+                    .cluster_plan(run_notes::none_refreshed())
                     .await
             }
             None => ClusterPlan::Goes,
@@ -77,7 +77,7 @@ pub fn refuse_twice(
     goes: bool,
 ) -> Diagnostics {
     let object = private.object.as_ref();
-    let elsewhere = other_aliases::has_twin(thing, private.has(Note::FromImport), goes);
+    let elsewhere = note_and_find_twin(thing, private.has(Note::FromImport), goes);
     let newest = connections.newest();
     let Some(newest) = newest.filter(|newest| newest.is_planned_twice(thing, object, goes) || elsewhere) else {
         return Diagnostics::new();
@@ -88,6 +88,21 @@ pub fn refuse_twice(
         return Diagnostics::new();
     }
     Diagnostic::from(SharedRefusal::ResourceAtTwoAddresses { block, name }).into()
+}
+
+/// Notes that this plan keeps or deletes an object. Returns whether another alias does the opposite to a second object of the same thing.
+/// Exactly one of two such objects was imported. Otherwise the other process may have planned the same object in an earlier run of `terraform test`.
+fn note_and_find_twin(thing: &str, imported: bool, goes: bool) -> bool {
+    let twins = Subject::Twins {
+        thing: thing.to_owned(),
+        imported_stays: imported != goes,
+    };
+    if run_notes::has_refreshed() {
+        return run_notes::note_and_find_opposite(&twins, Event::planned(goes)).is_some();
+    }
+    // This process applies or destroys, so the plan before it is over.
+    run_notes::note(&twins, Event::Done);
+    false
 }
 
 /// An object that is being created. Unless it is kept, what was known before counts again.

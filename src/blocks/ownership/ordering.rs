@@ -6,7 +6,7 @@ use crate::config::model::server::has_another_instance_id;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::ordering::{Size, is_deadlock};
 use crate::core::reconcile::session::Session;
-use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::fleet::command::is_told_to_destroy;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 

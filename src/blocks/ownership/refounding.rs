@@ -8,7 +8,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::refounding::Planned;
-use crate::fleet::other_aliases::{Event, opposite};
+use crate::fleet::run_notes::{self, Event, Subject};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
@@ -18,13 +18,22 @@ use crate::plugin::value::Value;
 pub const TAINTED: &str =
     " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
 
-fn elsewhere(kind: Kind, event: Event, cluster: &Planned) -> Option<Planned> {
-    opposite(kind.cluster, event, cluster)
+fn subject(kind: Kind, cluster: Planned) -> Subject {
+    let block = kind.cluster.to_owned();
+    Subject::Cluster { block, cluster }
+}
+
+/// Returns a cluster on the same servers to which another alias does the opposite.
+fn note_and_find_opposite(kind: Kind, event: Event, cluster: &Planned) -> Option<Planned> {
+    match run_notes::note_and_find_opposite(&subject(kind, cluster.clone()), event)? {
+        Subject::Cluster { cluster, .. } => Some(cluster),
+        _ => None,
+    }
 }
 
 /// A cluster was made or taken away.
 pub fn done(kind: Kind, block: &Value) {
-    elsewhere(kind, Event::Done, &planned(block));
+    run_notes::note(&subject(kind, planned(block)), Event::Done);
 }
 
 #[derive(Clone, Copy)]
@@ -78,7 +87,7 @@ pub fn goes(connections: &Connections, kind: Kind, prior: &Value) -> Diagnostics
         let new = connections.clusters(kind.cluster, |clusters| {
             clusters.goes(token(kind, prior), cluster.clone())
         });
-        let elsewhere = elsewhere(kind, Event::Goes, &cluster);
+        let elsewhere = note_and_find_opposite(kind, Event::Goes, &cluster);
         diagnostics.append(
             new.flatten()
                 .or(elsewhere)
@@ -105,7 +114,7 @@ pub fn comes_or_stays(connections: &Connections, kind: Kind, prior: &Value, plan
     }
     let new = planned(planned_block);
     let old = connections.clusters(kind.cluster, |clusters| clusters.comes(new.clone()));
-    let elsewhere = elsewhere(kind, Event::Comes, &new);
+    let elsewhere = note_and_find_opposite(kind, Event::Comes, &new);
     let old = old.flatten().or(elsewhere);
     old.map(|old| refusal(kind, &old, &new)).into_iter().collect()
 }

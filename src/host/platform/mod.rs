@@ -7,11 +7,15 @@
 mod unix;
 #[cfg(windows)]
 mod windows;
+#[cfg(any(windows, target_os = "macos"))]
+mod without_proc;
 
 #[cfg(unix)]
 pub use unix::*;
 #[cfg(windows)]
 pub use windows::*;
+#[cfg(any(windows, target_os = "macos"))]
+pub use without_proc::*;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock, open};
 use rustix::io::Errno;
-use rustix::process::{geteuid, getppid};
+use rustix::process::geteuid;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 
@@ -143,10 +143,11 @@ fn is_private(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The process that has started this one: its number, and on Linux when it began, since numbers are used again.
+/// The process that has started this one: its number, and when it began, since numbers are used again.
+#[cfg(not(target_os = "macos"))]
 #[must_use]
 pub fn parent() -> Option<String> {
-    let number = getppid()?.as_raw_nonzero().get();
+    let number = rustix::process::getppid()?.as_raw_nonzero().get();
     let about = fs::read_to_string(format!("/proc/{number}/stat")).unwrap_or_default();
     // Behind the name, which may have spaces (proc_pid_stat(5)): the 22nd field is the 20th of these.
     let (_, fields) = about.rsplit_once(')').unwrap_or_default();
@@ -154,13 +155,17 @@ pub fn parent() -> Option<String> {
     Some(format!("{number}-{begun}"))
 }
 
-/// The command line of the process that has started this one, with what Terraform's variables add to it. Only Linux tells it.
+/// The command line of the process that has started this one.
+#[cfg(not(target_os = "macos"))]
 #[must_use]
-pub fn parent_arguments() -> Option<String> {
-    let line = fs::read(format!("/proc/{}/cmdline", getppid()?.as_raw_nonzero())).ok()?;
-    let added =
-        ["TF_CLI_ARGS", "TF_CLI_ARGS_plan", "TF_CLI_ARGS_apply"].map(|name| std::env::var(name).unwrap_or_default());
-    Some(String::from_utf8_lossy(&line).replace('\0', " ") + &added.join(" "))
+pub fn parent_arguments() -> Option<Vec<String>> {
+    let line = fs::read(format!(
+        "/proc/{}/cmdline",
+        rustix::process::getppid()?.as_raw_nonzero()
+    ))
+    .ok()?;
+    let line = String::from_utf8_lossy(&line);
+    Some(line.split_terminator('\0').map(str::to_owned).collect())
 }
 
 /// Makes a file that only this user can read. It is locked while open, which tells a file in use from the leftover of a killed run.

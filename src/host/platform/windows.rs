@@ -98,32 +98,6 @@ pub fn private_temporary_folder(name: &str) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// `None`: only Linux tells the command line of the process that has started this one.
-#[must_use]
-pub fn parent_arguments() -> Option<String> {
-    None
-}
-
-/// The process that has started this one: its number, and when it began. Windows uses numbers again.
-#[must_use]
-pub fn parent() -> Option<String> {
-    use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
-    let mut system = System::new();
-    let mut about = |process| {
-        system.refresh_processes_specifics(
-            ProcessesToUpdate::Some(&[process]),
-            false,
-            ProcessRefreshKind::nothing(),
-        );
-        system
-            .process(process)
-            .map(|found| (found.parent(), found.start_time()))
-    };
-    let number = about(sysinfo::get_current_pid().ok()?)?.0?;
-    let (_, begun) = about(number)?;
-    Some(format!("{number}-{begun}"))
-}
-
 /// Makes a file that nothing else can write to as long as it is open.
 ///
 /// # Errors

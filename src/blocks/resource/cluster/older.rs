@@ -8,7 +8,7 @@ use crate::config::model::cluster::Authorities;
 use crate::config::model::preflight::fresh;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::older_state::{Evidence, Known, evidence};
-use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};

@@ -12,7 +12,7 @@ use crate::config::schema::cluster::{CLUSTER, RESTORED};
 use crate::core::reconcile::establish::Obstacle;
 use crate::core::reconcile::session::Restore;
 use crate::etcd::snapshot::Facts;
-use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};

@@ -10,7 +10,7 @@ use crate::core::access::AccessRefusal;
 use crate::core::access::key::{Found, Occasion, Owner, Step, step};
 use crate::etcd::api::Api;
 use crate::etcd::api::keys::Entry;
-use crate::fleet::other_aliases::Event;
+use crate::fleet::run_notes::Event;
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 

@@ -8,7 +8,7 @@ use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::ClusterName;
 use crate::etcd::version::Version;
-use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};

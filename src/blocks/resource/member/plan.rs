@@ -23,7 +23,7 @@ use crate::etcd::config::restarting;
 use crate::etcd::layout::Layout;
 use crate::etcd::release::{Arch, carried_sum};
 use crate::etcd::version::Version;
-use crate::fleet::other_aliases::is_told_to_destroy;
+use crate::fleet::command::is_told_to_destroy;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::field::Field;
 use crate::plugin::value::{Value, from_value};

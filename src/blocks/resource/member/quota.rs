@@ -10,9 +10,9 @@ use crate::blocks::snapshot::planned;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
 use crate::etcd::version::Version;
+use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::members::borrowing::borrow;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::other_aliases::is_told_to_destroy;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 

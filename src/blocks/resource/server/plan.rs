@@ -6,7 +6,8 @@ use super::{CREATE, FACTS, KNOWN, READ, ServerResource};
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::schema::server::SERVER;
 use crate::config::schema::timeouts;
-use crate::fleet::other_aliases;
+use crate::fleet::command;
+use crate::fleet::run_notes::{self, Event, Subject};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::ConnectError;
 use crate::plugin::block::PlanRequest;
@@ -58,14 +59,15 @@ impl ServerResource {
     /// Warns if the SSH port of a new server is closed. The plan that Terraform makes again during the apply does not try: the apply itself waits.
     async fn try_port(&self, config: &Value) -> Option<Diagnostic> {
         let name = config.known(SERVER.name())?;
-        let is_again = other_aliases::was_planned_before(&format!("server {name}"));
+        let subject = Subject::NewServer(name.to_owned());
+        let is_again = run_notes::is_noted_elsewhere(&subject);
+        run_notes::note(&subject, Event::Comes);
         let way = [
             SERVER.public_address().any(),
             SERVER.private_address().any(),
             SERVER.ssh().any(),
         ];
-        if is_again || other_aliases::is_told_to_destroy() || way.iter().any(|part| !config.get(part).is_wholly_known())
-        {
+        if is_again || command::is_told_to_destroy() || way.iter().any(|part| !config.get(part).is_wholly_known()) {
             return None;
         }
         let mut known = config.unknown_as_null();
@@ -84,9 +86,9 @@ impl ServerResource {
         };
         let wait = |default| Some(timeouts::get(prior, FACTS.timeouts().create(), default));
         // The protocol does not say whether this plan is part of an apply. One with `-refresh=false` must not wait for a dead server.
-        let patience = match other_aliases::is_told_not_to_refresh() {
+        let patience = match command::is_told_not_to_refresh() {
             Some(true) => None,
-            None if other_aliases::skips_refresh() => wait(KNOWN),
+            None if run_notes::none_refreshed() => wait(KNOWN),
             _ => wait(CREATE),
         };
         let connected = self

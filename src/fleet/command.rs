@@ -1,0 +1,98 @@
+//! The command line of the Terraform that started this process. The protocol does not say whether a plan is part of a destroy.
+//!
+//! The apply of a saved plan has none of the options that the plan was made with. So a block must plan the same values with and without them.
+
+use std::sync::LazyLock;
+
+use crate::host::platform;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Command {
+    destroys: bool,
+    skips_refresh: bool,
+    plans_once: bool,
+}
+
+/// `None` if the system does not tell.
+static COMMAND: LazyLock<Option<Command>> = LazyLock::new(|| {
+    Some(Command::parse(&platform::parent_arguments()?, |name| {
+        std::env::var(name).ok()
+    }))
+});
+
+impl Command {
+    /// `variable` reads the environment, from which Terraform takes further options.
+    fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<String>) -> Self {
+        let words = || arguments.iter().skip(1).map(String::as_str);
+        let name = words().find(|word| matches!(*word, "plan" | "apply" | "destroy" | "test"));
+        let own = name.and_then(|name| variable(&format!("TF_CLI_ARGS_{name}")));
+        let added = [variable("TF_CLI_ARGS"), own];
+        let added = added.iter().flatten().flat_map(|text| text.split_whitespace());
+        let options: Vec<&str> = added
+            .chain(words())
+            .filter_map(|word| word.strip_prefix("--").or_else(|| word.strip_prefix('-')))
+            .collect();
+        // As in Go's `flag`, the last one counts.
+        let switch = |wanted: &str| {
+            options.iter().rev().find_map(|option| {
+                let (name, value) = option.split_once('=').unwrap_or((option, "true"));
+                (name == wanted).then(|| matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE"))
+            })
+        };
+        let destroys = name == Some("destroy") || switch("destroy") == Some(true);
+        Self {
+            destroys,
+            skips_refresh: switch("refresh") == Some(false),
+            plans_once: matches!(name, Some("plan" | "apply")) && !destroys,
+        }
+    }
+}
+
+/// Whether the command has `-refresh=false`, if the system tells. The apply of a saved plan refreshes nothing either, and does not have it.
+pub fn is_told_not_to_refresh() -> Option<bool> {
+    COMMAND.map(|command| command.skips_refresh)
+}
+
+/// Whether the command destroys. Terraform plans the configuration first, and a refusal there would stop the destroy.
+pub fn is_told_to_destroy() -> bool {
+    COMMAND.is_some_and(|command| command.destroys)
+}
+
+/// Whether Terraform plans each block once in a process. `terraform test` may keep one process for all its runs.
+pub(crate) fn plans_once() -> bool {
+    COMMAND.is_some_and(|command| command.plans_once)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str, variable: (&str, &str)) -> Command {
+        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        Command::parse(&arguments, |name| (name == variable.0).then(|| variable.1.to_owned()))
+    }
+
+    #[test]
+    fn only_the_command_and_its_option_destroy() {
+        for (line, destroys) in [
+            ("terraform destroy", true),
+            ("tofu -chdir=live apply --destroy", true),
+            ("terraform plan -destroy=true -out saved", true),
+            ("terraform plan -destroy -destroy=false", false),
+            ("terraform plan -out destroy", false),
+            ("terraform apply destroy", false),
+        ] {
+            let command = parse(line, ("", ""));
+            assert_eq!((command.destroys, command.plans_once), (destroys, !destroys), "{line}");
+        }
+        assert!(!parse("terraform test", ("", "")).plans_once);
+    }
+
+    #[test]
+    fn a_variable_counts_for_its_own_command() {
+        assert!(parse("terraform plan", ("TF_CLI_ARGS_plan", "-no-color -destroy")).destroys);
+        assert!(!parse("terraform apply", ("TF_CLI_ARGS_plan", "-destroy")).destroys);
+        assert!(parse("terraform destroy", ("TF_CLI_ARGS", "-refresh=false")).skips_refresh);
+        assert!(!parse("terraform plan -refresh", ("TF_CLI_ARGS", "-refresh=false")).skips_refresh);
+    }
+}

@@ -1,0 +1,28 @@
+//! The process that has started this one, on systems without `/proc`.
+
+use sysinfo::{Process, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
+
+/// Asks for two processes only, since a list of all would slow each start.
+fn of_parent<T>(wanted: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Option<T> {
+    let (mut system, own) = (System::new(), sysinfo::get_current_pid().ok()?);
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, ProcessRefreshKind::nothing());
+    let parent = system.process(own)?.parent()?;
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[parent]), false, wanted);
+    system.process(parent).map(read)
+}
+
+/// Its number, and when it began, since numbers are used again.
+#[must_use]
+pub fn parent() -> Option<String> {
+    of_parent(ProcessRefreshKind::nothing(), |parent| {
+        format!("{}-{}", parent.pid(), parent.start_time())
+    })
+}
+
+/// Its command line.
+#[must_use]
+pub fn parent_arguments() -> Option<Vec<String>> {
+    let wanted = ProcessRefreshKind::nothing().with_cmd(UpdateKind::Always);
+    let words = of_parent(wanted, |parent| parent.cmd().to_vec())?;
+    (!words.is_empty()).then(|| words.iter().map(|word| word.to_string_lossy().into_owned()).collect())
+}
