@@ -122,10 +122,12 @@ impl Provider for Etcd {
             return Diagnostics::new();
         };
         let authorities = config.get(PROVIDER.certificate_authorities());
-        let authorities = if authorities.is_wholly_known() && !authorities.is_null() {
-            from_value::<BTreeMap<String, AuthorityKeys>>(authorities)
+        let authorities = if authorities.is_null() {
+            Ok(Some(BTreeMap::new()))
+        } else if authorities.is_wholly_known() {
+            from_value::<BTreeMap<String, AuthorityKeys>>(authorities).map(Some)
         } else {
-            Ok(BTreeMap::new())
+            Ok(None)
         };
         match (ssh, authorities) {
             (Ok(ssh), Ok(authorities)) => {

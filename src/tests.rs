@@ -17,6 +17,7 @@ const CODES: &[&[&str]] = &[
     core::membership::founding::FoundingRefusal::VARIANTS,
     core::membership::health::Problem::VARIANTS,
     core::membership::health::Remark::VARIANTS,
+    core::membership::joining::JoinRefusal::VARIANTS,
     core::membership::k3s::K3sRefusal::VARIANTS,
     core::membership::k3s::needs::Need::VARIANTS,
     core::membership::k3s::tokens::Mismatch::VARIANTS,

@@ -27,7 +27,7 @@ fn object(entries: Entries) -> Value {
 fn connections(ssh: Entries) -> Connections {
     let ssh: SshConfig = from_value(&object(ssh)).expect("a configuration");
     let connections = Connections::default();
-    connections.configure(ssh, BTreeMap::new(), false, CancellationToken::new());
+    connections.configure(ssh, Some(BTreeMap::new()), false, CancellationToken::new());
     connections
 }
 

@@ -215,7 +215,7 @@ mod tests {
     async fn one_refresh_waits_for_all() {
         let connections = Connections::default();
         let ssh = from_value(&Value::object([])).unwrap();
-        connections.configure(ssh, BTreeMap::new(), true, CancellationToken::new());
+        connections.configure(ssh, Some(BTreeMap::new()), true, CancellationToken::new());
         let cluster = Cluster::of(&connections, &unreachable_role()).unwrap();
         assert!(matches!(
             cluster.enter_to_refresh().await,
@@ -236,7 +236,7 @@ mod tests {
         for allowed in [false, true] {
             let connections = Connections::default();
             let ssh = from_value(&Value::object([])).unwrap();
-            connections.configure(ssh, BTreeMap::new(), allowed, CancellationToken::new());
+            connections.configure(ssh, Some(BTreeMap::new()), allowed, CancellationToken::new());
             let request = ReadRequest {
                 state: state.clone(),
                 private: Vec::new(),

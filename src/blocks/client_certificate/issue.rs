@@ -4,8 +4,9 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::model;
-use crate::config::model::keys::Keys;
+use crate::config::model::keys::{KeyError, Keys};
 use crate::config::schema::certificate::CERTIFICATE;
+use crate::core::membership::remedy::Remedy;
 use crate::etcd::certificates::{LeafRequest, PrivateKeyPem, parse};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
@@ -57,15 +58,21 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<Issued, Diagno
     let key = given
         .or_else(|| text(client.private_key()))
         .or_else(|| connections.authority_keys(&name).client_private_key);
+    // Without the old key, the new CA of a rotation issues from the first step on, in which the members come to trust it.
+    let (issuer, key) = match (key, text(client.next_certificate())) {
+        (None, Some(next)) => (next, text(client.next_private_key())),
+        (key, _) => (certificate.clone(), key),
+    };
     let keys = Keys {
         peer: None,
         client: key.map(PrivateKeyPem::new),
     };
     let common_name = text(CERTIFICATE.common_name()).unwrap_or_default();
     let request = LeafRequest::operator(&common_name).with_lifetime(model::lifetime(config)?);
-    let leaf = keys
-        .issue(&certificate, &request)
-        .map_err(|error| at(format!("{error}.")))?;
+    let leaf = keys.issue(&issuer, &request).map_err(|error| match error {
+        KeyError::NoKey(..) => at(format!("{error}.\n\n{}", Remedy::RotateCas)),
+        KeyError::Certificate(_) => at(format!("{error}.")),
+    })?;
     let info = parse(&leaf.cert_pem).map_err(|error| at(format!("{error}.")))?;
     Ok(Issued {
         certificate: leaf.cert_pem,

@@ -6,6 +6,7 @@ use crate::config::model::server::has_another_instance_id;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::ordering::{Size, is_deadlock};
 use crate::core::reconcile::session::Session;
+use crate::etcd::version::Version;
 use crate::fleet::command::is_told_to_destroy;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -66,6 +67,22 @@ pub(crate) fn refuse_join(session: &Session, prior: &Value, planned: &Value, cha
          changed. Revert {change} and apply, so that {coming} joins. Then make the change in the next apply."
     );
     (!is_told_to_destroy() && session.once.claim_message("two applies")).then(|| two_applies(detail))
+}
+
+/// Refuses to replace a member by one of a minor version that none of the `others` runs, if they can't restart without it.
+pub(crate) fn refuse_replacement(planned: &Value, others: &[u64]) -> Option<Diagnostic> {
+    let minor = Version::parse(planned.known(MEMBER.version())?).ok()?.number().1;
+    let size = size(&Value::Null, planned);
+    let have_all_answered = others.len() + 1 == size.planned;
+    if !have_all_answered || others.contains(&minor) || !size.join_comes_first(others.len(), true) {
+        return None;
+    }
+    let (server, other) = (planned.known(MEMBER.server())?, others.first()?);
+    Some(two_applies(format!(
+        "This plan replaces the member on {server} by one of etcd 3.{minor}, and the others run 3.{other}. It can't join until they have restarted, and \
+         without it they are too few for a rolling restart. Nothing was changed. Replace the member with `version` set to a release of 3.{other}, and \
+         change `version` in the next apply."
+    )))
 }
 
 fn two_applies(detail: String) -> Diagnostic {

@@ -53,15 +53,17 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
 }
 
 fn cluster_inputs(write_only: bool) -> Vec<Attribute> {
-    let key = AUTHORITY
-        .private_key()
-        .input("The private key of the CA, in PEM. It is not stored in the state of this block.");
+    let key = |key: Attribute| Attribute { write_only, ..key }.sensitive();
     let client = AUTHORITIES.client().as_input().nested(vec![
         AUTHORITY.certificate().as_input(),
-        Attribute { write_only, ..key }.sensitive(),
+        key(AUTHORITY
+            .private_key()
+            .input("The private key of the CA, in PEM. It is not stored in the state of this block.")),
         AUTHORITY
             .trusted()
             .input("The CA certificates that clients must trust, in PEM."),
+        AUTHORITY.next_certificate().as_input(),
+        key(AUTHORITY.next_private_key().as_input()),
     ]);
     let text = "The client CA of the cluster.";
     inputs([CLUSTER.certificate_authorities().input(text).nested(vec![client])])

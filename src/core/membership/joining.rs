@@ -1,5 +1,7 @@
 //! What stops a member from joining, and can be known before an old member leaves for it. The plan of a create and the apply's join both ask here.
 
+use std::fmt;
+
 use super::remedy::Remedy;
 
 /// What is known of a member that is about to join without data. `None` is not known, and stops nothing. Sizes are in bytes.
@@ -14,15 +16,13 @@ pub struct JoinFacts {
     pub others_quota: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 pub enum JoinRefusal {
+    #[strum(serialize = "authority-keys-missing")]
     NoCaKeys,
     /// The member would raise NOSPACE for the whole cluster, with a quota below that of the others.
-    Quota {
-        quota: u64,
-        size: u64,
-        others: u64,
-    },
+    #[strum(serialize = "quota-below-size")]
+    Quota { quota: u64, size: u64, others: u64 },
 }
 
 impl JoinRefusal {
@@ -30,6 +30,29 @@ impl JoinRefusal {
         match self {
             Self::NoCaKeys => Remedy::RotateCas,
             Self::Quota { others, .. } => Remedy::RaiseQuota { bytes: *others },
+        }
+    }
+}
+
+/// What comes before [`Remedy::RotateCas`]. Its first step restarts every member, and has no key yet to issue certificates with.
+pub const BEFORE_ROTATION: &str = "If a server has no member or has lost its certificates, remove that server from the configuration and apply \
+    before you go on with the rotation. If that apply says that the cluster still lists the member, remove the member by hand, with the command that \
+    it shows. Add the server again after the rotation.";
+
+impl fmt::Display for JoinRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let remedy = self.remedy();
+        match self {
+            Self::NoCaKeys => write!(
+                f,
+                "A new member needs new certificates, and a private key of the cluster's CAs is missing. Set the keys in the provider \
+                 (certificate_authorities).\n\n{remedy} {BEFORE_ROTATION}"
+            ),
+            Self::Quota { quota, size, .. } => write!(
+                f,
+                "The cluster's database has {size} bytes, but this member's quota is only {quota}, less than that of the others. With this member, \
+                 the whole cluster would refuse writes. {remedy}"
+            ),
         }
     }
 }

@@ -37,7 +37,8 @@ pub struct Connections {
 
 struct Configured {
     ssh: SshConfig,
-    authorities: BTreeMap<String, AuthorityKeys>,
+    /// `None` while they are not known.
+    authorities: Option<BTreeMap<String, AuthorityKeys>>,
     hosts: Hosts,
     stop: CancellationToken,
     /// By their target without a pinned key: a server that `etcd_server` has just reached without a pin and one that
@@ -84,7 +85,7 @@ impl Connections {
     pub fn configure(
         &self,
         ssh: SshConfig,
-        authorities: BTreeMap<String, AuthorityKeys>,
+        authorities: Option<BTreeMap<String, AuthorityKeys>>,
         allow_unreachable: bool,
         stop: CancellationToken,
     ) {
@@ -345,10 +346,20 @@ impl Connections {
 
     /// The private keys that the provider was given for a cluster.
     pub fn authority_keys(&self, cluster: &str) -> AuthorityKeys {
-        self.configured()
-            .ok()
-            .and_then(|configured| configured.authorities.get(cluster).cloned())
-            .unwrap_or_default()
+        self.known_authority_keys(cluster).unwrap_or_default()
+    }
+
+    /// The same, or `None` in a plan that does not know them yet.
+    pub fn known_authority_keys(&self, cluster: &str) -> Option<AuthorityKeys> {
+        let configured = self.configured().ok()?;
+        Some(
+            configured
+                .authorities
+                .as_ref()?
+                .get(cluster)
+                .cloned()
+                .unwrap_or_default(),
+        )
     }
 
     /// Records a server's planned shared options, and returns those that this process has planned for the others.

@@ -11,6 +11,7 @@ use crate::harness::outside::{ctl, eventually, member_list, started};
 use crate::harness::printed::{has, said};
 use crate::harness::scene::{Scene, VERSION};
 use crate::harness::writer::Writer;
+use crate::messages::advice::Night;
 use crate::operations::actions::invoke;
 use crate::prefix;
 
@@ -148,6 +149,47 @@ fn a_full_database_is_seen_and_healed() -> Result<()> {
     eventually("it is written again", || Ok(writer.acknowledged() > 100))?;
     writer.stop()?.nothing_lost()?;
     scene.terraform.destroy().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_of_a_full_cluster_is_replaced_unless_it_could_not_join() -> Result<()> {
+    const QUOTA: u64 = 2_000_000;
+    let lab = Builder::standard(&prefix("full-join")).only(&THREE).up()?;
+    let with = |version: &str, quota: u64| {
+        let options = format!("{{ quota-backend-bytes = {quota}, backend-batch-interval = \"2s\" }}");
+        anyhow::Ok(Configuration::new(&lab, &THREE, version)?.member("config", options))
+    };
+    let night = Night::after(&lab, &with("3.6.16", QUOTA)?)?;
+    let terraform = &night.terraform;
+    // etcd compares the quota with what it has committed to the file, so quick writes take the database beyond it.
+    fill(&lab, "a1")?;
+    terraform.judge.accept("alarm");
+    eventually("the database is above the quota", || {
+        let status: Value = serde_json::from_str(&ctl(&lab, "a1", "endpoint status -w json")?)?;
+        Ok(status[0]["Status"]["dbSize"].as_u64() > Some(QUOTA))
+    })?;
+    let before = id_of(&lab, "b1")?;
+
+    terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
+    let only = ["-target=etcd_member.this[\"b1\"]"];
+    terraform.write("main.tf", &with("3.6.16", QUOTA / 2)?.render())?;
+    let advice = ["quota-backend-bytes", &QUOTA.to_string()];
+    terraform.coded("apply", &only)?.refused("quota-below-size", &advice)?;
+    ensure!(id_of(&lab, "b1")? == before, "b1 has left");
+    terraform.write("main.tf", &with("3.7.3", QUOTA)?.render())?;
+    terraform
+        .coded("plan", &only)?
+        .refused("changes-need-two-applies", &["`version`"])?;
+
+    terraform.write("main.tf", &with("3.6.16", QUOTA)?.render())?;
+    terraform.apply().context("the replacement")?;
+    ensure!(id_of(&lab, "b1")? != before, "b1 was not replaced");
+    terraform.write("main.tf", &with("3.6.16", QUOTA * 50)?.render())?;
+    terraform.apply().context("a larger quota")?;
+    ctl(&lab, "a1", "alarm disarm")?;
+    ctl(&lab, "b1", "put written again")?;
+    night.is_whole(&THREE)
 }
 
 /// Compact, defragment each, disarm: as the guide says.

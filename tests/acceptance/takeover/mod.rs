@@ -3,6 +3,7 @@
 mod adopted_options;
 pub(crate) mod adoption;
 mod kept_adoption;
+mod lost_keys;
 pub(crate) mod plain;
 pub(crate) mod plain_faults;
 mod query;

@@ -5,6 +5,8 @@ use std::time::Duration;
 use super::binary::BinaryError;
 use super::observe::Setting;
 use super::wanted::WantedError;
+use crate::config::model::keys::KeyError;
+use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::bring_up::{MOST_INSTALLS, Obstacle};
 use crate::core::topology::ViewError;
@@ -172,13 +174,8 @@ pub(crate) enum BringUpError {
         server: String,
         refusal: Box<VersionRefusal>,
     },
-    /// It would join with a quota that stops the writes of the whole cluster. Both are in bytes.
-    #[error(
-        "server {server}: the cluster's database has {size} bytes, but this member's quota is only {quota}. With this member, the whole cluster would \
-         refuse writes. The member was not added. Set `quota-backend-bytes` in this member's `config` to the same value as on the other members, and \
-         apply again"
-    )]
-    Quota { server: String, quota: u64, size: u64 },
+    #[error("the member of server {server} was not added. {refusal}")]
+    Join { server: String, refusal: JoinRefusal },
     /// It can't be adopted from the service that runs it.
     #[error("the member can't be adopted from {service} on server {server}: {why}. Nothing was changed on this server")]
     Adoption {
@@ -225,7 +222,7 @@ impl BringUpError {
             Self::AsAnother { code, .. } | Self::Adoption { code: Some(code), .. } => return code,
             Self::Version { refusal, .. } => return refusal.as_ref().into(),
             Self::StillJoining { .. } => return JoinCode::TransferUnfinished.into(),
-            Self::Quota { .. } => return "quota-below-size",
+            Self::Join { refusal, .. } => return refusal.into(),
             Self::OldForSnapshot { .. } => return "version-older-than-snapshot",
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
             Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
@@ -239,6 +236,10 @@ impl BringUpError {
             other => Obstacle::Step(other),
         };
         obstacle.code()
+    }
+
+    pub(crate) fn lacks_ca_key(&self) -> bool {
+        matches!(self, Self::Wanted(WantedError::Key(KeyError::NoKey(..))))
     }
 
     /// Whether its server was not reached, or no longer.

@@ -11,6 +11,7 @@ pub(crate) mod drift;
 pub(crate) mod errors;
 mod file;
 mod install;
+pub(crate) mod join_facts;
 pub(crate) mod leave;
 mod lost;
 mod membership_changes;

@@ -232,7 +232,12 @@ pub(super) fn certificates(
             both.is_some_and(|(there, issuer)| has_other_lifetime(&there, leaf.request.lifetime, &issuer))
                 && ca().is_ok()
         };
-        if let Ok(end) = leaf.good(layout, authority, seen, now, member.renew_before())?
+        // Without the old key, a rotation's first step leaves the renewal to its second.
+        let window = match authority.trusted() != authority.certificate && ca().is_err() {
+            true => Duration::ZERO,
+            false => member.renew_before(),
+        };
+        if let Ok(end) = leaf.good(layout, authority, seen, now, window)?
             && !lasts_otherwise()
         {
             certificates.expiry.insert(kind, end);

@@ -1,6 +1,7 @@
 //! The warnings of a cluster. `docs/guides/codes.md` says what each means.
 
 use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away;
@@ -215,11 +216,14 @@ impl From<Warning<'_>> for Diagnostic {
                     "The cluster was imported, but the provider's configuration lacks a private key of the CAs that the members trust now. Adopted \
                      members get new certificates, and issuing them needs the private keys of the peer CA and the client CA. Set both keys in the \
                      provider (certificate_authorities), as `peer_private_key` and `client_private_key` under the cluster's name, and apply. Until then \
-                     nothing is changed on any server."
+                     nothing is changed on any server.".to_owned()
                 } else {
-                    "The cluster was imported without the private keys of its CAs. The keys were only in the lost state, and are on no server. The \
-                     members keep running as they are. But without the keys no certificate can be issued, no member can join, and the provider can't \
-                     make any change for which it has to query the members. If you have the keys, set them in the provider (certificate_authorities)."
+                    format!(
+                        "The cluster was imported without the private keys of its CAs. The keys were only in the lost state, and are on no server. The \
+                         members keep running as they are. But without the keys no certificate can be issued, and no member can join. If you have the \
+                         keys, set them in the provider (certificate_authorities).\n\n{}",
+                        Remedy::RotateCas
+                    )
                 };
                 let summary = format!("The private keys of the CAs of {cluster} are not known");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.certificate_authorities())

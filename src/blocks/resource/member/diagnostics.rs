@@ -1,17 +1,21 @@
 //! A member's errors and warnings, each with its attribute.
 
+use super::drift;
 use super::model::MemberModel;
 use super::warnings::Warning;
 use crate::backend::etcd::member::errors::BringUpError;
 use crate::backend::etcd::member::observe::Setting;
 use crate::backend::etcd::member::wanted::WantedError;
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::joining::BEFORE_ROTATION;
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::put_away;
 use crate::host::by_hand;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
 
 /// Members that were down before this one was changed are not its fault, and not to be passed over.
 pub(super) fn unverified(server: &str, others: &[String]) -> Diagnostics {
@@ -30,8 +34,9 @@ pub(super) fn not_dialled(member: &MemberModel, left: &[String]) -> Diagnostics 
     Diagnostic::from(Warning::PeersNotDialled { server, left }).into()
 }
 
-/// The error with the attribute that it is about. One that `existed` and was not changed may well be up.
-pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError) -> Diagnostic {
+/// The error with the attribute that it is about. One that has a `prior` state and was not changed may well be up.
+pub(super) fn explain(member: &MemberModel, prior: &Value, error: &BringUpError) -> Diagnostic {
+    let existed = !prior.is_null();
     let at = match error {
         BringUpError::Binary(_) => MEMBER.binary().to_path(),
         BringUpError::Scheduled { at, .. } => match at {
@@ -41,7 +46,7 @@ pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError)
             Setting::Bucket => MEMBER.snapshots().s3().to_path(),
         },
         BringUpError::OldForSnapshot { .. } | BringUpError::Version { .. } => MEMBER.version().to_path(),
-        BringUpError::Quota { .. } => MEMBER.config().to_path(),
+        BringUpError::Join { .. } => MEMBER.config().to_path(),
         BringUpError::Wanted(WantedError::Config(_)) | BringUpError::Configuration { .. } => MEMBER.config().to_path(),
         BringUpError::Wanted(_) => MEMBER.cluster().certificate_authorities().to_path(),
         BringUpError::Refused { refusal, .. } => match refusal {
@@ -66,6 +71,10 @@ pub(super) fn explain(member: &MemberModel, existed: bool, error: &BringUpError)
     };
     let detail = match error {
         BringUpError::Refused { refusal, .. } => format!("{error}{}", more(member, existed, refusal)),
+        // An adoption needs certificates of the old CAs, so no rotation can come before it.
+        _ if error.lacks_ca_key() && !drift::is_to_be_adopted(prior) => {
+            format!("{error}.\n\n{} {BEFORE_ROTATION}", Remedy::RotateCas)
+        }
         _ => error.to_string(),
     };
     Diagnostic::error(format!("Member {} {what}", member.server), detail)

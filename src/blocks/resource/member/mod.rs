@@ -7,6 +7,8 @@ mod download;
 mod drift;
 mod etcd_3_4;
 mod import;
+mod join;
+mod keys;
 mod leave;
 mod lifetime;
 mod metrics;
@@ -43,11 +45,9 @@ use crate::config::model::cluster;
 use crate::config::model::keys::Keys;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::service_state::ServiceState;
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, Authority};
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::{download_password, timeouts};
 use crate::core::membership::leaving::Fate;
-use crate::etcd::certificates::PrivateKeyPem;
 use crate::etcd::release::Arch;
 use crate::etcd::version::Version;
 use crate::fleet::members::claim::{Claim, Owner};
@@ -58,7 +58,6 @@ use crate::plugin::block::{
     ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::plugin::field::Field;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use diagnostics::{explain, not_dialled, unverified};
@@ -216,7 +215,7 @@ impl MemberResource {
             }
             // A failed create returns no state on purpose: Terraform would mark the member as tainted and replace it,
             // data and all, where the next create can go on from what it finds.
-            Err(error) => keep(explain(&decoded.member, !prior.is_null(), &error).into()),
+            Err(error) => keep(explain(&decoded.member, &prior, &error).into()),
         }
     }
 
@@ -249,32 +248,6 @@ impl MemberResource {
         };
         planned.set(MEMBER.certificates_issued(), issued);
         said
-    }
-
-    /// The keys of the authorities: the member's own, the cluster's, or the provider's.
-    fn keys(&self, config: &Value, member: &MemberModel) -> Keys {
-        let given = self.connections.authority_keys(&member.cluster.name);
-        let key = |own: Field<String>, kind: Field<Authority>, provider: Option<String>| {
-            let own = config.known(own).map(str::to_owned);
-            let cluster = config
-                .get(MEMBER.cluster().certificate_authorities())
-                .get(kind)
-                .known(AUTHORITY.private_key())
-                .map(str::to_owned);
-            own.or(cluster).or(provider).map(PrivateKeyPem::new)
-        };
-        Keys {
-            peer: key(
-                MEMBER.peer_ca_private_key_wo(),
-                AUTHORITIES.peer(),
-                given.peer_private_key,
-            ),
-            client: key(
-                MEMBER.client_ca_private_key_wo(),
-                AUTHORITIES.client(),
-                given.client_private_key,
-            ),
-        }
     }
 }
 
@@ -370,6 +343,7 @@ impl Resource for MemberResource {
             let download = Box::pin(download::check(&self.connections, &request.prior, &planned));
             diagnostics.append(download.await.into_iter().collect());
             diagnostics.append(self.plan_room(&request.prior, &planned).await);
+            diagnostics.append(Box::pin(self.plan_join(&request.prior, &planned, &request.config)).await);
         }
         diagnostics.append(plan::wrong_keys(&planned, &request.config));
         snapshots::refine(&request.config, &mut planned);
@@ -404,6 +378,7 @@ impl Resource for MemberResource {
             self.connections.session(token).plans.note_refresh();
         }
         let (state, diagnostics) = self.refresh(request.state, &request.private).await;
+        self.note_member(&state);
         ReadResponse {
             state,
             private: request.private,

@@ -17,7 +17,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// In bytes. `None` while it is not known.
-fn quota(block: &Value) -> Option<u64> {
+pub(super) fn quota(block: &Value) -> Option<u64> {
     let options = block.get(MEMBER.config());
     let option = options.entry(QUOTA_OPTION);
     (!options.is_unknown() && !option.is_unknown()).then(|| quota_of(option.as_str()))

@@ -35,6 +35,8 @@ struct Facts {
     /// The servers that a plan of this process says are gone for good.
     lost: BTreeSet<String>,
     restore: Option<Restore>,
+    /// The servers whose members are in the state.
+    members: BTreeSet<String>,
 }
 
 /// The snapshot that a cluster is to be founded from.
@@ -132,6 +134,16 @@ impl Plans {
     /// Whether a plan of this process recovers the cluster without this server.
     pub fn is_lost(&self, server: &str) -> bool {
         locked(&self.facts).lost.contains(server)
+    }
+
+    /// The state has a member on this server.
+    pub fn note_member(&self, server: &str) {
+        locked(&self.facts).members.insert(server.to_owned());
+    }
+
+    /// Whether a create on this server takes the place of a member. Terraform does not tell the create.
+    pub fn has_member(&self, server: &str) -> bool {
+        locked(&self.facts).members.contains(server)
     }
 
     pub fn note_restore(&self, restore: Option<Restore>) {

@@ -1,0 +1,29 @@
+//! What the members of a cluster say about the room for another one.
+
+use crate::core::membership::joining::JoinFacts;
+use crate::etcd::api::{Api, Status};
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::survey::QUESTION;
+
+/// For a member with this quota, if it is known. The others are asked for theirs only if the data does not fit.
+pub(crate) async fn room(
+    etcd_client: &EtcdClient<'_>,
+    quota: Option<u64>,
+    others: &[(String, Api, Status)],
+) -> JoinFacts {
+    let database = others.iter().filter_map(|(_, _, status)| status.db_size).max();
+    let mut facts = JoinFacts {
+        database,
+        quota,
+        ..JoinFacts::default()
+    };
+    if let Some((_, size)) = quota.zip(database).filter(|(quota, size)| quota <= size) {
+        let names: Vec<String> = others.iter().map(|(name, ..)| name.clone()).collect();
+        let metrics = etcd_client.metrics_of(&names, QUESTION).await;
+        let smallest = metrics.values().filter_map(|metrics| metrics.quota).min();
+        // Members without an alarm have room, also if they don't say how much.
+        let has_room = others.iter().all(|(_, _, status)| status.errors.is_empty());
+        facts.others_quota = smallest.or(has_room.then(|| size.saturating_mul(2)));
+    }
+    facts
+}

@@ -1,0 +1,96 @@
+//! The plan of a member that is to join. Terraform deletes before it creates, so only the plan can refuse while the old member is still there.
+
+use super::quota::quota;
+use super::{ANSWER, Decoded, MemberResource, READ, decoded};
+use crate::backend::etcd::member::join_facts;
+use crate::blocks::ownership::ordering::refuse_replacement;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::joining::{JoinFacts, JoinRefusal, obstacle};
+use crate::core::reconcile::session::Session;
+use crate::etcd::version::Version;
+use crate::fleet::command::is_told_to_destroy;
+use crate::fleet::members::borrowing::borrow;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+impl MemberResource {
+    /// A refresh notes it for a tainted member, and the first of the two plans for one under `-replace`.
+    pub(super) fn note_member(&self, state: &Value) {
+        if let Some((token, server)) = state.known(MEMBER.cluster().token()).zip(state.known(MEMBER.server())) {
+            self.connections.session(token).plans.note_member(server);
+        }
+    }
+
+    pub(super) async fn plan_join(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
+        if !prior.is_null() {
+            self.note_member(prior);
+            return Diagnostics::new();
+        }
+        let refusal = self.refuse_join(planned, config).await;
+        refusal.filter(|_| !is_told_to_destroy()).into_iter().collect()
+    }
+
+    async fn refuse_join(&self, planned: &Value, config: &Value) -> Option<Diagnostic> {
+        let session = self.connections.session(planned.known(MEMBER.cluster().token())?);
+        let server = planned.known(MEMBER.server())?;
+        let replaces = session.plans.has_member(server);
+        if !replaces && !is_without_data(&session, server) {
+            return None;
+        }
+        let (mut facts, minors) = self.ask_others(planned).await.unwrap_or_default();
+        if !planned.get(MEMBER.cluster().certificate_authorities()).is_null() {
+            facts.has_ca_keys = self.has_keys(config, planned.known(MEMBER.cluster().name())?);
+        }
+        match obstacle(&facts) {
+            Some(refusal) => Some(explain(server, replaces, refusal)),
+            None if replaces => refuse_replacement(planned, &minors),
+            None => None,
+        }
+    }
+
+    /// The room that the other members have, and their minor versions.
+    async fn ask_others(&self, planned: &Value) -> Option<(JoinFacts, Vec<u64>)> {
+        let Decoded {
+            mut member, topology, ..
+        } = decoded(planned).ok()?;
+        // A server that this plan changes may be another machine afterwards.
+        let servers = planned.get(MEMBER.cluster().servers());
+        let is_asked = |name: &String| *name != member.server && servers.entry(name).is_wholly_known();
+        member.cluster.servers.retain(|name, _| is_asked(name));
+        let others: Vec<String> = member.cluster.servers.keys().cloned().collect();
+        let etcd_client = borrow(&self.connections, &member.cluster, &topology, READ).await.ok()?;
+        let answers = etcd_client.ask_all(&others, ANSWER).await;
+        let versions = answers
+            .iter()
+            .filter_map(|(_, _, status)| Version::parse(&status.version).ok());
+        let minors = versions.map(|version| version.number().1).collect();
+        Some((join_facts::room(&etcd_client, quota(planned), &answers).await, minors))
+    }
+}
+
+/// Whether this run's refresh of a founded cluster found no data on the server, or did not have the server yet. With data, a member only continues.
+fn is_without_data(session: &Session, server: &str) -> bool {
+    let absent = session
+        .seen
+        .absent()
+        .filter(|_| session.seen.is_founded() == Some(true));
+    absent.is_some_and(|absent| {
+        let is_new = !absent.unreached.contains(server) && !session.seen.shown().contains_key(server);
+        is_new || absent.without_data.contains(server)
+    })
+}
+
+fn explain(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
+    let (at, until_then) = match refusal {
+        JoinRefusal::Quota { .. } => (MEMBER.config().to_path(), ""),
+        JoinRefusal::NoCaKeys if replaces => (
+            MEMBER.server().to_path(),
+            " Until the rotation has ended, leave out `-replace`, and run `terraform untaint` if the member is tainted.",
+        ),
+        JoinRefusal::NoCaKeys => (MEMBER.server().to_path(), ""),
+    };
+    let detail = format!("Nothing was changed. {refusal}{until_then}");
+    Diagnostic::error(format!("A new member on {server} could not join"), detail)
+        .at(at)
+        .coded(Some(refusal.into()))
+}

@@ -1,0 +1,51 @@
+//! The keys of the authorities that a member is given: its own, the cluster's, or the provider's.
+
+use super::MemberResource;
+use super::model::MemberModel;
+use crate::config::model::keys::Keys;
+use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
+use crate::config::schema::member::MEMBER;
+use crate::etcd::certificates::PrivateKeyPem;
+use crate::plugin::value::Value;
+
+impl MemberResource {
+    pub(super) fn keys(&self, config: &Value, member: &MemberModel) -> Keys {
+        let [peer, client] = self.sources(config, &member.cluster.name).map(|sources| {
+            sources
+                .iter()
+                .find_map(Value::as_str)
+                .map(|key| PrivateKeyPem::new(key.to_owned()))
+        });
+        Keys { peer, client }
+    }
+
+    /// Whether it has both keys. `None` if that depends on a value that is not known yet.
+    pub(super) fn has_keys(&self, config: &Value, cluster: &str) -> Option<bool> {
+        let both = self.sources(config, cluster);
+        if both.iter().any(|sources| sources.iter().all(Value::is_null)) {
+            return Some(false);
+        }
+        let is_given = |sources: &[Value; 3]| sources.iter().any(|key| key.as_str().is_some());
+        both.iter().all(is_given).then_some(true)
+    }
+
+    /// For peers and for clients, each in the order in which they count.
+    fn sources(&self, config: &Value, cluster: &str) -> [[Value; 3]; 2] {
+        let [peer, client] = match self.connections.known_authority_keys(cluster) {
+            Some(given) => [given.peer_private_key, given.client_private_key].map(Value::from),
+            None => [Value::Unknown, Value::Unknown],
+        };
+        let authorities = config.get(MEMBER.cluster().certificate_authorities());
+        [
+            (MEMBER.peer_ca_private_key_wo(), AUTHORITIES.peer(), peer),
+            (MEMBER.client_ca_private_key_wo(), AUTHORITIES.client(), client),
+        ]
+        .map(|(own, kind, of_provider)| {
+            let of_cluster = match authorities.is_unknown() || authorities.get(kind).is_unknown() {
+                true => Value::Unknown,
+                false => authorities.get(kind).get(AUTHORITY.private_key()).clone(),
+            };
+            [config.get(own).clone(), of_cluster, of_provider]
+        })
+    }
+}
