@@ -27,6 +27,8 @@ pub struct Observation {
     pub rules: Option<String>,
     /// Why it can take no rules. With a `datastore` that is no reason to refuse it.
     pub no_nftables: Option<String>,
+    /// Whether its kernel lacks `nft_fib_ipv4`, which only some rules use.
+    pub no_fib: bool,
     /// Whether its cluster has an agent token, or had one.
     pub had_agent_token: bool,
     /// Data of a previous k3s, which was set aside.
@@ -95,6 +97,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         no_nftables: { output.values("lacks") }
             .find(|what| !["systemd", "ip"].contains(what))
             .map(lacking),
+        no_fib: output.value("no-fib").is_some(),
         had_agent_token: output.value("had-agent-token").is_some(),
         aside: output.values("aside").map(str::to_owned).collect(),
         options: output.text("options").map(str::to_owned),
@@ -107,10 +110,13 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
     }
 }
 
+/// Why a server with [`Observation::no_fib`] can't take rules that use the module.
+pub(crate) const NO_FIB: &str = "has a kernel without the module nft_fib_ipv4, which its rules for other networks need. Load the module, or use a different kernel";
+
 fn lacking(what: &str) -> String {
     match what.split_once(' ') {
         Some(("kernel", why)) => format!(
-            "has a kernel that rejects the address translation rules (nft said: {why}). Load the modules nf_tables, nft_nat, nft_masq and nft_fib_ipv4, \
+            "has a kernel that rejects the address translation rules (nft said: {why}). Load the modules nf_tables, nft_nat and nft_masq, \
              or use a different kernel"
         ),
         None if what == "systemd" => {

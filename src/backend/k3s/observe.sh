@@ -33,8 +33,12 @@ PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 runs_systemd || tell_each lacks systemd
 command -v nft >/dev/null 2>&1 || tell_each lacks nft
 command -v ip >/dev/null 2>&1 || tell_each lacks ip
-if command -v nft >/dev/null 2>&1 && ! why=$(printf 'table ip etcd_k3s_try {\n chain try { type nat hook output priority -110; policy accept; ip daddr 192.0.2.1 tcp dport { 2379, 2380 } dnat to 192.0.2.2; }\n chain source { type nat hook postrouting priority 90; policy accept; fib saddr . oif type != local masquerade; }\n}\n' | nft -c -f - 2>&1); then
-  tell_each lacks "kernel $(printf %s "$why" | head -n 1)"
+# try_rules [MATCH]: whether the kernel takes a translation with this match. If not, $why has the answer of nft.
+try_rules() {
+  why=$(printf 'table ip etcd_k3s_try {\n chain try { type nat hook output priority -110; policy accept; ip daddr 192.0.2.1 tcp dport { 2379, 2380 } dnat to 192.0.2.2; }\n chain source { type nat hook postrouting priority 90; policy accept; %s masquerade; }\n}\n' "${1-}" | nft -c -f - 2>&1)
+}
+if command -v nft >/dev/null 2>&1 && ! try_rules 'fib saddr . oif type != local'; then
+  if try_rules; then tell no-fib yes; else tell_each lacks "kernel $(printf %s "$why" | head -n 1)"; fi
 fi
 if [ -f "$etc/rules.nft" ]; then
   tell_file rules "$etc/rules.nft"

@@ -258,3 +258,29 @@ fn secrets_stay_where_they_are(lab: &Lab, terraform: &Terraform) -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn only_rules_for_other_networks_need_fib() -> Result<()> {
+    const WITHOUT_FIB: &str = r#"#!/bin/sh
+[ "$1" = -c ] || exec /usr/sbin/nft.whole "$@"
+rules=$(cat)
+case $rules in *fib*) echo 'Error: Could not process rule' >&2; exit 1 ;; esac
+echo "$rules" | /usr/sbin/nft.whole "$@"
+"#;
+    let lab = lab("k3s-fib", &HOSTS[..2])?;
+    lab.exec("a1", "mv /usr/sbin/nft /usr/sbin/nft.whole")?.ok()?;
+    lab.write_file("a1", "/usr/sbin/nft", WITHOUT_FIB.as_bytes())?;
+    lab.exec("a1", "chmod 755 /usr/sbin/nft")?.ok()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.configure(&K3s::new(&lab, &HOSTS[..1])?.render())?;
+    terraform.apply()?;
+
+    terraform.write("main.tf", &K3s::new(&lab, &HOSTS[..2])?.render())?;
+    terraform
+        .coded("apply", &[])?
+        .refused("k3s-no-address-translation", &["nft_fib_ipv4"])?;
+    lab.exec("a1", "mv /usr/sbin/nft.whole /usr/sbin/nft")?.ok()?;
+    terraform.apply()?;
+    one_cluster(&lab, &HOSTS[..2]).map(drop)
+}

@@ -116,7 +116,10 @@ impl Establishing<'_> {
             &of.servers,
             self.previous.within,
             false,
-            |_, host| async move { observe::observe(&host, &self.decoded.cluster).await },
+            |name, host| async move {
+                let seen = observe::observe(&host, &self.decoded.cluster).await?;
+                Ok(self.decoded.with_needs(name, seen))
+            },
         )
         .await
     }

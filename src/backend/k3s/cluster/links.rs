@@ -93,6 +93,7 @@ impl Decoded {
                 .include(STOPPED);
             script = links::observe_keys(script, &self.topology, all.traffic());
         }
-        Ok(observe::observation(&host.run_checked(&script).await?, &self.cluster))
+        let seen = observe::observation(&host.run_checked(&script).await?, &self.cluster);
+        Ok(self.with_needs(server, seen))
     }
 }

@@ -9,9 +9,10 @@ mod prepare;
 
 use std::time::Duration;
 
+use crate::backend::k3s::observe::{NO_FIB, Observation};
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
-use crate::core::topology::{Topology, Translation};
+use crate::core::topology::{ServerName, Topology, Translation};
 use crate::host::Fragment;
 
 const UNTRANSLATE: Fragment = Fragment::functions(include_str!("untranslate.sh"), &[]);
@@ -35,5 +36,17 @@ impl Decoded {
     /// The source of the servers' nftables rules, if they get any.
     pub(crate) fn rules(&self) -> Option<&Translation> {
         self.translation.as_ref().or(self.for_pods.as_ref())
+    }
+
+    /// Adds what the server lacks for its own rules.
+    fn with_needs(&self, server: &str, mut seen: Observation) -> Observation {
+        let rules = self.rules().zip(ServerName::parse(server).ok());
+        if seen.no_fib && rules.is_some_and(|(rules, server)| rules.uses_fib(&server)) {
+            seen.no_nftables = Some(NO_FIB.to_owned());
+            if self.translation.is_some() {
+                seen.holding.lacks.get_or_insert_with(|| NO_FIB.to_owned());
+            }
+        }
+        seen
     }
 }

@@ -146,11 +146,7 @@ impl Translation {
     /// The kernel chooses a source before the destination is translated. On a server with a public and a private interface the connection then leaves
     /// by the other interface, and clouds drop packets with a source that is not the interface's.
     fn sources_of_interfaces(&self, viewer: &ServerName) -> Vec<String> {
-        let Some((own, server)) = self
-            .servers
-            .get(viewer)
-            .and_then(|one| Some((place(one)?.private, one)))
-        else {
+        let Some(own) = self.servers.get(viewer).and_then(|one| Some(place(one)?.private)) else {
             return Vec::new();
         };
         let near = self
@@ -160,19 +156,36 @@ impl Translation {
         let mut rules: Vec<String> = near
             .map(|(private, public)| format!("ip daddr {private} ct original ip daddr {public} snat to {own}"))
             .collect();
+        rules.extend(self.far_targets(viewer).into_iter().map(|target| {
+            format!(
+                "ip daddr {target} ct status dnat tcp dport {} fib saddr . oif type != local masquerade",
+                ports(&ETCD_PORTS)
+            )
+        }));
+        rules
+    }
+
+    /// The addresses in other networks to which the server translates those of members.
+    fn far_targets(&self, viewer: &ServerName) -> Vec<Ipv4Addr> {
+        let Some(server) = self.servers.get(viewer).filter(|server| place(server).is_some()) else {
+            return Vec::new();
+        };
         let is_far = |name: &ServerName| {
-            { self.servers.get(name) }
+            self.servers
+                .get(name)
                 .is_some_and(|peer| peer.network != server.network && !self.traffic().is_linked(server, peer))
         };
-        for (name, target) in self.targets(viewer) {
-            if is_far(&name) && self.members.get(&name).is_some_and(|member| *member != target) {
-                rules.push(format!(
-                    "ip daddr {target} ct status dnat tcp dport {} fib saddr . oif type != local masquerade",
-                    ports(&ETCD_PORTS)
-                ));
-            }
-        }
-        rules
+        self.targets(viewer)
+            .into_iter()
+            .filter(|(name, target)| is_far(name) && self.members.get(name).is_some_and(|member| member != target))
+            .map(|(_, target)| target)
+            .collect()
+    }
+
+    /// Whether the server's rules need the kernel's module `nft_fib_ipv4`.
+    #[must_use]
+    pub fn uses_fib(&self, viewer: &ServerName) -> bool {
+        !self.far_targets(viewer).is_empty()
     }
 
     /// A connection that was on its way somewhere else may have got the address of another interface: within the network it comes from the
