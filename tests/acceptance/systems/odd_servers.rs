@@ -3,10 +3,11 @@
 use anyhow::{Context as _, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
+use crate::bootstrap::binaries::FileServer;
 use crate::harness::codes::Coded;
 use crate::harness::configuration::{Configuration, quoted};
 use crate::harness::etcd_version::CHOSEN;
-use crate::harness::outside::{ctl, eventually, nothing_left, on};
+use crate::harness::outside::{ctl, eventually, on};
 use crate::harness::terraform::Terraform;
 use crate::prefix;
 
@@ -47,15 +48,22 @@ fn the_advice_on_a_rule_of_tmpfiles_outlasts_a_reboot() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_missing_tar_is_found_in_the_plan() -> Result<()> {
+fn a_missing_tar_is_a_warning_and_may_come_with_the_apply() -> Result<()> {
     let lab = Builder::standard(&prefix("no-tar")).only(&["a1"]).up()?;
-    on(&lab, "a1", "rm -f /usr/bin/tar /usr/bin/curl /usr/bin/wget")?;
+    let archive = FileServer::start(&lab, "a1", CHOSEN)?;
+    on(&lab, "a1", "mv /usr/bin/tar /root/")?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.configure(&alone(&lab)?.member("binary", "null").render())?;
+    let wanted = alone(&lab)?.member("binary", archive.binary()?);
+    terraform.configure(&wanted.clone().only_servers().render())?;
+    terraform.apply()?;
+    terraform.write("main.tf", &wanted.render())?;
     terraform
-        .coded("apply", &[])?
-        .refused("download-tools-missing", &["curl or wget, tar", "binary.upload"])?;
-    nothing_left(&lab)
+        .coded("plan", &["-out=saved"])?
+        .warned("download-tools-missing", &["tar", "binary.upload"])?;
+    // As a provisioner does, after the plan.
+    on(&lab, "a1", "mv /root/tar /usr/bin/")?;
+    terraform.coded("apply", &["saved"])?.ok()?;
+    ctl(&lab, "a1", "put a b").map(drop)
 }
 
 #[test]

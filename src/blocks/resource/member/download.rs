@@ -1,6 +1,6 @@
-//! The plan's check that a server can download etcd. In the apply it would come after changes of the cluster and of other members.
+//! The plan's check that a server can download etcd. It only warns, since another resource of the same apply may install what is missing.
 
-use super::refusals::MemberBlockRefusal;
+use super::warnings::Warning;
 use super::{READ, plan};
 use crate::backend::etcd::member::binary::tools;
 use crate::config::model::server::ServerModel;
@@ -38,5 +38,5 @@ pub(super) async fn check(connections: &Connections, prior: &Value, planned: &Va
     let missing = tools::missing(&host, &version, prior.is_null().then_some(&layout))
         .await
         .ok()?;
-    (!missing.is_empty()).then(|| MemberBlockRefusal::DownloadToolsMissing { name, missing }.into())
+    (!missing.is_empty()).then(|| Warning::DownloadToolsMissing { name, missing }.into())
 }

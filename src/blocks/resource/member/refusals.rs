@@ -7,10 +7,6 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum MemberBlockRefusal<'a> {
-    DownloadToolsMissing {
-        name: &'a str,
-        missing: Vec<&'a str>,
-    },
     MemberDataDirChanged {
         before: &'a str,
         after: &'a str,
@@ -51,14 +47,6 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
     fn from(refusal: MemberBlockRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            MemberBlockRefusal::DownloadToolsMissing { name, missing } => {
-                let detail = format!(
-                    "The server needs these programs to download and unpack etcd: {}. The member was not changed. Install the programs there, or set \
-                     `binary.upload` or `binary.host_path`. If another resource installs the programs, apply that resource first with `-target`.",
-                    missing.join(", ")
-                );
-                Diagnostic::error(format!("Server {name} can't download etcd"), detail).at(MEMBER.version())
-            }
             MemberBlockRefusal::MemberDataDirChanged { before, after } => {
                 let detail = format!(
                     "The member has data_dir {before:?}, but the configuration has {after:?}, which would replace the member. If all members change, \

@@ -13,6 +13,10 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         reset: crate::host::tmpfiles::Reset,
     },
+    DownloadToolsMissing {
+        name: &'a str,
+        missing: Vec<&'a str>,
+    },
     RestoredWithoutCompaction {
         cluster: &'a str,
     },
@@ -131,6 +135,14 @@ impl From<Warning<'_>> for Diagnostic {
                 "A reboot may lock a member out of its directories",
                 format!("On server {server}, {reset}"),
             ),
+            Warning::DownloadToolsMissing { name, missing } => {
+                let detail = format!(
+                    "The server needs these programs to download and unpack etcd: {}. Unless another resource installs them first, the apply fails at \
+                     this member. Install the programs there, or set `binary.upload` or `binary.host_path`.",
+                    missing.join(", ")
+                );
+                Diagnostic::warning(code, format!("Server {name} can't download etcd yet"), detail).at(MEMBER.version())
+            }
             Warning::RestoredWithoutCompaction { cluster } => {
                 let detail = "This cluster gets its data from a snapshot, so it will not compact its history: the provider turns compaction on by \
                               default only in a cluster that was bootstrapped empty. Without compaction the database grows until it is full. Unless a \
