@@ -25,6 +25,8 @@ pub struct Thing {
     kind: String,
     name: String,
     token: Option<String>,
+    /// The revision of the snapshot that the cluster was restored from.
+    restored: Option<i64>,
     known_as: String,
     key: String,
     /// The key, and whether it has a password. etcd needs another user to change the latter.
@@ -57,6 +59,7 @@ impl Thing {
         Self {
             form: format!("{key}{password}"),
             token: block.known(AUTH.cluster().token()).map(str::to_owned),
+            restored: block.known(AUTH.cluster().restored().revision()),
             known_as: format!("{kind} {}/{name}", text(AUTH.cluster().token())),
             key,
             kind: kind.to_owned(),
@@ -123,6 +126,7 @@ impl Thing {
         Ok(api.entry(&self.key, QUESTION).await?.map(|entry| OwnerNote {
             object: Incarnation::parse(&String::from_utf8_lossy(&entry.value.unwrap_or_default())),
             revision: entry.revision,
+            is_from_snapshot: self.restored.is_some_and(|restored| entry.revision <= restored),
         }))
     }
 
@@ -135,7 +139,9 @@ impl Thing {
     /// # Errors
     /// If etcd does not answer.
     pub async fn seen(&self, api: &Api, private: &[u8]) -> Result<Vec<u8>, ApiError> {
-        let now = self.belongs_to(api).await?;
+        let note = self.note(api).await?;
+        let is_from_snapshot = note.as_ref().is_some_and(|note| note.is_from_snapshot);
+        let now = note.and_then(|note| note.object);
         let before = PrivateState::read(private);
         let from_import = before.has(Note::Imported) || before.has(Note::FromImport);
         let own = if before.has(Note::Imported) {
@@ -143,7 +149,7 @@ impl Thing {
         } else {
             before.object
         };
-        let other = is_superseded(own.as_ref(), now.as_ref());
+        let other = is_from_snapshot || is_superseded(own.as_ref(), now.as_ref());
         let private = PrivateState::of(own).with_if(other, Note::OtherObject);
         Ok(private.with_if(from_import, Note::FromImport).write())
     }
@@ -203,18 +209,14 @@ pub struct OwnerNote {
     pub object: Option<Incarnation>,
     /// The revision at which it was written.
     pub revision: i64,
+    /// Whether it came with the snapshot that the cluster was restored from. Any create may take such a thing, so a living owner writes it again.
+    pub is_from_snapshot: bool,
 }
 
 impl OwnerNote {
     /// Whether the delete of the thing's previous object left it to the next one.
     pub fn is_left(&self) -> bool {
         self.object.as_ref().is_some_and(|object| object.to_string() == LEFT)
-    }
-
-    /// Whether it came with the snapshot that the cluster of this block was restored from.
-    pub fn is_from_snapshot(&self, block: &Value) -> bool {
-        let restored = block.known(AUTH.cluster().restored().revision());
-        restored.is_some_and(|revision| self.revision <= revision)
     }
 
     /// Whether this run keeps the object that it names ([`Event::Comes`]), or deletes or replaces it ([`Event::Goes`]).
@@ -294,7 +296,7 @@ impl<'a> Claim<'a> {
     pub async fn take(&mut self, api: &Api, first_note: bool) -> Result<(), ApiError> {
         let before = self.thing.note(api).await?;
         let write = match before.as_ref().and_then(|note| note.object.as_ref()) {
-            Some(owner) => *owner != self.object,
+            Some(owner) => *owner != self.object || before.as_ref().is_some_and(|note| note.is_from_snapshot),
             None => first_note && self.creating.is_some(),
         };
         if write {
@@ -330,13 +332,13 @@ impl<'a> Claim<'a> {
     }
 
     /// Whether the previous object left the thing to this block, by its delete or in a snapshot. Known once the thing was taken.
-    pub fn is_inherited(&self, block: &Value) -> bool {
-        matches!(&self.before, Some(Some(note)) if note.is_left()) || self.is_from_snapshot(block)
+    pub fn is_inherited(&self) -> bool {
+        matches!(&self.before, Some(Some(note)) if note.is_left()) || self.is_from_snapshot()
     }
 
     /// Whether the thing came with a snapshot, as another object's. Known once the thing was taken.
-    pub fn is_from_snapshot(&self, block: &Value) -> bool {
-        matches!(&self.before, Some(Some(note)) if note.is_from_snapshot(block))
+    pub fn is_from_snapshot(&self) -> bool {
+        matches!(&self.before, Some(Some(note)) if note.is_from_snapshot)
     }
 
     /// The private state to keep. Where a create failed Terraform keeps the object before it, and the thing is that one's again.

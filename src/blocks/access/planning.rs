@@ -53,6 +53,10 @@ pub fn plan(connections: &Connections, kind: &str, request: PlanRequest) -> Plan
     if stays || (prior.is_null() && !private.has(Note::Planned)) {
         diagnostics.append(declare(connections, (kind, &now), &planned).into_iter().collect());
     }
+    if stays && name_of(&planned).is_unknown() && !command::is_told_to_destroy() {
+        let thing = before.to_string();
+        diagnostics.push(Warning::NameUnknown { thing }.into());
+    }
     if stays {
         diagnostics.append(before.refuse_twice(connections, &request.private, false));
         // With its private state the object has lost its identity, so its update takes the thing again.

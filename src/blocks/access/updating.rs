@@ -22,7 +22,7 @@ pub enum Cause {
     Arguments,
     /// The cluster was replaced, restored or recovered.
     OtherData,
-    /// The thing belongs to another object.
+    /// The thing belongs to another object, or its record came with a snapshot.
     Claim,
     /// Only what the block remembers of its cluster changes.
     Cluster,

@@ -27,6 +27,9 @@ pub(crate) enum Warning<'a> {
         kind: &'a str,
         thing: String,
     },
+    NameUnknown {
+        thing: String,
+    },
     KeyTaken {
         key: &'a str,
     },
@@ -75,6 +78,13 @@ impl From<Warning<'_>> for Diagnostic {
                 format!(
                     "Each apply moves the ownership from one etcd_{kind} block to the other, and removing either block can delete {thing} from etcd. \
                      Run `terraform state rm` with the address of one block, and remove that block from the configuration."
+                ),
+            ),
+            Warning::NameUnknown { thing } => (
+                format!("This plan deletes {thing} and creates it again"),
+                format!(
+                    "Its name is not known until the apply, so Terraform replaces the resource even if the name stays the same. Clients then miss \
+                     {thing} for a moment. To avoid that, apply what the name comes from first, with `-target`, and then plan again."
                 ),
             ),
             Warning::KeyTaken { key } => (

@@ -29,7 +29,7 @@ pub enum Note {
     Lost,
     /// The server could not be reached when the member's view of the others changed.
     Unreached,
-    /// The last refresh found that the thing belongs to another object.
+    /// The last refresh found that the thing belongs to another object, or that its record came with a snapshot.
     OtherObject,
     /// The object was just imported: whatever object the thing belonged to, it is this one's now.
     Imported,

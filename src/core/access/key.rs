@@ -16,7 +16,7 @@ pub enum Owner {
     This,
     /// A resource that is deleted or replaced.
     Predecessor,
-    /// The note came with the snapshot that the cluster was restored from.
+    /// The note came with the snapshot that the cluster was restored from. It may name this resource, which then writes it again.
     Snapshot {
         /// Whether an `etcd_key` made the key's last change. Otherwise the value is an application's.
         wrote_value: bool,
@@ -35,7 +35,7 @@ pub enum Occasion {
     NewValue,
     /// The cluster was replaced, restored or recovered.
     OtherData,
-    /// The note names another owner.
+    /// The note names another owner, or came with a snapshot.
     Retake,
 }
 

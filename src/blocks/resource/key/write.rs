@@ -40,7 +40,7 @@ pub(super) async fn write(api: &Api, request: &ApplyRequest, claim: &mut Claim<'
             Some(there) if is_untouched || (wanted.is_some() && there.value == wanted) => Found::Same,
             Some(_) => Found::Different,
         };
-        let owner = owner(request, claim, note.as_ref(), there.as_ref());
+        let owner = owner(claim, note.as_ref(), there.as_ref());
         let mut seen = vec![(note_key.as_str(), noted.unwrap_or(0))];
         let mut changes = vec![(note_key.as_str(), Some(object.as_bytes()))];
         let mut warnings = Vec::new();
@@ -95,21 +95,21 @@ fn occasion(request: &ApplyRequest) -> Occasion {
     }
 }
 
-fn owner(request: &ApplyRequest, claim: &Claim<'_>, note: Option<&OwnerNote>, there: Option<&Entry>) -> Owner {
+fn owner(claim: &Claim<'_>, note: Option<&OwnerNote>, there: Option<&Entry>) -> Owner {
     let Some(note) = note.filter(|note| note.object.is_some()) else {
         return Owner::Unknown;
     };
+    let snapshot = note.is_from_snapshot.then(|| Owner::Snapshot {
+        wrote_value: there.is_some_and(|there| there.revision == note.revision),
+    });
     if note.object.as_ref() == Some(claim.object()) {
-        return Owner::This;
+        return snapshot.unwrap_or(Owner::This);
     }
     match note.in_this_run() {
         _ if note.is_left() => Owner::Predecessor,
         Some(Event::Comes) => Owner::OtherBlock,
         Some(_) => Owner::Predecessor,
-        None if note.is_from_snapshot(&request.planned) => Owner::Snapshot {
-            wrote_value: there.is_some_and(|there| there.revision == note.revision),
-        },
-        None => Owner::OtherResource,
+        None => snapshot.unwrap_or(Owner::OtherResource),
     }
 }
 

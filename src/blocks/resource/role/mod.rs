@@ -62,7 +62,7 @@ impl RoleResource {
         let name = &name(planned);
         let observed = observe(api, name).await?;
         let wanted = permissions::of(planned.get(ROLE.permissions()), &mut Diagnostics::new());
-        let ours = !prior.is_null() || claim.is_inherited(planned);
+        let ours = !prior.is_null() || claim.is_inherited();
         let mut calls = access::role(name, &wanted, observed.as_ref(), ours)?;
         let is_all_shown = !permissions::has_withheld(prior.get(ROLE.permissions()));
         if !prior.is_null() && is_all_shown && !updating::has_other_data(prior, planned) {

@@ -75,10 +75,10 @@ impl UserResource {
             old_data: if updates {
                 has_other_data(prior, planned)
             } else {
-                claim.is_from_snapshot(planned)
+                claim.is_from_snapshot()
             },
         };
-        let ours = updates || claim.is_inherited(planned);
+        let ours = updates || claim.is_inherited();
         // Users of earlier releases have no note in etcd. A replacement or a restore may meet one.
         let may_lack_note =
             PrivateState::read(&request.private).object.is_some() || !planned.get(USER.cluster().restored()).is_null();

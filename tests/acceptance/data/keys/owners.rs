@@ -9,6 +9,7 @@ use crate::disasters::restore::restore;
 use crate::disasters::snapshots::resource;
 use crate::harness::configuration::quoted;
 use crate::harness::outside::{ctl, on};
+use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::terraform::Terraform;
 
 fn things(version: u8) -> String {
@@ -138,4 +139,83 @@ fn a_password_or_a_role_that_no_plan_showed_stays() -> Result<()> {
     ensure!(ctl(&lab, "a1", "user get app")?.contains("late"));
     user("renamed", "app", 2)?;
     terraform.destroy().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn an_owner_that_outlives_a_restore_keeps_its_things() -> Result<()> {
+    let lab = lab("keys-renewed")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let (base, file) = (cluster(&lab)?.render(), terraform.work().join("main.db"));
+    let all = |version| {
+        let roles = if version == 1 { "[etcd_role.app.name]" } else { "[]" };
+        things(version)
+            + &block(
+                "resource \"etcd_user\"",
+                "app",
+                &format!("name = \"app\"\nroles = {roles}"),
+            )
+    };
+    terraform.converge(&(base.clone() + &all(1)))?;
+    let snapshot = resource(&format!("path = {}", quoted(&file.display().to_string())));
+    terraform.converge(&(base + &all(1) + &snapshot))?;
+    terraform.run(&["state", "rm", "etcd_snapshot.main"])?.ok()?;
+    reinstall(&lab, "a1", HostKey::Kept)?;
+    let restored = cluster(&lab)?.cluster("restore", restore(&file, "")).render();
+    terraform.write("main.tf", &(restored.clone() + &all(1)))?;
+    terraform.judge.forget_the_past();
+    terraform.coded("apply", &["-replace=etcd_cluster.main"])?.ok()?;
+    terraform.nothing_to_do()?;
+
+    // A second state has the cluster, and none of the things.
+    let first = std::fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
+    terraform
+        .run(&[
+            "state",
+            "rm",
+            "etcd_key.plain",
+            "etcd_key.secret",
+            "etcd_role.app",
+            "etcd_user.app",
+        ])?
+        .ok()?;
+    terraform.write("main.tf", &(restored.clone() + &all(2)))?;
+    terraform
+        .coded("apply", &[])?
+        .refused("access-key-exists", &[])?
+        .refused("access-already-exists", &["with etcd_user.app", "with etcd_role.app"])?;
+    ensure!(stored(&lab, "plain")? == b"plain-1" && stored(&lab, "secret")? == b"hush-1");
+    terraform.write("terraform.tfstate", &first)?;
+    terraform.write("main.tf", &(restored + &all(1)))?;
+    terraform.nothing_to_do()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_plan_warns_of_a_key_that_it_does_not_know() -> Result<()> {
+    let lab = lab("keys-unknown")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let base = cluster(&lab)?.render()
+        + &block(
+            "resource \"etcd_key\"",
+            "motd",
+            "key = terraform_data.name.output\nvalue = \"hello\"",
+        );
+    let with = |trigger: u8| {
+        format!(
+            "{base}resource \"terraform_data\" \"name\" {{\ninput = \"/app/motd\"\ntriggers_replace = {trigger}\n}}\n"
+        )
+    };
+    terraform.configure(&with(1))?;
+    let created = terraform.coded("apply", &[])?.ok()?;
+    ensure!(!created.warnings.contains("access-name-unknown"), "{created}");
+    let before = records(&lab, "/app/")?;
+    terraform.write("main.tf", &with(2))?;
+    terraform
+        .coded("plan", &[])?
+        .warned("access-name-unknown", &["/app/motd", "`-target`"])?;
+    terraform.coded("apply", &["-target=terraform_data.name"])?.ok()?;
+    terraform.apply()?;
+    ensure!(records(&lab, "/app/")? == before, "the key was written again");
+    Ok(())
 }
