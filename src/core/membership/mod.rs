@@ -9,6 +9,7 @@
 //! * [`member`]: the next step of one member.
 //! * [`identity`]: the IDs that etcd will compute, before it does.
 //! * [`incarnation`]: which of several objects of Terraform's a thing belongs to.
+//! * [`intent`]: what a run will do with a cluster.
 //! * [`joining`]: what stops a join, and is known before an old member leaves.
 //! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
 //! * [`leaving`]: how a member leaves.
@@ -30,6 +31,7 @@ pub mod founding;
 pub mod health;
 pub mod identity;
 pub mod incarnation;
+pub mod intent;
 pub mod joining;
 pub mod k3s;
 pub mod leaving;

@@ -10,7 +10,7 @@ use super::member_list::MemberList;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shown {
     pub token: Option<String>,
-    /// The CAs for peers and those for clients. Each set is empty if its file is missing or unreadable.
+    /// The CAs for peers and those for clients. Each set is empty if its file is missing or unreadable, or all in it have expired.
     pub authorities: [BTreeSet<String>; 2],
 }
 

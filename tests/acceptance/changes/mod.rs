@@ -1,6 +1,7 @@
 //! Changes of a running cluster and of its Terraform state.
 
 mod changed_keys;
+mod cluster_first;
 pub(crate) mod deposed;
 mod drift;
 pub(crate) mod instances;

@@ -49,8 +49,17 @@ fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> 
     terraform.write("main.tf", &rotated.render())?;
     (0..3).try_for_each(|_| terraform.apply().map(drop))?;
     is_refused(terraform, &older, "older-state-authorities")?;
+    // A cluster that has data is not restored, so `restore` is no excuse.
+    let idle = Configuration::new(&lab, &["a1"], VERSION)?.cluster("restore", r#"{ snapshot_file = "unused.db" }"#);
+    is_refused(
+        terraform,
+        &Checkout([older.0[0].clone(), idle.render()]),
+        "older-state-authorities",
+    )?;
     one_cluster(&lab, &["a1"])?;
     older.restore(terraform)?;
+    // Nor does a change that no apply would make stop the destroy.
+    terraform.write("main.tf", &idle.cluster("domain", r#""other.internal""#).render())?;
     terraform.destroy().map(drop)
 }
 

@@ -167,7 +167,8 @@ impl<'a> Ending<'a> {
     }
 }
 
-fn of_the_users_own(test: &str, kinds: &[&str]) -> Result<()> {
+/// `target`: what is applied alone first.
+fn of_the_users_own(test: &str, kinds: &[&str], target: Option<&str>) -> Result<()> {
     let lab = Builder::standard(&prefix(test)).only(&HOSTS).up()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let ending = Ending::form(&lab, &terraform, kinds)?;
@@ -183,19 +184,23 @@ fn of_the_users_own(test: &str, kinds: &[&str]) -> Result<()> {
             "restarts all members at once",
         ],
     )?;
+    if let Some(target) = target {
+        night.terraform.write("main.tf", &ending.after()?.render())?;
+        night.terraform.coded("apply", &[&format!("-target={target}")])?.ok()?;
+    }
     night.leads_out(&ending.after()?, &HOSTS)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_authority_for_peers_has_ended() -> Result<()> {
-    of_the_users_own("ended-peers", &["peer"])
+    of_the_users_own("ended-peers", &["peer"], None)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn both_authorities_have_ended() -> Result<()> {
-    of_the_users_own("ended-both", &["peer", "client"])
+fn both_authorities_have_ended_and_the_cluster_is_applied_first() -> Result<()> {
+    of_the_users_own("ended-both", &["peer", "client"], Some("etcd_cluster.main"))
 }
 
 /// Ten years after the cluster was formed: those that it has made have ended.

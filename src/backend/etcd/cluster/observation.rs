@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest as _, Sha256};
+use time::OffsetDateTime;
 
 use crate::core::membership::founding::Holding;
 use crate::core::membership::older_state::Shown;
 use crate::core::membership::preflight::Server;
 use crate::core::membership::whereabouts::Machine;
 use crate::core::reconcile::establish::Observed;
+use crate::etcd::certificates::have_ended;
 use crate::fleet::members::etcd_client::Lent;
 use crate::host::ClockOffset;
 
@@ -36,7 +38,7 @@ pub(crate) struct Observation {
     pub stopped: Vec<String>,
     /// Whether its keys for links are to be replaced.
     pub keys_due: bool,
-    /// The CAs that its member trusts for peers and for clients.
+    /// The CAs that its member trusts for peers and for clients, unless they have expired.
     pub authorities: [BTreeSet<String>; 2],
 }
 
@@ -46,6 +48,14 @@ pub(crate) fn authorities_in(bundle: &str) -> BTreeSet<String> {
     all.iter()
         .map(|one| format!("{:x}", Sha256::digest(one.contents())))
         .collect()
+}
+
+/// The same, but none if all have expired. Such CAs are replaced in one step, so the state forgets them before the members do.
+pub(super) fn valid_authorities(bundle: &str, now: OffsetDateTime) -> BTreeSet<String> {
+    match have_ended(bundle, now) {
+        true => BTreeSet::new(),
+        false => authorities_in(bundle),
+    }
 }
 
 impl Observation {

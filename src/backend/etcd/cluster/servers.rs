@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use super::observation::{Observation, authorities_in};
+use super::observation::{Observation, valid_authorities};
 use super::preflight::Preflight;
 use crate::ambient::clock;
 use crate::core::membership::founding::{Holding, Seen};
@@ -169,7 +169,8 @@ fn observation(output: &Output, topology: &Topology, received: SystemTime) -> Ob
         machine,
         lent: Lent::of(output),
         addresses,
-        authorities: ["peer-ca", "client-ca"].map(|name| authorities_in(output.text(name).unwrap_or_default())),
+        authorities: ["peer-ca", "client-ca"]
+            .map(|name| valid_authorities(output.text(name).unwrap_or_default(), clock::now())),
         keys_due: output.value("link-keys-due").is_some(),
         stopped: output.values("stopped").map(said::name).collect(),
     }

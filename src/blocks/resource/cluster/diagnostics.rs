@@ -162,7 +162,8 @@ fn vacating(
     }
     let _ = write!(
         detail,
-        "\nA member has to leave the cluster before its server is removed. If the members have `create_before_destroy`, remove the member in one \
+        "\nA member has to leave the cluster before its server is removed. If this apply was limited to the cluster, apply again \
+         without `-target`. If the members have `create_before_destroy`, remove the member in one \
          apply, and its server in the next. If the member is no longer in any Terraform state, you have two options.\n1. Put server {first} back \
          into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove both, and apply."
     );

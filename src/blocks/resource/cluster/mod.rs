@@ -2,6 +2,7 @@
 //! founding permit on each.
 
 mod authorities;
+mod checks;
 mod diagnostics;
 mod endpoints;
 mod failure_domains;
@@ -35,7 +36,7 @@ use crate::backend::etcd::cluster::establishing::Establishing;
 use crate::backend::etcd::cluster::refreshing::observed;
 use crate::backend::etcd::cluster::servers::seen;
 use crate::backend::etcd::cluster::survivor::Recovering;
-use crate::blocks::ownership::founded::{as_known, is_lost, note_refresh};
+use crate::blocks::ownership::founded::note_refresh;
 use crate::blocks::ownership::replacing::{self, Holds};
 use crate::blocks::ownership::{cluster_fate, refounding};
 use crate::config::kind::Kind;
@@ -45,15 +46,15 @@ use crate::config::model::mocked::without_mocked_ports;
 use crate::config::model::preflight::{at_another_port, fresh};
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::model::random::random_text;
-use crate::config::model::{authority_checks, cluster as model, unfinished};
-use crate::config::schema::cluster::{AUTHORITIES, CLUSTER, VIEW};
+use crate::config::model::{cluster as model, unfinished};
+use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::schema::timeouts;
 use crate::core::reconcile::clear::{clear_all, remaining};
 use crate::core::reconcile::establish::establish;
 use crate::core::topology::{ClusterName, Topology};
 use crate::fleet::links;
 use crate::fleet::servers::blind::{self, Unseen};
-use crate::fleet::servers::connections::{AuthorityKeys, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -288,89 +289,7 @@ impl Resource for ClusterResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let founded = self.founded_for(&request.prior, &request.planned).await;
-        let known = as_known(&request.prior, founded);
-        let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned, &request.config, founded);
-        // If in doubt, treat the cluster as founded.
-        if founded != Some(false) {
-            let lost = is_lost(&self.connections, &request.prior, CLUSTER.token());
-            diagnostics.append(plan::refuse_refounding(&request.prior, &planned, lost));
-            let session = self
-                .connections
-                .session(request.prior.known(CLUSTER.token()).unwrap_or_default());
-            let down = Box::pin(self.members_down(&request.prior));
-            diagnostics.append(replacing::judge_plan(&session, &request.prior, &planned, down).await);
-        }
-        diagnostics.append(self.refuse_token_of_lost(&request.prior, &planned));
-        let starts_over = restoring::refine(&self.connections, &known, &mut planned, &mut diagnostics).await;
-        if let Some(name) = planned.known(CLUSTER.name()) {
-            let AuthorityKeys {
-                peer_private_key: peer,
-                client_private_key: client,
-            } = self.connections.authority_keys(name);
-            for (kind, keys) in [(AUTHORITIES.peer(), peer), (AUTHORITIES.client(), client)] {
-                diagnostics.append(
-                    authority_checks::key(&planned, kind, keys.as_deref(), None)
-                        .into_iter()
-                        .collect(),
-                );
-            }
-        }
-        let (before, after) = (blind::servers_of(&request.prior), blind::servers_of(&planned));
-        diagnostics.append(blind::refuse_refusing(&self.connections, &before, &after));
-        diagnostics.append(links::check_plan(&self.connections, &request.prior, &planned));
-        let (recovery, refused) = recovering::refine(&request.prior, &mut planned, &request.config);
-        diagnostics.append(refused);
-        if founded != Some(false) && recovery.is_none() {
-            diagnostics.append(
-                older::check_plan(&self.connections, &request.prior, &planned)
-                    .into_iter()
-                    .collect(),
-            );
-        }
-        if let Some(recovery) = &recovery {
-            self.connections.session(recovery.before()).plans.keep_cluster();
-            self.connections
-                .session(recovery.before())
-                .plans
-                .note_lost(recovery.lost());
-        }
-        diagnostics.append(refounding::comes_or_stays(
-            &self.connections,
-            refounding::ETCD,
-            &known,
-            &planned,
-        ));
-        // Before the members of a plan that shifts names are deleted.
-        diagnostics.append(
-            renaming::refuse(&self.connections, &known, &planned)
-                .await
-                .into_iter()
-                .collect(),
-        );
-        // The plans of its members come after this one, and a member that is to leave is told of it.
-        if let (Some(before), Some(after)) = (request.prior.known(CLUSTER.token()), planned.known(CLUSTER.token()))
-            && before == after
-        {
-            self.connections.session(after).plans.keep_cluster();
-        }
-        measured::remember(&self.connections, &planned);
-        if recovery.is_none() {
-            plan::note_founded(&request.prior, &mut planned, founded);
-        }
-        let mut requires_replace = plan::another_cluster(&request.prior, &planned, &request.config, recovery.is_some());
-        requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
-        if request.prior.is_null() {
-            cluster_fate::note_replacement(&planned);
-        } else if request.prior.get(CLUSTER.name()) != planned.get(CLUSTER.name()) {
-            cluster_fate::note_replacement(&request.prior);
-        }
-        PlanResponse {
-            requires_replace,
-            planned,
-            private: request.private,
-            diagnostics,
-        }
+        self.make_plan(request).await
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::backend::etcd::cluster::observation::authorities_in;
-use crate::blocks::ownership::older_state::{OlderState, note_servers};
+use crate::blocks::ownership::older_state::OlderState;
 use crate::config::model::cluster::Authorities;
 use crate::config::model::preflight::fresh;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::older_state::{Evidence, Known, evidence};
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
@@ -23,23 +22,18 @@ fn authorities(block: &Value) -> BTreeSet<String> {
 
 pub(super) fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let session = connections.session(prior.known(CLUSTER.token())?);
-    note_servers(&session, prior, planned);
-    let restore = planned.get(CLUSTER.restore());
-    let restores = !restore.is_null() && restore != prior.get(CLUSTER.restore());
-    if restores {
-        return None;
-    }
     // The refresh has looked at the previous address of a server that moves.
     let (mut shown, moved) = (session.seen.shown(), fresh(prior, planned).unwrap_or_default());
     shown.retain(|name, _| !moved.contains(name));
     let known = Known {
-        tokens: { [prior, planned].into_iter() }
+        tokens: [prior, planned]
+            .into_iter()
             .filter_map(|block| block.known(CLUSTER.token()))
             .map(str::to_owned)
             .collect(),
         authorities: &authorities(prior) | &authorities(planned),
     };
-    let found = match evidence(&known, &shown).filter(|_| !is_told_to_destroy())? {
+    let found = match evidence(&known, &shown)? {
         Evidence::Token(servers) => OlderState::Token(servers),
         Evidence::Authorities(servers) => OlderState::Authorities(servers),
     };

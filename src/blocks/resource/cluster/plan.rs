@@ -155,7 +155,7 @@ fn founding(prior: &Value, planned: &mut Value, founded: Option<bool>, diagnosti
 
 /// A change of the cluster's identity may record that it is founded. Terraform plans again at apply, in a process that has not refreshed. So values
 /// that this process may not see stay unknown.
-pub fn note_founded(prior: &Value, planned: &mut Value, founded: Option<bool>) {
+pub fn leave_founding_open(prior: &Value, planned: &mut Value, founded: Option<bool>) {
     let before = prior.known(CLUSTER.founding());
     if founded == Some(true)
         && before.is_some_and(|before| before != FOUNDED)
@@ -297,7 +297,7 @@ mod tests {
             let (before, mut after) = (cluster("main", &["a", "b"]), after);
             let mut diagnostics = Diagnostics::new();
             founding(&before, &mut after, founded, &mut diagnostics);
-            note_founded(&before, &mut after, founded);
+            leave_founding_open(&before, &mut after, founded);
             (after.get("founding").clone(), diagnostics.has_errors())
         };
         let same = || cluster("main", &["a", "b"]);

@@ -5,14 +5,13 @@ use time::format_description::well_known::Rfc3339;
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::ambient::clock;
-use crate::blocks::snapshot::planned::note_restore;
 use crate::config::model::cluster::RestoreModel;
 use crate::config::model::founding::FOUNDED;
 use crate::config::schema::cluster::{CLUSTER, RESTORED};
+use crate::core::membership::intent::Intent;
 use crate::core::reconcile::establish::Obstacle;
 use crate::core::reconcile::session::Restore;
 use crate::etcd::snapshot::Facts;
-use crate::fleet::command::is_told_to_destroy;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -28,23 +27,27 @@ pub(super) fn value(facts: &Facts) -> Value {
     })
 }
 
-/// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no effect. Returns whether the
-/// cluster has to be replaced, since no server has data yet and it is to be founded from something else.
+/// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no effect. Returns the snapshot,
+/// and whether the cluster has to be replaced, since no server has data yet and it is to be founded from something else.
 pub(super) async fn refine(
     connections: &Connections,
+    intent: Intent,
     prior: &Value,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
-) -> bool {
-    let (restore, replaced) = match prior.is_null() {
-        true => (of_new(&connections.stores(), planned, diagnostics).await, false),
+) -> (Option<Restore>, bool) {
+    match prior.is_null() {
+        true => (of_new(&connections.stores(), intent, planned, diagnostics).await, false),
         false => of_existing(connections, prior, planned, diagnostics),
-    };
-    note_restore(connections, planned, restore);
-    replaced
+    }
 }
 
-async fn of_new(stores: &Stores, planned: &mut Value, diagnostics: &mut Diagnostics) -> Option<Restore> {
+async fn of_new(
+    stores: &Stores,
+    intent: Intent,
+    planned: &mut Value,
+    diagnostics: &mut Diagnostics,
+) -> Option<Restore> {
     let restore = planned.get(CLUSTER.restore()).clone();
     let unknown_if = |is_open: bool| if is_open { Value::Unknown } else { Value::Null };
     planned.set(
@@ -53,7 +56,7 @@ async fn of_new(stores: &Stores, planned: &mut Value, diagnostics: &mut Diagnost
     );
     planned.set(CLUSTER.restored(), unknown_if(!restore.is_null()));
     let model = from_value::<RestoreModel>(&restore).ok()?;
-    if !restore.is_wholly_known() || !stores.can_fetch(&model.snapshot_file) || is_told_to_destroy() {
+    if intent != Intent::Restore || !restore.is_wholly_known() || !stores.can_fetch(&model.snapshot_file) {
         return None;
     }
     let fetched = stores.fetch(&model.snapshot_file).await;
@@ -101,7 +104,7 @@ fn of_existing(
         .session(prior.known(CLUSTER.token()).unwrap_or_default())
         .seen
         .has_no_data();
-    if !has_no_data && !is_told_to_destroy() {
+    if !has_no_data {
         diagnostics.push(ClusterRefusal::ClusterRestoreChanged.into());
     }
     (None, has_no_data)

@@ -1,0 +1,185 @@
+//! The steps of a cluster's plan: its intent, its values, the checks that apply to that intent, and the notes for the plans that follow.
+
+use std::future::ready;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use super::{ClusterResource, measured, older, plan, recovering, renaming, restoring};
+use crate::blocks::ownership::founded::{as_known, is_lost};
+use crate::blocks::ownership::older_state::note_servers;
+use crate::blocks::ownership::{cluster_fate, refounding, replacing};
+use crate::blocks::snapshot::planned::note_restore;
+use crate::config::model::authority_checks;
+use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
+use crate::core::membership::intent::Intent::{self, Adopt, Bootstrap, Change, Destroy, NotYetKnown, Recover, Restore};
+use crate::core::membership::intent::{Asked, Existence};
+use crate::core::reconcile::session;
+use crate::fleet::servers::blind;
+use crate::fleet::{command, links};
+use crate::plugin::block::{PlanRequest, PlanResponse};
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+
+const ALL: &[Intent] = &[Bootstrap, Restore, Change, Adopt, Recover, NotYetKnown, Destroy];
+/// The plan before a destroy is never applied, and a refusal of it would only stop the destroy.
+const APPLIED: &[Intent] = &[Bootstrap, Restore, Change, Adopt, Recover, NotYetKnown];
+const FOUNDED: &[Intent] = &[Change, Adopt, Recover, NotYetKnown];
+const NEW: &[Intent] = &[Bootstrap, Restore];
+
+/// A plan whose values are final.
+struct Plan<'a> {
+    intent: Intent,
+    prior: &'a Value,
+    /// The state, with what this run knows of the founding.
+    known: &'a Value,
+    planned: &'a Value,
+}
+
+impl ClusterResource {
+    pub(super) async fn make_plan(&self, request: PlanRequest) -> PlanResponse {
+        let (prior, config) = (&request.prior, &request.config);
+        let founded = self.founded_for(prior, &request.planned).await;
+        let known = &as_known(prior, founded);
+        let intent = self.intent(prior, &request.planned, founded);
+
+        let (mut planned, mut of_values) = plan::refine(prior, request.planned, config, founded);
+        let (snapshot, starts_over) =
+            restoring::refine(&self.connections, intent, known, &mut planned, &mut of_values).await;
+        let (recovery, of_recovery) = recovering::refine(prior, &mut planned, config);
+        of_values.append(of_recovery);
+        if recovery.is_none() {
+            plan::leave_founding_open(prior, &mut planned, founded);
+        }
+        let mut requires_replace = plan::another_cluster(prior, &planned, config, recovery.is_some());
+        requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
+
+        let plan = Plan {
+            intent,
+            prior,
+            known,
+            planned: &planned,
+        };
+        // Of two plans that conflict, the later one finds the other's note while it writes its own.
+        let conflicts = refounding::comes_or_stays(&self.connections, refounding::ETCD, known, &planned);
+        let diagnostics = self.check(&plan, of_values, conflicts).await;
+        self.note(&plan, snapshot, recovery.as_ref());
+        PlanResponse {
+            requires_replace,
+            planned,
+            private: request.private,
+            diagnostics,
+        }
+    }
+
+    fn intent(&self, prior: &Value, planned: &Value, founded: Option<bool>) -> Intent {
+        let asked = Asked {
+            destroy: command::is_told_to_destroy(),
+            recovery: recovering::of(prior, planned).is_some(),
+            snapshot: !planned.get(CLUSTER.restore()).is_null(),
+        };
+        let is_untouched = |token| {
+            let shown = self.connections.session(token).seen.shown();
+            !shown.is_empty() && shown.values().all(|server| server.token.is_none())
+        };
+        let cluster = if founded == Some(false) {
+            Existence::Unfounded
+        } else if is_lost(&self.connections, prior, CLUSTER.token()) {
+            Existence::Lost
+        } else if prior
+            .known(CLUSTER.adopted_from())
+            .and(prior.known(CLUSTER.token()))
+            .is_some_and(is_untouched)
+        {
+            Existence::Foreign
+        } else {
+            Existence::Founded
+        };
+        Intent::of(asked, cluster)
+    }
+
+    /// No check changes the plan or depends on another one, and only those of the intent are run.
+    async fn check(&self, plan: &Plan<'_>, of_values: Diagnostics, conflicts: Diagnostics) -> Diagnostics {
+        let &Plan {
+            intent,
+            prior,
+            known,
+            planned,
+        } = plan;
+        let connections = &*self.connections;
+        #[rustfmt::skip]
+        let checks: [(&[Intent], BoxFuture<'_, Diagnostics>); 10] = [
+            (APPLIED,          ready(of_values).boxed()),
+            (FOUNDED,          async { plan::refuse_refounding(prior, planned, intent == NotYetKnown) }.boxed()),
+            (FOUNDED,          self.check_replaced_machines(prior, planned).boxed()),
+            (NEW,              async { self.refuse_token_of_lost(prior, planned) }.boxed()),
+            (APPLIED,          async { self.check_authority_keys(planned) }.boxed()),
+            (ALL,              async { self.check_logins(prior, planned) }.boxed()),
+            (APPLIED,          async { links::check_plan(connections, prior, planned) }.boxed()),
+            (&[Change, Adopt], async { older::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
+            (APPLIED,          ready(conflicts).boxed()),
+            (FOUNDED,          async { renaming::refuse(connections, known, planned).await.into_iter().collect() }.boxed()),
+        ];
+        let mut findings = Diagnostics::new();
+        for (intents, check) in checks {
+            if intents.contains(&intent) {
+                findings.append(check.await);
+            }
+        }
+        findings
+    }
+
+    /// Tells the refreshes and plans of the members, and of what the cluster stores. They come after this plan.
+    fn note(&self, plan: &Plan<'_>, snapshot: Option<session::Restore>, recovery: Option<&recovering::Planned>) {
+        let &Plan {
+            intent, prior, planned, ..
+        } = plan;
+        note_restore(&self.connections, planned, snapshot);
+        measured::remember(&self.connections, planned);
+        if let Some(recovery) = recovery {
+            let session = self.connections.session(recovery.before());
+            session.plans.note_lost(recovery.lost());
+            session.plans.keep_cluster();
+        } else if let Some(token) = prior.known(CLUSTER.token()) {
+            let session = self.connections.session(token);
+            if !NEW.contains(&intent) {
+                note_servers(&session, prior, planned);
+            }
+            if planned.known(CLUSTER.token()) == Some(token) {
+                session.plans.keep_cluster();
+            }
+        }
+        if intent != Destroy && prior.get(CLUSTER.name()) != planned.get(CLUSTER.name()) {
+            cluster_fate::note_replacement(if prior.is_null() { planned } else { prior });
+        }
+    }
+
+    async fn check_replaced_machines(&self, prior: &Value, planned: &Value) -> Diagnostics {
+        let session = self
+            .connections
+            .session(prior.known(CLUSTER.token()).unwrap_or_default());
+        replacing::judge_plan(&session, prior, planned, Box::pin(self.members_down(prior))).await
+    }
+
+    fn check_authority_keys(&self, planned: &Value) -> Diagnostics {
+        let Some(name) = planned.known(CLUSTER.name()) else {
+            return Diagnostics::new();
+        };
+        let keys = self.connections.authority_keys(name);
+        [
+            (AUTHORITIES.peer(), keys.peer_private_key),
+            (AUTHORITIES.client(), keys.client_private_key),
+        ]
+        .into_iter()
+        .filter_map(|(kind, keys)| authority_checks::key(planned, kind, keys.as_deref(), None))
+        .collect()
+    }
+
+    fn check_logins(&self, prior: &Value, planned: &Value) -> Diagnostics {
+        blind::refuse_refusing(
+            &self.connections,
+            &blind::servers_of(prior),
+            &blind::servers_of(planned),
+        )
+    }
+}

@@ -1,0 +1,78 @@
+//! What a run will do with a cluster. A word in the configuration does not tell: `restore` has no effect on a cluster that has data, and a
+//! `recovery` that is in the state is done.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// Starts an empty cluster, or goes on with one that never had a quorum.
+    Bootstrap,
+    /// The same from a snapshot.
+    Restore,
+    /// Changes a cluster that may have data, or leaves it as it is.
+    Change,
+    /// Takes the members over from their previous service.
+    Adopt,
+    Recover,
+    Destroy,
+    /// All data is gone, so the run may replace the cluster. Terraform shows `-replace` only by planning again, without the state.
+    NotYetKnown,
+}
+
+/// What the state and this run's refresh say of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Existence {
+    /// It is not in the state, or it is known that it never had a quorum.
+    Unfounded,
+    /// Another service runs its members.
+    Foreign,
+    /// It was founded, or may have been.
+    Founded,
+    /// It was founded, and no server has data.
+    Lost,
+}
+
+/// What the command and the configuration ask for.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Asked {
+    pub destroy: bool,
+    /// A recovery that the state does not have yet.
+    pub recovery: bool,
+    pub snapshot: bool,
+}
+
+impl Intent {
+    #[must_use]
+    pub fn of(asked: Asked, cluster: Existence) -> Self {
+        match cluster {
+            _ if asked.destroy => Self::Destroy,
+            _ if asked.recovery => Self::Recover,
+            Existence::Unfounded if asked.snapshot => Self::Restore,
+            Existence::Unfounded => Self::Bootstrap,
+            Existence::Foreign => Self::Adopt,
+            Existence::Founded => Self::Change,
+            Existence::Lost => Self::NotYetKnown,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Existence::*;
+    use super::Intent::*;
+    use super::*;
+
+    #[test]
+    fn a_snapshot_restores_only_a_cluster_that_is_not_there() {
+        let intents = |destroy, recovery, snapshot| {
+            let asked = Asked {
+                destroy,
+                recovery,
+                snapshot,
+            };
+            [Unfounded, Foreign, Founded, Lost].map(|cluster| Intent::of(asked, cluster))
+        };
+        assert_eq!(intents(false, false, false), [Bootstrap, Adopt, Change, NotYetKnown]);
+        assert_eq!(intents(false, false, true), [Restore, Adopt, Change, NotYetKnown]);
+        assert_eq!(intents(false, true, true), [Recover; 4]);
+        assert_eq!(intents(true, true, true), [Destroy; 4]);
+    }
+}
