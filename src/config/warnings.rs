@@ -25,6 +25,7 @@ pub(crate) enum Warning<'a> {
         voters: usize,
         well: usize,
         down: String,
+        way_out: String,
     },
     #[strum(serialize = "cluster-split")]
     Split {
@@ -65,6 +66,11 @@ pub(crate) enum Warning<'a> {
     OwnedByAnother {
         what: &'a str,
         server: &'a str,
+    },
+    /// A delete found only servers with another token.
+    NotDeletedFromOtherCluster {
+        what: &'a str,
+        servers: &'a [String],
     },
     ClusterLost {
         kind: Kind,
@@ -161,14 +167,14 @@ impl From<Warning<'_>> for Diagnostic {
                 voters,
                 well,
                 down,
+                way_out,
             } => {
                 let needed = quorum(voters);
                 let detail = format!(
-                    "{well} of its {voters} members are healthy, and a quorum needs {needed}. The cluster accepts no writes. Bring these members \
-                     back:{down}\n\n`terraform apply` starts members that were stopped. {}",
-                    kind.lost_for_good()
+                    "{well} of its {voters} members are healthy, and a quorum needs {needed}. The cluster accepts no writes. These members are \
+                     not healthy:{down}\n\n{way_out}"
                 );
-                let summary = format!("The {} {name} has no quorum", kind.cluster());
+                let summary = format!("The {} {name} has no quorum at the time of this plan", kind.cluster());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
             }
             Warning::Split {
@@ -199,7 +205,7 @@ impl From<Warning<'_>> for Diagnostic {
                 });
                 let detail = format!(
                     "etcd has raised these alarms:{}\n\nWith NOSPACE, the cluster refuses writes: {} With CORRUPT, the members hold different data: \
-                     see the guide \"Troubleshooting\".",
+                     see \"The CORRUPT alarm\" in the guide \"When the database is full\".",
                     lines.collect::<String>(),
                     kind.full_database()
                 );
@@ -263,6 +269,15 @@ impl From<Warning<'_>> for Diagnostic {
                      takes over the running {what}. Then remove the resource."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+            Warning::NotDeletedFromOtherCluster { what, servers } => {
+                let detail = format!(
+                    "{what} was only removed from the state, and nothing was changed on these servers: {}. They have a different cluster token than \
+                     the state, as after a recovery or a restore, so this state may be older than the cluster. To change or destroy the cluster that \
+                     runs there, use its newest state, or import it.",
+                    servers.join(", ")
+                );
+                Diagnostic::warning(code, "The servers run a different cluster", detail).at(MEMBER.cluster())
             }
             Warning::ClusterLost { kind, name } => {
                 let ways = match kind {

@@ -10,6 +10,7 @@ use super::{AccessError, Cluster, QUESTION, READ};
 use crate::etcd::api::Api;
 use crate::etcd::certificates::{ROOT, parse};
 use crate::fleet::members::borrowing::{borrow, lent};
+use crate::fleet::members::sight::leave_out_strangers;
 use crate::fleet::servers::coordination::{Outage, SharedConnection};
 
 const AGAIN: Duration = Duration::from_millis(500);
@@ -63,7 +64,11 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`AccessError::NoQuorum`].
-    pub async fn enter_to_delete(&self) -> Result<Api, AccessError> {
+    pub async fn enter_to_delete(mut self) -> Result<Api, AccessError> {
+        let strangers = leave_out_strangers(self.connections, &mut self.model).await;
+        if strangers.are_all {
+            return Err(AccessError::OtherCluster(strangers.servers));
+        }
         let shared = self.shared().map_err(AccessError::NoQuorum)?;
         recall(shared.outage.lock().await.as_ref())?;
         let entered = self.enter(Instant::now() + READ).await;

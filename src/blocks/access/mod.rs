@@ -50,6 +50,9 @@ pub enum AccessError {
         "the certificate of etcd's user root on the servers has expired. `terraform apply` renews it, without a restart"
     )]
     Expired,
+    /// These servers have another token, and no other one has a member.
+    #[error("the servers belong to a different cluster of the same name")]
+    OtherCluster(Vec<String>),
     #[error(transparent)]
     Refused(#[from] AccessRefusal),
     #[error(transparent)]

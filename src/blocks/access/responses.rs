@@ -6,6 +6,7 @@ use crate::blocks::ownership::cluster_fate;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::access::{AUTH, name_of};
+use crate::config::warnings;
 use crate::core::membership::leaving::ClusterPlan;
 use crate::etcd::api::ApiError;
 use crate::fleet::servers::blind;
@@ -101,12 +102,15 @@ const ORDER: &str = " If this apply creates the members, check that the block ha
 pub fn deleted((kind, what): (&str, &str), request: ApplyRequest, outcome: Result<(), AccessError>) -> ApplyResponse {
     let private = PrivateState::read(&request.private);
     let said = outcome.err().map(|error| {
+        let (prior, why) = (&request.prior, sentence(&error));
+        let cluster = prior.known(AUTH.cluster().name()).unwrap_or_default();
+        if let AccessError::OtherCluster(servers) = &error {
+            return warnings::Warning::NotDeletedFromOtherCluster { what, servers }.into();
+        }
         let mut failed = failure(&format!("{what} could not be removed"), &error);
         if !is_outage(&error) {
             return failed.at(AUTH.cluster());
         }
-        let (prior, why) = (&request.prior, sentence(&error));
-        let cluster = prior.known(AUTH.cluster().name()).unwrap_or_default();
         let command = by_hand::remove(cluster, kind, name_of(prior).as_str().unwrap_or_default());
         let said = match cluster_fate::of(prior.get(AUTH.cluster()), &private) {
             ClusterPlan::Goes => Warning::Left { what, why }.into(),

@@ -9,8 +9,9 @@ use crate::config::model::server::{has_another_instance_id, places};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::replacing::{Absent, Machine, risk};
+use crate::core::membership::standing::Standing;
 use crate::core::reconcile::session::Session;
-use crate::fleet::members::down::{Down, Why};
+use crate::fleet::members::down::Down;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use warnings::Finding;
@@ -41,7 +42,7 @@ pub async fn judge_plan(
         let reached = down
             .await
             .into_iter()
-            .filter(|one| !matches!(one.why, Why::Unreached(_)));
+            .filter(|one| one.standing != Standing::NotReached);
         absent.down = reached
             .map(|one| one.server)
             .filter(|name| !absent.without_data.contains(name))

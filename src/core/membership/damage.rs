@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::quorum;
+use super::remedy::Remedy;
 
 /// A kind of damage to a member's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,36 +28,6 @@ pub enum Damage {
     },
 }
 
-/// How a member gets the data of the others in place of its own.
-#[derive(Clone, Copy, Debug)]
-pub enum Remedy<'a> {
-    /// Terraform replaces it.
-    Replace { block: &'a str, server: &'a str },
-    /// No state has it, so there is nothing to replace. Its data is moved away by hand.
-    MoveAway {
-        server: &'a str,
-        unit: &'a str,
-        folder: &'a str,
-    },
-}
-
-impl fmt::Display for Remedy<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Replace { block, server } => write!(
-                f,
-                "`terraform apply -replace='{block}.<name>[\"{server}\"]'` removes the member from the cluster and moves its data aside. The member then \
-                 joins again and gets its data from the other members."
-            ),
-            Self::MoveAway { server, unit, folder } => write!(
-                f,
-                "The Terraform state does not have this member yet. On {server}, stop the service {unit}, and move the directory `member` out of \
-                 {folder}. Then apply: the member joins again and gets its data from the other members."
-            ),
-        }
-    }
-}
-
 impl Damage {
     /// A stable name of the kind.
     pub fn code(&self) -> &'static str {
@@ -76,8 +47,9 @@ impl Damage {
             .find(|one| one.code() == code)
     }
 
-    /// How to repair it, and whether that is safe now: `healthy` of the `others` take part in the cluster.
-    pub fn advice(&self, remedy: &Remedy<'_>, others: usize, healthy: usize) -> String {
+    /// How to repair it by `remedy`, and whether that is safe now: `healthy` of the `others` take part in the cluster. If they are too few, `first`
+    /// says how the cluster gets a quorum.
+    pub fn advice(&self, remedy: &Remedy, (others, healthy): (usize, usize), first: &str) -> String {
         let needed = quorum(others);
         if let Self::Doubled { at } = self {
             return format!(
@@ -87,6 +59,9 @@ impl Damage {
                  case, replace this member after the move."
             );
         }
+        if let Remedy::StopSuspect { .. } = remedy {
+            return format!("{self} {remedy}");
+        }
         if *self == Self::Inconsistent {
             return format!(
                 "{self} Take a snapshot of each running member, and keep `on_destroy` at `keep_data`. Then: {remedy} Before the join, the apply compares \
@@ -95,15 +70,12 @@ impl Damage {
             );
         }
         if others == 0 {
-            return format!(
-                "{self} This is the only member of the cluster. Do not replace it. See the guide \"Disaster recovery\"."
-            );
+            return format!("{self} This is the only member of the cluster. Do not replace it. {first}");
         }
         if healthy < needed {
             return format!(
                 "{self} Do not replace this member yet: without it, {healthy} of {others} members would be healthy, and {needed} are needed for a \
-                 quorum. Bring the other members back first. Then: {remedy} If the other members can't form a quorum, see the guide \"Disaster \
-                 recovery\"."
+                 quorum. {first}\n\nIf this member is still damaged when the others are a quorum: {remedy}"
             );
         }
         format!(
@@ -171,9 +143,9 @@ mod tests {
 
     #[test]
     fn a_member_is_replaced_only_while_the_others_are_a_quorum() {
-        let (block, server) = ("etcd_member", "b1");
+        let (block, server) = ("etcd_member", "b1".to_owned());
         let replace = Remedy::Replace { block, server };
-        let said = |others, healthy| Damage::Files.advice(&replace, others, healthy);
+        let said = |others, healthy| Damage::Files.advice(&replace, (others, healthy), "");
         assert!(said(2, 2).contains("-replace='etcd_member.<name>[\"b1\"]'"));
         assert!(said(2, 2).contains("That is safe now: without this member, 2 of 2 members are healthy"));
         assert!(said(2, 1).contains("Do not replace this member yet"));
@@ -226,8 +198,8 @@ mod tests {
         assert_eq!(doubled("a1", Some(1), &copies), Some(Damage::Doubled { at }));
         assert_eq!(doubled("a2", Some(2), &copies), None);
         assert_eq!(doubled("a2", None, &copies), None);
-        let (block, server) = ("etcd_member", "a1");
-        let advice = Damage::Doubled { at: "b1".into() }.advice(&Remedy::Replace { block, server }, 2, 2);
+        let (block, server) = ("etcd_member", "a1".to_owned());
+        let advice = Damage::Doubled { at: "b1".into() }.advice(&Remedy::Replace { block, server }, (2, 2), "");
         assert!(
             advice.contains("Do not replace this member.") && !advice.contains("safe now"),
             "{advice}"

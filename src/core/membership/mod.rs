@@ -18,6 +18,7 @@
 //! * [`pairs`]: which directed pairs of members are connected.
 //! * [`recovery`]: whether a cluster that lost its quorum may go on from one member's data.
 //! * [`refounding`]: whether a plan makes a cluster in a founded one's place.
+//! * [`standing`]: whether a member takes part in its cluster, and why not.
 //! * [`remedy`]: the ways out of refusals.
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
 //! * [`upkeep`]: defragmentation, who is to lead, how much history is kept.
@@ -50,6 +51,7 @@ pub mod remedy;
 pub mod replacing;
 pub mod snapshot;
 pub mod sockets;
+pub mod standing;
 pub mod unmounted;
 pub mod upkeep;
 pub mod vacating;

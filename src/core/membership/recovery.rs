@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::quorum;
+use super::remedy::Remedy;
+use super::standing::{Cause, Sight, Standing};
 
 /// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,12 +21,9 @@ pub enum Seen {
 /// The cluster's state on a reachable server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
-    /// The token that is written down on the server.
-    pub token: Option<String>,
-    pub data: bool,
-    /// Whether that was made for the cluster that is to be: an earlier run has come that far.
+    pub sight: Sight,
+    /// Whether its data was made for the cluster that is to be: an earlier run has come that far.
     pub recovered: bool,
-    pub leader: bool,
 }
 
 /// The recovery that the user asks for.
@@ -61,12 +60,16 @@ pub enum RecoveryRefusal {
     Leader,
     /// There is nothing to go on from.
     NoData,
+    /// It is to be the survivor, which has to start once.
+    SurvivorCannotStart(Cause),
     OtherCluster(Option<String>),
     /// It and others hold the data of a quorum.
     #[strum(serialize = "quorum-remains")]
     Quorum {
         with_data: usize,
         members: usize,
+        /// How they get their quorum back.
+        remedy: Remedy,
     },
 }
 
@@ -92,12 +95,25 @@ impl fmt::Display for RecoveryRefusal {
             ),
             RecoveryRefusal::OtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
             RecoveryRefusal::OtherCluster(None) => f.write_str("holds data of an unknown cluster"),
-            RecoveryRefusal::Quorum { with_data, members } => write!(
+            RecoveryRefusal::SurvivorCannotStart(cause) => write!(
                 f,
-                "holds data. In all, {with_data} of {members} servers answer and hold data, and a quorum is {}. Nothing is lost. Remove `recovery` from \
-                 the configuration, and apply: the apply starts the members on these servers",
-                quorum(*members)
+                "can't be the survivor, since its member can't start. {cause} Name a different server as the survivor, or correct the cause and apply \
+                 again. If all members are damaged, see \"Restore the database of a damaged member\" in the guide \"Disaster recovery\""
             ),
+            RecoveryRefusal::Quorum { with_data, members, remedy } => {
+                write!(
+                    f,
+                    "holds data. In all, {with_data} of {members} servers answer and hold data that is not known to be damaged, and a quorum is {}. \
+                     Nothing is lost. Remove `recovery` from the configuration, and apply: the apply starts the members on these servers. ",
+                    quorum(*members)
+                )?;
+                if let Remedy::Repair { server, cause } = remedy {
+                    write!(f, "The member on {server} can't start yet. {cause} {remedy} ")?;
+                }
+                f.write_str(
+                    "If a member can't be repaired, stop its service, move the directory `member` out of its data directory, and apply with `recovery`",
+                )
+            }
         }
     }
 }
@@ -106,10 +122,13 @@ impl fmt::Display for RecoveryRefusal {
 pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
-    let mut with_data = BTreeSet::new();
+    let mut standings = BTreeMap::new();
     for (name, seen) in servers {
-        let holding = match seen {
-            Seen::Unreached(_) if wanted.lost.contains(name) => continue,
+        let (Holding { sight, recovered }, is_survivor) = match seen {
+            Seen::Unreached(_) if wanted.lost.contains(name) => {
+                standings.insert(name.clone(), Standing::NotReached);
+                continue;
+            }
             Seen::Unreached(why) => {
                 refuse(name, RecoveryRefusal::Unreached(why.clone()));
                 continue;
@@ -118,34 +137,48 @@ pub fn recover(wanted: &Wanted, servers: &BTreeMap<String, Seen>) -> Recovery {
                 refuse(name, RecoveryRefusal::Answers);
                 continue;
             }
-            Seen::Reached(holding) => holding,
+            Seen::Reached(holding) => (holding, *name == wanted.survivor),
         };
-        let ours = { holding.token.as_ref() }.is_some_and(|token| *token == wanted.before || *token == wanted.after);
-        if !ours && (holding.data || holding.token.is_some()) {
-            refuse(name, RecoveryRefusal::OtherCluster(holding.token.clone()));
+        let standing = sight.standing(&[&wanted.before, &wanted.after]);
+        match &standing {
+            Standing::OtherCluster(token) => refuse(name, RecoveryRefusal::OtherCluster(Some(token.clone()))),
+            _ if sight.data && sight.token.is_none() => refuse(name, RecoveryRefusal::OtherCluster(None)),
+            // A survivor that an earlier run has recovered is its own leader, and no vote of the old cluster.
+            _ if *recovered => continue,
+            Standing::Serves => refuse(name, RecoveryRefusal::Leader),
+            Standing::CannotStart(cause)
+                if is_survivor && (standing.has_damaged_files() || *cause == Cause::DiskFull) =>
+            {
+                refuse(name, RecoveryRefusal::SurvivorCannotStart(cause.clone()));
+            }
+            _ => {}
         }
-        if holding.data && !holding.recovered {
-            with_data.insert(name.clone());
-        }
-        // A survivor that an earlier run has recovered is its own leader.
-        if holding.leader && !holding.recovered {
-            refuse(name, RecoveryRefusal::Leader);
-        }
+        standings.insert(name.clone(), standing);
     }
     let survivor = match servers.get(&wanted.survivor) {
         Some(Seen::Reached(holding)) => Some(holding),
         _ => None,
     };
-    if survivor.is_none_or(|holding| !holding.data) {
+    if survivor.is_none_or(|holding| !holding.sight.data) {
         refuse(&wanted.survivor, RecoveryRefusal::NoData);
     }
-    let recovered = survivor.is_some_and(|holding| holding.recovered);
-    if !recovered && with_data.len() >= quorum(servers.len()) {
+    let votes = standings.iter().filter(|(_, standing)| standing.has_vote());
+    let votes: Vec<&String> = votes.map(|(name, _)| name).collect();
+    if !survivor.is_some_and(|holding| holding.recovered) && votes.len() >= quorum(servers.len()) {
         let quorum = RecoveryRefusal::Quorum {
-            with_data: with_data.len(),
+            with_data: votes.len(),
             members: servers.len(),
+            // A quorum of votes needs no remedy that names the cluster or a folder.
+            remedy: Remedy::for_quorum("", "", &standings),
         };
-        with_data.iter().for_each(|name| refuse(name, quorum.clone()));
+        // One message is enough.
+        refuse(
+            votes
+                .iter()
+                .find(|name| ***name == wanted.survivor)
+                .unwrap_or(&votes[0]),
+            quorum,
+        );
     }
     if !refused.is_empty() {
         return Recovery::Refused(refused);
@@ -220,11 +253,29 @@ mod tests {
         }
     }
 
-    fn holds() -> Seen {
+    fn sight(token: &str, data: bool) -> Sight {
+        Sight {
+            token: Some(token.into()),
+            data,
+            ..Sight::default()
+        }
+    }
+
+    fn reached(sight: Sight) -> Seen {
         Seen::Reached(Holding {
-            token: Some("t".into()),
-            data: true,
-            ..Holding::default()
+            sight,
+            recovered: false,
+        })
+    }
+
+    fn holds() -> Seen {
+        reached(sight("t", true))
+    }
+
+    fn fails(cause: Cause) -> Seen {
+        reached(Sight {
+            failure: Some(cause),
+            ..sight("t", true)
         })
     }
 
@@ -265,8 +316,29 @@ mod tests {
         let two = RecoveryRefusal::Quorum {
             with_data: 2,
             members: 3,
+            remedy: Remedy::Apply,
         };
         assert_eq!(refusals(&wanted(&["c"]), &seen, "a"), [two]);
+    }
+
+    #[test]
+    fn a_member_with_damaged_files_is_no_vote_and_no_survivor() {
+        let files = || Cause::Damaged(super::super::damage::Damage::Files);
+        let refused = |a, b| refusals(&wanted(&[]), &[("a", a), ("b", b), ("c", fails(files()))], "a");
+        assert_eq!(refused(holds(), fails(files())), []);
+        assert_eq!(
+            refused(fails(files()), holds()),
+            [RecoveryRefusal::SurvivorCannotStart(files())]
+        );
+        let full = refused(holds(), fails(Cause::DiskFull));
+        assert!(matches!(
+            &full[..],
+            [RecoveryRefusal::Quorum {
+                remedy: Remedy::Repair { .. },
+                ..
+            }]
+        ));
+        assert!(full[0].to_string().contains("Free space on the disk of b"));
     }
 
     #[test]
@@ -285,15 +357,13 @@ mod tests {
     #[test]
     fn an_earlier_run_is_carried_on() {
         let done = Seen::Reached(Holding {
-            token: Some("u".into()),
-            data: true,
+            sight: Sight {
+                has_leader: true,
+                ..sight("u", true)
+            },
             recovered: true,
-            leader: true,
         });
-        let fenced = Seen::Reached(Holding {
-            token: Some("u".into()),
-            ..Holding::default()
-        });
+        let fenced = reached(sight("u", false));
         let seen = [("a", done), ("b", fenced), ("c", gone())];
         assert_eq!(
             recover(&wanted(&["c"]), &servers(&seen)),
@@ -323,11 +393,11 @@ mod tests {
             Just(Some("x".to_owned()))
         ];
         let holding = (token, any::<bool>(), any::<bool>()).prop_map(|(token, data, leader)| {
-            Seen::Reached(Holding {
+            reached(Sight {
                 token,
                 data,
-                recovered: false,
-                leader: leader && data,
+                has_leader: leader && data,
+                ..Sight::default()
             })
         });
         prop_oneof![2 => Just(gone()), 3 => holding]
@@ -343,8 +413,8 @@ mod tests {
             if let Recovery::Go(fenced) = recover(&wanted, &servers) {
                 // No server has a leader, none is unknown, and fewer than a quorum have data.
                 let reached = servers.values().filter_map(|seen| match seen { Seen::Reached(one) => Some(one), Seen::Unreached(_) => None });
-                prop_assert!(reached.clone().all(|one| !one.leader));
-                prop_assert!(reached.filter(|one| one.data).count() < quorum(servers.len()));
+                prop_assert!(reached.clone().all(|one| !one.sight.has_leader));
+                prop_assert!(reached.filter(|one| one.sight.data).count() < quorum(servers.len()));
                 for (name, seen) in &servers {
                     let known = matches!(seen, Seen::Reached(_));
                     prop_assert_eq!(known, !wanted.lost.contains(name));

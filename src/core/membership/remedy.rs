@@ -1,23 +1,221 @@
 //! The ways out of refusals, as values. A message takes its command from one, and the simulation's user follows the same one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+use super::damage::Damage;
+use super::lost::ETCD_IS_LOST;
+use super::quorum;
+use super::recovery::acknowledgement;
+use super::standing::{Cause, Standing};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
+    /// An apply starts the members that are stopped.
+    Apply,
+    /// Enough members run, and they don't reach each other.
+    Connect,
+    /// The user repairs what keeps this member from starting.
+    Repair { server: String, cause: Cause },
+    /// The user brings these servers back.
+    BringBack { servers: BTreeSet<String> },
+    /// Terraform replaces the member, which then gets the data of the others.
+    Replace { block: &'static str, server: String },
+    /// The same for a member that no state has. Its data is moved away by hand.
+    MoveAway {
+        server: String,
+        unit: String,
+        folder: String,
+    },
+    /// The member that the alarm CORRUPT names keeps a good one from starting.
+    StopSuspect {
+        cluster: String,
+        suspect: String,
+        good: String,
+    },
+    /// The cluster goes on from the data of one member. `survivors` has those to choose from.
+    Recover {
+        cluster: String,
+        survivors: Vec<String>,
+        lost: BTreeSet<String>,
+    },
+    /// No member can start, and the database in this folder may be whole.
+    RestoreDatabase {
+        cluster: String,
+        server: String,
+        folder: String,
+    },
+    /// No server has data.
+    Restore,
     /// The cluster makes new CAs, whose keys it has.
     RotateCas,
     /// All members get a quota of at least so many bytes.
     RaiseQuota { bytes: u64 },
 }
 
+impl Remedy {
+    /// The way back to a quorum that risks the fewest writes. `voters` are by their servers, and `folder` is their data directory.
+    pub fn for_quorum(cluster: &str, folder: &str, voters: &BTreeMap<String, Standing>) -> Self {
+        let servers = |wanted: &dyn Fn(&Standing) -> bool| -> Vec<String> {
+            let found = voters.iter().filter(|(_, standing)| wanted(standing));
+            found.map(|(name, _)| name.clone()).collect()
+        };
+        let count = |wanted: Standing| servers(&|standing| *standing == wanted).len();
+        let (running, stopped) = (servers(&Standing::runs).len(), count(Standing::Stopped));
+        let mut survivors = servers(&Standing::has_vote);
+        let lost: BTreeSet<String> = servers(&|one| *one == Standing::NotReached).into_iter().collect();
+        let needed = quorum(voters.len());
+        // Without a member list, a server without data may be one that never had a member.
+        if stopped > 0 && running + stopped >= quorum(voters.len() - count(Standing::NoData)) {
+            return Self::Apply;
+        }
+        if running >= needed {
+            return Self::Connect;
+        }
+        let repair = survivors.iter().find_map(|server| match &voters[server] {
+            Standing::CannotStart(cause) => Some((server.clone(), cause.clone())),
+            _ => None,
+        });
+        if let Some((server, cause)) = repair.filter(|_| survivors.len() >= needed || running + stopped == 0) {
+            return Self::Repair { server, cause };
+        }
+        if survivors.len() + lost.len() >= needed {
+            return Self::BringBack { servers: lost };
+        }
+        survivors.retain(|server| !matches!(voters[server], Standing::CannotStart(_)));
+        let cluster = cluster.to_owned();
+        match servers(&Standing::has_damaged_files).into_iter().next() {
+            _ if !survivors.is_empty() => Self::Recover {
+                cluster,
+                survivors,
+                lost,
+            },
+            _ if !lost.is_empty() => Self::BringBack { servers: lost },
+            Some(server) => Self::RestoreDatabase {
+                cluster,
+                server,
+                folder: folder.to_owned(),
+            },
+            None => Self::Restore,
+        }
+    }
+
+    /// Whether it makes a new cluster of what is left. k3s does that with its own commands.
+    pub fn starts_over(&self) -> bool {
+        matches!(
+            self,
+            Self::Recover { .. } | Self::RestoreDatabase { .. } | Self::Restore
+        )
+    }
+}
+
+fn repair(server: &str, cause: &Cause) -> String {
+    match cause {
+        Cause::DiskFull => format!("Free space on the disk of {server}"),
+        Cause::Unmounted(point) => format!("Mount {point} on {server}"),
+        Cause::Killed(_) => format!("Give {server} more memory, or end what kills its member"),
+        Cause::Clock => format!("Correct the clock of {server}"),
+        Cause::Damaged(Damage::Inconsistent) => {
+            format!("Stop the running members whose data differs from that of {server}")
+        }
+        Cause::Damaged(_) | Cause::Exits => format!("Correct the cause that the log of the member on {server} shows"),
+    }
+}
+
+/// As whole sentences.
 impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Apply => f.write_str("`terraform apply` starts members that were stopped."),
+            Self::Connect => f.write_str(
+                "Enough members run, so they probably don't reach each other. Open their peer ports: the cluster then continues by itself, and nothing \
+                 is lost.",
+            ),
+            Self::Repair { server, cause } => write!(f, "{}, and apply.", repair(server, cause)),
+            Self::BringBack { servers } => write!(
+                f,
+                "Bring these servers back: {}. With a quorum, the cluster continues by itself.",
+                Vec::from_iter(servers.iter().cloned()).join(", ")
+            ),
+            Self::Replace { block, server } => write!(
+                f,
+                "`terraform apply -replace='{block}.<name>[\"{server}\"]'` removes the member from the cluster and moves its data aside. The member then \
+                 joins again and gets its data from the other members."
+            ),
+            Self::MoveAway { server, unit, folder } => write!(
+                f,
+                "The Terraform state does not have this member yet. On {server}, stop the service {unit}, and move the directory `member` out of \
+                 {folder}. Then apply: the member joins again and gets its data from the other members."
+            ),
+            Self::StopSuspect { cluster, suspect, good } => write!(
+                f,
+                "The alarm CORRUPT names {suspect}, so don't replace {good}. Take these steps. The cluster may have no quorum from the first step \
+                 until {good} runs.\n\n  1. On {suspect}, run as root: systemctl stop etcd-{cluster}\n  2. Wait until the member on {good} has started \
+                 by itself.\n  3. On {good}, run as root: etcdctl-{cluster} alarm disarm\n  4. Run: terraform apply \
+                 -replace='etcd_member.<name>[\"{suspect}\"]'"
+            ),
+            Self::Recover { cluster, survivors, lost } => {
+                let survivor = survivors.first().map_or("", String::as_str);
+                write!(
+                    f,
+                    "Too few members have whole data for a quorum. Recover the cluster from one that has: add this to the etcd_cluster, and apply. \
+                     Writes that only the other members had are lost, and their data is moved aside.\n\n  recovery = {{\n    survivor         = \
+                     {survivor:?}\n    lost             = {:?}\n    accept_data_loss = {:?}\n  }}\n\n",
+                    Vec::from_iter(lost),
+                    acknowledgement(cluster, survivor, lost)
+                )?;
+                if survivors.len() > 1 {
+                    write!(f, "First choose the survivor with the newest data among {}. ", survivors.join(", "))?;
+                }
+                if !lost.is_empty() {
+                    f.write_str("Remove the lost servers from `servers`. ")?;
+                }
+                f.write_str("See \"Recover from quorum loss\" in the guide \"Disaster recovery\".")
+            }
+            Self::RestoreDatabase { cluster, server, folder } => write!(
+                f,
+                "No member has whole data, so the cluster has to be restored. If you have no recent snapshot, make one of this member's database, \
+                 which may be whole. It lacks the writes that were only in the write-ahead log, usually those of the last moments. Run on the \
+                 machine that runs Terraform:\n\n  umask 077; ssh {server} sudo cat {folder}/member/snap/db >{cluster}.raw\n  openssl dgst -sha256 \
+                 -binary {cluster}.raw | cat {cluster}.raw - >{cluster}.db\n\nThen follow \"Restore the database of a damaged member\" in the guide \
+                 \"Disaster recovery\"."
+            ),
+            Self::Restore => write!(f, "No server has member data. {ETCD_IS_LOST}."),
             Self::RotateCas => f.write_str(
                 "If the keys are lost, have the cluster make new CAs: set `tls.ca_rotation` of the etcd_cluster to a new value, change nothing else, and \
                  apply three times. See \"Rotate the CAs\" in the guide \"TLS\".",
             ),
             Self::RaiseQuota { bytes } => write!(f, "Set `quota-backend-bytes` in the `config` of all members to at least {bytes}, and apply."),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovery_is_the_last_way_to_a_quorum() {
+        use Standing::{CannotStart, NoData, NoQuorum, NotReached, Stopped};
+        let damaged = || CannotStart(Cause::Damaged(Damage::Files));
+        let remedy = |standings: [Standing; 3]| {
+            let voters = ["a", "b", "c"].map(str::to_owned).into_iter().zip(standings).collect();
+            Remedy::for_quorum("main", "/data", &voters)
+        };
+        assert_eq!(remedy([NoQuorum, Stopped, damaged()]), Remedy::Apply);
+        assert_eq!(remedy([NoQuorum, NoQuorum, NotReached]), Remedy::Connect);
+        let full = remedy([NoQuorum, CannotStart(Cause::DiskFull), damaged()]);
+        assert!(matches!(full, Remedy::Repair { server, .. } if server == "b"));
+        assert!(matches!(
+            remedy([NoQuorum, NotReached, damaged()]),
+            Remedy::BringBack { .. }
+        ));
+        let recovery = remedy([damaged(), Stopped, damaged()]).to_string();
+        assert!(recovery.contains("Recover main from b, and lose the writes that only other members had"));
+        assert!(matches!(
+            remedy([damaged(), NoData, NoData]),
+            Remedy::RestoreDatabase { .. }
+        ));
+        assert_eq!(remedy([NoData, NoData, NoData]), Remedy::Restore);
     }
 }

@@ -30,14 +30,14 @@ pub trait Backend: Sync {
 pub enum Obstacle {
     /// Rules forbid it. Nothing was changed.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
-    /// These members may still run. The survivor was not touched.
+    /// These members may still run. The survivor's data was not touched.
     NotFenced(BTreeMap<String, Failure>),
     /// A step failed on the survivor.
     #[strum(serialize = "survivor-failed")]
     Survivor(String),
 }
 
-/// Recovers a cluster. The other members stop first: with lost servers that come back, they could make a quorum of the old cluster.
+/// Recovers a cluster. The other members stop before the survivor goes on: with lost servers that come back, they could make a quorum of the old cluster.
 ///
 /// # Errors
 /// [`Obstacle`]; another try continues from there.
@@ -46,11 +46,11 @@ pub async fn recover<B: Backend>(backend: &B, wanted: &Wanted) -> Result<(), Obs
         Recovery::Go(others) => others,
         Recovery::Refused(reasons) => return Err(Obstacle::Refused(reasons)),
     };
+    let reader = backend.read_log(wanted).await.map_err(Obstacle::Survivor)?;
     let failed = backend.fence(wanted, &others).await;
     if !failed.is_empty() {
         return Err(Obstacle::NotFenced(failed));
     }
-    let reader = backend.read_log(wanted).await.map_err(Obstacle::Survivor)?;
     backend.remake(wanted, reader).await.map_err(Obstacle::Survivor)?;
     backend.until_it_leads(wanted).await.map_err(Obstacle::Survivor)
 }

@@ -191,12 +191,21 @@ pub enum Owner {
     Successor,
     /// An object that only the server names. Its create may have failed while the server went down: then no state has it.
     Another,
+    /// The server has the token or ID of another cluster.
+    OtherCluster,
 }
 
 impl Owner {
     /// A warning for the user, if the delete of the object leaves `what` running on `server`.
     pub fn remark(self, what: &str, server: &str) -> Option<Diagnostic> {
-        (self == Self::Another).then(|| Warning::OwnedByAnother { what, server }.into())
+        match self {
+            Self::Itself | Self::Successor => None,
+            Self::Another => Some(Warning::OwnedByAnother { what, server }.into()),
+            Self::OtherCluster => {
+                let (what, servers) = (&format!("The {what} {server}"), &[server.to_owned()]);
+                Some(Warning::NotDeletedFromOtherCluster { what, servers }.into())
+            }
+        }
     }
 }
 
@@ -210,22 +219,31 @@ impl OnServer<'_> {
         match known {
             Some(true) => Owner::Successor,
             Some(false) => Owner::Itself,
-            None if is_superseded(own, self.belongs_to(connections).await.as_ref()) => Owner::Another,
-            None => Owner::Itself,
+            None => match self.read(connections).await {
+                // A power cut can leave the start of the file.
+                Some((mark, _)) if !self.of.1.starts_with(&mark) => Owner::OtherCluster,
+                Some((mark, object)) if mark == self.of.1 && is_superseded(own, object.as_ref()) => Owner::Another,
+                _ => Owner::Itself,
+            },
         }
     }
 
     /// The object that it belongs to, as its server says.
     pub async fn belongs_to(&self, connections: &Connections) -> Option<Incarnation> {
+        let (mark, object) = self.read(connections).await?;
+        object.filter(|_| mark == self.of.1)
+    }
+
+    /// The mark of the cluster on the server, and the object there.
+    async fn read(&self, connections: &Connections) -> Option<(String, Option<Incarnation>)> {
         let host = connections.connect(self.server, READ, false).await.ok()?;
-        let (mark, of) = self.of;
         let script = Script::new("reading which Terraform resource owns the server")
             .set("folder", self.folder)
-            .set("mark", mark)
+            .set("mark", self.of.0)
             .line("tell_first_line of \"$folder/$mark\"")
             .line("tell_first_line object \"$folder/object\"");
         let output = host.run_checked(&script).await.ok()?;
-        let ours = output.value("of").map(str::trim) == Some(of);
-        ours.then(|| output.value("object").and_then(Incarnation::parse))?
+        let object = output.value("object").and_then(Incarnation::parse);
+        Some((output.value("of")?.trim().to_owned(), object))
     }
 }

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use time::OffsetDateTime;
 
 use super::comparison;
-use super::down::{Standing, lines, who_is_down};
+use super::down::{Standings, lines, who_is_down};
 use super::etcd_client::EtcdClient;
 use super::log;
 use super::warnings::Finding;
@@ -17,7 +17,8 @@ use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DATA;
 use crate::config::warnings::Warning;
 use crate::core::membership::consistency::suggest_difference;
-use crate::core::membership::damage::{Damage, Remedy};
+use crate::core::membership::damage::Damage;
+use crate::core::membership::remedy::Remedy;
 use crate::core::topology::Address;
 use crate::etcd::api::{Api, Member, Status};
 use crate::fleet::servers::connections::Connections;
@@ -39,7 +40,7 @@ pub struct ClusterComplaints<'a> {
 }
 
 impl ClusterComplaints<'_> {
-    pub async fn standing(&self) -> Standing {
+    pub async fn standing(&self) -> Standings {
         who_is_down(Some(self.etcd_client), self.connections, self.cluster, &self.unit).await
     }
 
@@ -49,7 +50,7 @@ impl ClusterComplaints<'_> {
     }
 
     /// A warning if the cluster is known to have no quorum. Once for a cluster and run.
-    pub fn lack(&self, standing: &Standing) -> Option<Diagnostic> {
+    pub fn lack(&self, standing: &Standings) -> Option<Diagnostic> {
         if standing.has_quorum() != Some(false) || !self.claim_message("quorum") {
             return None;
         }
@@ -63,6 +64,7 @@ impl ClusterComplaints<'_> {
                 voters,
                 well,
                 down,
+                way_out: standing.way_to_quorum(kind, name, None),
             }
             .into(),
         )
@@ -248,9 +250,14 @@ impl ClusterComplaints<'_> {
 
     /// How to repair the data of the member on this server, and whether that is safe now.
     pub async fn replacing(&self, server: &str, damage: &Damage) -> String {
-        let (others, well) = self.standing().await.without(server);
-        let block = self.kind.block();
-        let advice = damage.advice(&Remedy::Replace { block, server }, others, well);
+        let remedy = Remedy::Replace {
+            block: self.kind.block(),
+            server: server.to_owned(),
+        };
+        let advice = self
+            .standing()
+            .await
+            .advice((self.kind, self.name), (server, damage), remedy);
         match (self.kind, damage) {
             (Kind::K3s, Damage::Doubled { .. }) => format!("{advice} The data directory is {DATA}/server/db/etcd."),
             _ => advice,

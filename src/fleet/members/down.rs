@@ -1,19 +1,23 @@
 //! Which members of a cluster take no part in it, and why, as far as that can be seen now.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use futures::future::join_all;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
+use super::sight;
+use crate::config::kind::Kind;
 use crate::config::model::cluster::ClusterModel;
+use crate::config::model::server::ServerModel;
 use crate::core::membership::damage::{Damage, copied};
+use crate::core::membership::remedy::Remedy;
+use crate::core::membership::standing::{Cause, Standing};
 use crate::core::membership::{SeenVoters, quorum};
-use crate::etcd::api::Api;
+use crate::etcd::api::{Alarm, Api, Status};
 use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
-use crate::host::{Script, ServiceState};
 
 const QUESTION: Duration = Duration::from_secs(5);
 
@@ -21,51 +25,52 @@ const QUESTION: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Down {
     pub server: String,
-    pub why: Why,
-}
-
-/// Why a member takes no part.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Why {
-    /// Its server was not reached.
-    Unreached(String),
-    /// Its service does not run, and has this state in systemd.
-    Service(String),
-    /// It runs, and does not answer.
-    Unresponsive(String),
-    /// It does not answer, and the clock of its server explains that.
-    Clock(FarOff),
-    /// It answers, and knows no leader.
-    NoLeader,
-    /// It answers as the member of another server, whose data it has.
-    Copied(String),
+    pub standing: Standing,
+    /// Whether its etcd answers, without a leader.
+    pub answers: bool,
+    /// What was seen, for messages.
+    seen: String,
+    /// Its data directory, if its server has said it.
+    folder: Option<String>,
 }
 
 impl Down {
+    fn new(server: &str, standing: Standing, seen: impl ToString) -> Self {
+        Self {
+            server: server.to_owned(),
+            standing,
+            answers: false,
+            seen: seen.to_string(),
+            folder: None,
+        }
+    }
+
+    fn unreached(server: &str, error: impl fmt::Display) -> Self {
+        let seen = format!("the server could not be reached ({error})");
+        Self::new(server, Standing::NotReached, seen)
+    }
+
+    fn leaderless(server: &str) -> Self {
+        Self {
+            answers: true,
+            ..Self::new(server, Standing::NoQuorum, "its etcd is running, but has no leader")
+        }
+    }
+
     /// Whether a longer wait is of no use. A running member may still recover, and this run brings up the members of `coming`.
     pub fn stays_down(&self, coming: &BTreeSet<String>) -> bool {
-        match &self.why {
-            Why::Unreached(_) | Why::Copied(_) | Why::Clock(_) => true,
-            Why::Service(_) => !coming.contains(&self.server),
-            Why::Unresponsive(_) | Why::NoLeader => false,
+        match &self.standing {
+            Standing::NotReached | Standing::OtherCluster(_) => true,
+            Standing::CannotStart(Cause::Damaged(Damage::Files | Damage::Copied { .. }) | Cause::Clock) => true,
+            Standing::CannotStart(_) | Standing::Stopped | Standing::NoData => !coming.contains(&self.server),
+            Standing::Serves | Standing::NoQuorum => false,
         }
     }
 }
 
 impl fmt::Display for Down {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let server = &self.server;
-        match &self.why {
-            Why::Unreached(error) => write!(f, "{server}: the server could not be reached ({error})"),
-            Why::Service(state) => write!(f, "{server}: its service is {state}"),
-            Why::Unresponsive(error) => write!(f, "{server}: its etcd does not answer ({error})"),
-            Why::Copied(from) => write!(
-                f,
-                "{server}: its etcd has a copy of the data of {from}, and runs as that member"
-            ),
-            Why::Clock(far_off) => write!(f, "{server}: {far_off}"),
-            Why::NoLeader => write!(f, "{server}: its etcd is running, but has no leader"),
-        }
+        write!(f, "{}: {}", self.server, self.seen)
     }
 }
 
@@ -84,16 +89,18 @@ pub(crate) fn not_well(all: &[Down]) -> String {
 
 /// How the members of a cluster are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct Standings {
     /// Those that take no part.
     pub down: Vec<Down>,
     /// The servers of those that vote. A voter that is not in the configuration has no name.
     voters: Vec<Option<String>>,
     /// Whether a member that answers knows a leader.
     led: bool,
+    /// The server whose member the alarm CORRUPT names.
+    suspect: Option<String>,
 }
 
-impl Standing {
+impl Standings {
     /// `listed` is what the member list says: the server of each member, and whether it votes. Without a list every server counts as a voter's.
     fn new(servers: Vec<String>, listed: Option<Vec<(Option<String>, bool)>>, mut down: Vec<Down>) -> Self {
         let Some(listed) = listed else {
@@ -101,7 +108,7 @@ impl Standing {
             return Self {
                 down,
                 voters,
-                led: false,
+                ..Self::default()
             };
         };
         // A server may be in the map and have no member. A member without a name may be any of them.
@@ -112,16 +119,16 @@ impl Standing {
         Self {
             down,
             voters,
-            led: false,
+            ..Self::default()
         }
     }
 
     /// Whether they have a quorum, if what was reached tells.
     pub fn has_quorum(&self) -> Option<bool> {
         let (all, well) = self.voters();
-        let unreached = { self.down.iter() }.filter(|one| matches!(one.why, Why::Unreached(_)));
+        let unreached = { self.down.iter() }.filter(|one| one.standing == Standing::NotReached);
         let unreached = unreached.filter(|one| self.voters.iter().any(|name| name.as_ref() == Some(&one.server)));
-        let leaderless = self.down.iter().any(|one| one.why == Why::NoLeader);
+        let leaderless = self.down.iter().any(|one| one.answers);
         let voters = SeenVoters {
             all,
             well,
@@ -134,7 +141,7 @@ impl Standing {
     /// Whether enough members answer to elect a leader.
     pub fn may_elect(&self) -> bool {
         let (all, well) = self.voters();
-        well + self.down.iter().filter(|one| one.why == Why::NoLeader).count() >= quorum(all)
+        well + self.down.iter().filter(|one| one.answers).count() >= quorum(all)
     }
 
     /// How many vote, and how many of them take part.
@@ -151,15 +158,117 @@ impl Standing {
         };
         (others.clone().count(), others.filter(well).count())
     }
+
+    /// The way back to a quorum. `damaged` is a member whose damage the caller has seen.
+    fn remedy(&self, cluster: &str, damaged: Option<(&str, &Damage)>) -> Remedy {
+        let standing = |name: &String| {
+            let down = self.down.iter().find(|one| one.server == *name);
+            match damaged.filter(|(server, _)| server == name) {
+                Some((_, damage)) => Standing::CannotStart(Cause::Damaged(damage.clone())),
+                None => down.map_or(Standing::Serves, |one| one.standing.clone()),
+            }
+        };
+        let voters = self.voters.iter().flatten();
+        let voters: BTreeMap<String, Standing> = voters.map(|name| (name.clone(), standing(name))).collect();
+        let mut damaged_first = self
+            .down
+            .iter()
+            .filter(|one| one.standing.has_damaged_files())
+            .chain(&self.down);
+        let folder = damaged_first.find_map(|one| one.folder.clone());
+        let folder = folder.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
+        Remedy::for_quorum(cluster, &folder, &voters)
+    }
+
+    /// The same in words.
+    pub fn way_to_quorum(&self, kind: Kind, cluster: &str, damaged: Option<(&str, &Damage)>) -> String {
+        let has_unreached = self.down.iter().any(|one| one.standing == Standing::NotReached);
+        match self.remedy(cluster, damaged) {
+            remedy if remedy.starts_over() && kind == Kind::K3s => kind.lost_for_good().to_owned(),
+            remedy if !remedy.starts_over() && has_unreached => format!("{remedy} {}", kind.lost_for_good()),
+            remedy => remedy.to_string(),
+        }
+    }
+
+    /// How to repair the data of the member on `server`, and whether that is safe now. `remedy` gives that member the data of the others.
+    pub fn advice(&self, (kind, cluster): (Kind, &str), (server, damage): (&str, &Damage), remedy: Remedy) -> String {
+        let remedy = match &self.suspect {
+            Some(suspect) if *damage == Damage::Inconsistent && suspect != server && kind == Kind::Etcd => {
+                Remedy::StopSuspect {
+                    cluster: cluster.to_owned(),
+                    suspect: suspect.clone(),
+                    good: server.to_owned(),
+                }
+            }
+            _ => remedy,
+        };
+        let first = self.way_to_quorum(kind, cluster, Some((server, damage)));
+        damage.advice(&remedy, self.without(server), &first)
+    }
 }
 
 /// Whether a member takes part.
 enum Part {
-    /// It answers, and with this ID.
-    Yes(String, Box<Api>, u64),
+    /// It answers.
+    Yes(String, Box<(Api, Status)>),
     /// It runs, and could not be asked.
     Runs,
     No(Down),
+}
+
+/// Asks a member, and looks at its server if it does not answer.
+async fn part_of(
+    etcd_client: Option<&EtcdClient<'_>>,
+    connections: &Connections,
+    (cluster, unit): (&ClusterModel, &str),
+    (name, server): (&str, &ServerModel),
+) -> Part {
+    let of_clock = |far_off: FarOff| Part::No(Down::new(name, Standing::CannotStart(Cause::Clock), far_off));
+    let answered = match etcd_client {
+        Some(etcd_client) => Some(etcd_client.ask(name, QUESTION).await),
+        None => None,
+    };
+    let status_error = match answered {
+        Some(Ok(answer)) if answer.1.has_leader() => return Part::Yes(name.to_owned(), Box::new(answer)),
+        Some(Ok(_)) => return Part::No(Down::leaderless(name)),
+        Some(Err(EtcdClientError::Connections(error @ ConnectionError::Connect(_)))) => {
+            return Part::No(Down::unreached(name, error));
+        }
+        Some(Err(EtcdClientError::Clock(far_off))) => return of_clock(far_off),
+        Some(Err(error)) => Some(error),
+        None => None,
+    };
+    let host = match connections.connect(server, QUESTION, false).await {
+        Ok(host) => host,
+        Err(error) => return Part::No(Down::unreached(name, error)),
+    };
+    // A member that rejects its peers' certificates may never begin to serve.
+    if status_error.is_some()
+        && cluster.tls_enabled()
+        && let Some(far_off) = FarOff::on(&host, name).await
+    {
+        return of_clock(far_off);
+    }
+    let seen = match sight::look(&host, cluster, unit).await {
+        Ok(seen) => seen,
+        Err(error) => return Part::No(Down::unreached(name, error)),
+    };
+    let (standing, service) = (seen.sight.standing(&[cluster.token()]), &seen.service);
+    let words = match (&standing, status_error) {
+        (Standing::Serves | Standing::NoQuorum, None) => return Part::Runs,
+        (Standing::Serves | Standing::NoQuorum, Some(error)) => format!("its etcd does not answer ({error})"),
+        (Standing::CannotStart(cause), _) if service == "activating" => format!("its process keeps exiting. {cause}"),
+        (Standing::CannotStart(cause), _) => format!("its service is {service}. {cause}"),
+        (Standing::NoData, _) => format!("its service is {service}, and the server has no member data"),
+        (Standing::OtherCluster(token), _) => {
+            format!("the server belongs to a different cluster, with the token {token:?}")
+        }
+        (Standing::Stopped | Standing::NotReached, _) => format!("its service is {service}"),
+    };
+    Part::No(Down {
+        folder: seen.folder,
+        ..Down::new(name, standing, words)
+    })
 }
 
 /// Asks every server of the cluster at once. Without a way to talk to etcd, the services alone are looked at.
@@ -168,64 +277,19 @@ pub(crate) async fn who_is_down(
     connections: &Connections,
     cluster: &ClusterModel,
     unit: &str,
-) -> Standing {
-    let asked = cluster.servers.iter().map(|(name, server)| async move {
-        let down = |why| {
-            Part::No(Down {
-                server: name.clone(),
-                why,
-            })
-        };
-        let answered = match etcd_client {
-            Some(etcd_client) => Some(etcd_client.ask(name, QUESTION).await),
-            None => None,
-        };
-        let status_error = match answered {
-            Some(Ok((api, status))) if status.has_leader() => {
-                return Part::Yes(name.clone(), Box::new(api), status.member_id);
-            }
-            Some(Ok(_)) => return down(Why::NoLeader),
-            Some(Err(EtcdClientError::Connections(error @ ConnectionError::Connect(_)))) => {
-                return down(Why::Unreached(error.to_string()));
-            }
-            Some(Err(EtcdClientError::Clock(far_off))) => return down(Why::Clock(far_off)),
-            Some(Err(error)) => Some(error.to_string()),
-            None => None,
-        };
-        let host = match connections.connect(server, QUESTION, false).await {
-            Ok(host) => host,
-            Err(error) => return down(Why::Unreached(error.to_string())),
-        };
-        let script = Script::new("looking whether the member runs")
-            .timeout(QUESTION)
-            .set("unit", unit)
-            .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\" 2>/dev/null)\"");
-        let output = host.run_checked(&script).await.ok();
-        let service = output.as_ref().map_or(ServiceState::named(None), ServiceState::of);
-        // A member that rejects its peers' certificates may never begin to serve.
-        if status_error.is_some()
-            && cluster.tls_enabled()
-            && let Some(far_off) = FarOff::on(&host, name).await
-        {
-            return down(Why::Clock(far_off));
-        }
-        match (service.name(), status_error) {
-            (_, None) if service.is_up() => Part::Runs,
-            (_, Some(error)) if service.is_up() => down(Why::Unresponsive(error)),
-            (Some(state), _) => down(Why::Service(state.to_owned())),
-            (None, status_error) => down(Why::Unresponsive(status_error.unwrap_or_default())),
-        }
-    });
+) -> Standings {
+    let servers = cluster.servers.iter();
+    let asked = servers.map(|(name, server)| part_of(etcd_client, connections, (cluster, unit), (name, server)));
     let (mut answers, mut down) = (Vec::new(), Vec::new());
     for part in join_all(asked).await {
         match part {
-            Part::Yes(name, api, id) => answers.push((name, api, id)),
+            Part::Yes(name, answer) => answers.push((name, answer.0, answer.1)),
             Part::No(one) => down.push(one),
             Part::Runs => {}
         }
     }
     if let Some(etcd_client) = etcd_client {
-        etcd_client.know(answers.iter().map(|(name, _, id)| (*id, name)));
+        etcd_client.know(answers.iter().map(|(name, _, status)| (status.member_id, name)));
     }
     let led = !answers.is_empty();
     let members = match answers.first() {
@@ -236,21 +300,29 @@ pub(crate) async fn who_is_down(
         .zip(members.as_ref())
         .map(|(etcd_client, members)| etcd_client.names_of(members));
     let names = names.unwrap_or_default();
-    down.extend(answers.into_iter().filter_map(|(server, _, id)| {
-        let Damage::Copied { from } = copied(&server, id, &names)? else {
+    let alarms = match answers.iter().find(|(_, _, status)| !status.errors.is_empty()) {
+        Some((_, api, _)) => api.alarms(QUESTION).await.unwrap_or_default(),
+        None => BTreeSet::new(),
+    };
+    let corrupt = alarms.iter().find(|(_, alarm)| *alarm == Alarm::Corrupt);
+    let suspect = corrupt.and_then(|(id, _)| names.get(id).cloned());
+    down.extend(answers.into_iter().filter_map(|(server, _, status)| {
+        let Damage::Copied { from } = copied(&server, status.member_id, &names)? else {
             return None;
         };
-        let why = Why::Copied(from);
-        Some(Down { server, why })
+        let seen = format!("its etcd has a copy of the data of {from}, and runs as that member");
+        let cause = Cause::Damaged(Damage::Copied { from });
+        Some(Down::new(&server, Standing::CannotStart(cause), seen))
     }));
     down.sort_by(|one, other| one.server.cmp(&other.server));
     let listed = members.map(|members| {
         let listed = members.iter().map(|one| (names.get(&one.id).cloned(), !one.is_learner));
         listed.collect()
     });
-    Standing {
+    Standings {
         led,
-        ..Standing::new(cluster.servers.keys().cloned().collect(), listed, down)
+        suspect,
+        ..Standings::new(cluster.servers.keys().cloned().collect(), listed, down)
     }
 }
 
@@ -259,10 +331,7 @@ mod tests {
     use super::*;
 
     fn down(server: &str) -> Down {
-        Down {
-            server: server.to_owned(),
-            why: Why::Service("inactive".to_owned()),
-        }
+        Down::new(server, Standing::Stopped, "its service is inactive")
     }
 
     #[test]
@@ -271,29 +340,25 @@ mod tests {
         let voter = |name: &str| (Some(name.to_owned()), true);
         let listed = vec![voter("a"), voter("b"), voter("c"), (Some("d".to_owned()), false)];
         let all = vec![down("c"), down("d"), down("e")];
-        let standing = Standing::new(servers(), Some(listed.clone()), all.clone());
+        let standing = Standings::new(servers(), Some(listed.clone()), all.clone());
         assert_eq!(standing.down, [down("c"), down("d")], "e has no member");
         assert_eq!(standing.voters(), (3, 2));
         assert_eq!([standing.without("c"), standing.without("a")], [(2, 2), (2, 1)]);
 
         // A member that can't be told from others may be the one on any server.
         let unnamed = [listed, vec![(None, true)]].concat();
-        let standing = Standing::new(servers(), Some(unnamed), all.clone());
+        let standing = Standings::new(servers(), Some(unnamed), all.clone());
         assert_eq!((standing.down.len(), standing.voters()), (3, (4, 2)));
-        assert_eq!(Standing::new(servers(), None, all).voters(), (5, 2), "without a list");
+        assert_eq!(Standings::new(servers(), None, all).voters(), (5, 2), "without a list");
     }
 
     #[test]
     fn a_server_that_was_not_reached_takes_no_quorum_away() {
-        let with = |server: &str, why| Down {
-            server: server.to_owned(),
-            why,
-        };
-        let unreached = |server| with(server, Why::Unreached("no answer".to_owned()));
+        let unreached = |server| Down::unreached(server, "no answer");
         let standing = |led, down: &[Down]| {
             let servers = ["a", "b", "c"].map(str::to_owned).to_vec();
-            let all = Standing::new(servers, None, down.to_vec());
-            Standing { led, ..all }.has_quorum()
+            let all = Standings::new(servers, None, down.to_vec());
+            Standings { led, ..all }.has_quorum()
         };
         assert_eq!(
             standing(true, &[down("a"), unreached("b")]),
@@ -301,7 +366,7 @@ mod tests {
             "c has a leader"
         );
         assert_eq!(standing(false, &[down("a"), unreached("b"), unreached("c")]), None);
-        let leaderless = with("c", Why::NoLeader);
+        let leaderless = Down::leaderless("c");
         assert_eq!(
             standing(false, &[unreached("a"), unreached("b"), leaderless]),
             Some(false)

@@ -99,7 +99,7 @@ impl Delete {
             Ok(limits) => limits,
             Err(error) => return Diagnostic::error(error.to_string(), "Nothing was changed.").into(),
         };
-        if !cluster.servers.contains_key(server) {
+        if leaver.topology.find(server).is_err() {
             return Diagnostics::new();
         }
         let session = leaver.connections.session(cluster.token());

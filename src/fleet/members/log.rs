@@ -1,7 +1,10 @@
 //! Reads a member's log to find out why it exited.
 
 use crate::core::membership::damage::Damage;
-use crate::host::{Host, Script};
+use crate::core::membership::standing::Cause;
+use crate::host::{Fragment, Host, Output, Script};
+
+pub(super) const CAUSE: Fragment = Fragment::functions(include_str!("cause.sh"), &[]);
 
 pub(crate) struct Found {
     /// The lines that say most.
@@ -14,18 +17,32 @@ pub(crate) struct Found {
 pub(crate) async fn read(host: &Host, unit: &str) -> Found {
     let script = Script::new("reading the member's log")
         .set("unit", unit)
+        .include(CAUSE)
         .line(include_str!("log.sh"));
     match host.run(&script).await {
-        Ok(output) => Found {
-            lines: { output.text("log").into_iter().flat_map(str::lines) }
-                .map(|line| format!("  {line}\n"))
-                .collect(),
-            damage: output.value("damage").and_then(Damage::of_log),
-        },
+        Ok(output) => {
+            let log = output.text("log").unwrap_or_default();
+            let lines: String = log.lines().map(|line| format!("  {line}\n")).collect();
+            let (lines, damage) = match cause(&output) {
+                Some(Cause::Damaged(damage)) => (lines, Some(damage)),
+                Some(cause) => (format!("{lines}{cause}\n"), None),
+                None => (lines, None),
+            };
+            Found { lines, damage }
+        }
         Err(error) => Found {
             lines: format!("  (the log could not be read: {error})"),
             damage: None,
         },
+    }
+}
+
+/// Reads the answers of [`CAUSE`].
+pub(super) fn cause(output: &Output) -> Option<Cause> {
+    match output.value("cause") {
+        Some("full") => Some(Cause::DiskFull),
+        Some(code) => Damage::of_log(code).map(Cause::Damaged),
+        None => output.value("signal")?.parse().ok().map(Cause::Killed),
     }
 }
 
@@ -44,7 +61,8 @@ mod tests {
             r#"service_value() {{ echo "$restarts"; }}
             service_log_of_start() {{ echo "$last"; }}
             service_log() {{ echo "$before"; echo "$last"; }}
-            {ANSWERS}{}"#,
+            {ANSWERS}{}{}"#,
+            include_str!("cause.sh"),
             include_str!("log.sh")
         );
         for (restarts, last, damage) in [
@@ -68,7 +86,7 @@ mod tests {
                     .unwrap();
                 assert!(ran.status.success(), "{shell:?}: {ran:?}");
                 let output = Output::of_answers(&String::from_utf8_lossy(&ran.stdout));
-                assert_eq!(output.value("damage"), damage, "{shell:?}: {restarts} {last}");
+                assert_eq!(output.value("cause"), damage, "{shell:?}: {restarts} {last}");
             }
         }
     }

@@ -1,5 +1,5 @@
 # The lines of the member's log that say most: of its last start, what etcd calls an error or worse, else a warning, else the last ones. Given:
-# unit. Answers `log`, and `damage` (files, set-back, inconsistent) where its data is what ended it.
+# unit. Answers `log`, and what cause.sh answers.
 recent=$(service_log_of_start "$unit" 300)
 # A start that was only just begun, or a journal that does not know it.
 if [ -z "$recent" ]; then recent=$(service_log "$unit" 300); fi
@@ -12,8 +12,4 @@ esac
 telling=$(printf '%s\n' "$recent" | grep -E "\"level\":\"error\"|$fatal" | tail -n 6)
 if [ -z "$telling" ]; then telling=$(printf '%s\n' "$recent" | grep -F '"level":"warn"' | tail -n 6); fi
 if [ -n "$telling" ]; then tell log "$telling"; else tell log "$(printf '%s\n' "$recent" | tail -n 8)"; fi
-case $recent in
-  *'found data inconsistency with peers'*) tell damage inconsistent ;;
-  *'is out of range [lastIndex('*) tell damage set-back ;;
-  *panic*go.etcd.io/bbolt* | *'invalid database'* | *'crc mismatch'* | *'snap: the specified'*) tell damage files ;;
-esac
+tell_cause "$recent"

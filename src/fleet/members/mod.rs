@@ -16,6 +16,7 @@ pub mod leaving;
 pub mod list_changes;
 pub mod log;
 pub mod room;
+pub mod sight;
 pub mod stale_connections;
 pub mod survey;
 pub mod turn;

@@ -1,11 +1,12 @@
 //! This process's memory of one cluster: its session, and the connections that `reconcile` may not know.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::core::membership::standing::Standing;
 use crate::core::reconcile::session::Session;
 use crate::etcd::api::Api;
 
@@ -24,6 +25,8 @@ pub struct SharedConnection {
     pub attempt: Mutex<Option<(Instant, Result<Api, String>)>>,
     /// When a refresh gave up, and why.
     pub outage: Mutex<Option<(Instant, Outage)>>,
+    /// The standings that the first delete of this run found, by server.
+    pub standings: Mutex<BTreeMap<String, Standing>>,
 }
 
 #[derive(Clone)]

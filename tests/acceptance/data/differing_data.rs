@@ -17,7 +17,7 @@ const MARKER: &str = "the-right-value";
 const OPTION: &str = r#"{ "snapshot-count" = "7777" }"#;
 
 /// Overwrites a part of one value in the database of a running member.
-fn damage(lab: &Lab, host: &str) -> Result<()> {
+pub(crate) fn damage(lab: &Lab, host: &str) -> Result<()> {
     ctl(lab, host, &format!("put marked {MARKER}"))?;
     eventually("the value is in the database", || {
         Ok(lab.exec(host, &format!("grep -qa {MARKER} {DATABASE}"))?.success())
@@ -33,7 +33,7 @@ fn damage(lab: &Lab, host: &str) -> Result<()> {
     })
 }
 
-fn is_right(lab: &Lab, hosts: &[&str]) -> Result<()> {
+pub(crate) fn is_right(lab: &Lab, hosts: &[&str]) -> Result<()> {
     for host in hosts {
         let value = ctl(lab, host, "get marked --print-value-only")?;
         ensure!(value.trim() == MARKER, "{host} has {value}");
@@ -42,7 +42,7 @@ fn is_right(lab: &Lab, hosts: &[&str]) -> Result<()> {
 }
 
 /// The first command of a message that has this text, for the resources of the tests.
-fn advice(said: &Coded, with: &str) -> Result<String> {
+pub(crate) fn advice(said: &Coded, with: &str) -> Result<String> {
     let all = [&said.output.stdout, &said.output.stderr];
     let mut lines = all.into_iter().flat_map(|text| text.lines());
     let line = lines.find(|line| line.starts_with("  ") && line.contains(with));

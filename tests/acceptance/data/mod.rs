@@ -1,7 +1,7 @@
 //! Keys, and the disks and databases that hold them.
 
 mod copies;
-mod differing_data;
+pub(crate) mod differing_data;
 mod keys;
 pub(crate) mod mounts;
 pub(crate) mod nospace;

@@ -155,7 +155,11 @@ fn goes_on(test: &str, terraform: &str, etcd: &str, harder: bool, extent: Extent
     ensure!(said.contains("Member b1 was only removed from the state"), "{said}");
     ensure!(token()? == old_token, "the recovery has begun");
     lab.exec("b2", "systemctl stop taken")?.ok()?;
-    terraform.apply()?;
+    let recovered = terraform.coded("apply", &[])?.warned("cluster-recovered", &[])?;
+    ensure!(
+        !recovered.text().contains("userdel"),
+        "a clean-up for lost machines: {recovered}"
+    );
     let new = one_cluster(&lab, &AFTER)?;
     ensure!(new != old, "it has the old one's ID");
     for host in AFTER {

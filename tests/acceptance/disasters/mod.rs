@@ -11,3 +11,4 @@ mod scheduled_snapshots;
 pub(crate) mod snapshots;
 mod split;
 mod successors;
+mod ways_out;

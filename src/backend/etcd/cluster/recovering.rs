@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 
-use super::observation::Observation;
 use super::servers::observe;
 use super::survivor::{self, QUESTION, Recovering};
 use crate::core::membership::recovery::{Holding, Seen, Wanted};
-use crate::core::membership::{founding, unmounted};
+use crate::core::membership::standing::{Cause, Sight};
+use crate::core::membership::unmounted;
 use crate::core::reconcile::clear::Failure;
 use crate::core::reconcile::recover::Backend;
 use crate::etcd::config::CONFIG_VALUE;
@@ -16,6 +16,7 @@ use crate::etcd::layout::unit_name;
 use crate::etcd::restoring;
 use crate::etcd::restoring::MADE_FOR;
 use crate::fleet::members::borrowing::borrow;
+use crate::fleet::members::sight;
 use crate::fleet::servers::each::{on_each, root_file, stamp};
 use crate::host::{Fragment, Host, PRIVILEGE, RunError, Script};
 
@@ -40,40 +41,38 @@ impl Backend for Recovering<'_> {
 
     async fn observe(&self, wanted: &Wanted) -> BTreeMap<String, Seen> {
         let (topology, after) = (self.topology, wanted.after.as_str());
+        let unit = &unit_name(topology.cluster());
         let observed = on_each(
             self.connections,
             &self.before.servers,
             self.within,
             false,
             |name, host| async move {
-                let observation = observe(&host, topology, name, None).await?;
-                let recovered = match &observation.holding.data {
-                    Some(data) => made_for(&host, &unit_name(topology.cluster()), data, after).await?,
+                // Only this look waits for a first start, and knows the token of a server whose file is damaged.
+                let holding = observe(&host, topology, name, None).await?.holding;
+                let sight = Sight {
+                    token: holding.token,
+                    data: holding.data.is_some(),
+                    ..sight::look(&host, self.before, unit).await?.sight
+                };
+                let recovered = match &holding.data {
+                    Some(data) => made_for(&host, unit, data, after).await?,
                     None => false,
                 };
-                Ok((observation, recovered))
+                Ok(Holding { sight, recovered })
             },
         );
         let (observed, leaders) = tokio::join!(observed, self.knowing_a_leader());
         let seen = observed.into_iter().map(|(name, outcome)| {
             let seen = match outcome {
-                // Its data is not lost unless the user says so, and it can't be set aside.
-                Ok((
-                    Observation {
-                        holding:
-                            founding::Holding {
-                                unmounted: Some(point), ..
-                            },
-                        ..
-                    },
-                    _,
-                )) => Seen::Unreached(unmounted::advice(&point)),
-                Ok((observation, recovered)) => Seen::Reached(Holding {
-                    token: observation.holding.token,
-                    data: observation.holding.data.is_some(),
-                    recovered,
-                    leader: leaders.contains(&name),
-                }),
+                Ok(mut holding) => match &holding.sight.failure {
+                    // Its data is not lost unless the user says so, and it can't be set aside.
+                    Some(Cause::Unmounted(point)) => Seen::Unreached(unmounted::advice(point)),
+                    _ => {
+                        holding.sight.has_leader = leaders.contains(&name);
+                        Seen::Reached(holding)
+                    }
+                },
                 Err(error) => Seen::Unreached(error.to_string()),
             };
             (name, seen)

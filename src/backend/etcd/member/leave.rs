@@ -18,7 +18,7 @@ use crate::fleet::members::leave::{Leaver, Occupant, Steps};
 use crate::fleet::members::leaving::{Departed, StepError};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUESTION, Survey};
-use crate::fleet::scripts::REMOVE_MEMBER;
+use crate::fleet::scripts::{REMOVE_MEMBER, TOKEN};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{root_file, stamp};
 use crate::fleet::servers::mounted;
@@ -100,7 +100,9 @@ impl Steps for Leave<'_> {
     async fn remove_from_server(&self, host: &Host, how: &Leaving) -> Result<Departed, RunError> {
         let script = self
             .removing()
-            .line("if is_anothers \"$cluster\" \"$server\"; then exit 0; fi");
+            .set("token", self.member.cluster.token())
+            .include(TOKEN)
+            .line("if names_another \"/etc/etcd/$cluster/token\" \"$token\" || is_anothers \"$cluster\" \"$server\"; then exit 0; fi");
         if !matches!(how, Leaving::Rest | Leaving::LeaveRunning) {
             let mut script = script.line("remove_member \"$cluster\" \"$stamp\" \"$mode\"");
             if *how == Leaving::Remove {

@@ -11,10 +11,11 @@ use super::errors::BringUpError;
 use super::observe::{self, Look};
 use crate::ambient::clock;
 use crate::config::kind::Kind;
-use crate::core::membership::damage::{Damage, Remedy};
+use crate::core::membership::damage::Damage;
 use crate::core::membership::health::{Fsyncs, Remark, remarks};
 use crate::core::membership::member::Service;
 use crate::core::membership::pairs;
+use crate::core::membership::remedy::Remedy;
 use crate::core::reconcile::bring_up::Pairs;
 use crate::core::topology::timing;
 use crate::etcd::api::{ApiError, Member, Status};
@@ -317,8 +318,7 @@ impl BringUp<'_> {
 
     /// How to repair damaged data, and whether that is safe now.
     pub(super) async fn advice(&self, damage: &Damage) -> String {
-        let (others, well) = self.who_is_down().await.without(&self.member.server);
-        let server = &self.member.server;
+        let server = self.member.server.clone();
         let remedy = match self.existed {
             true => Remedy::Replace {
                 block: Kind::Etcd.block(),
@@ -326,10 +326,15 @@ impl BringUp<'_> {
             },
             false => Remedy::MoveAway {
                 server,
-                unit: &self.layout.unit_name(),
-                folder: self.layout.data_dir().as_str(),
+                unit: self.layout.unit_name(),
+                folder: self.layout.data_dir().to_string(),
             },
         };
-        damage.advice(&remedy, others, well)
+        let standings = self.who_is_down().await;
+        standings.advice(
+            (Kind::Etcd, &self.member.cluster.name),
+            (&self.member.server, damage),
+            remedy,
+        )
     }
 }

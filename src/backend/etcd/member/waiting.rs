@@ -6,14 +6,14 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::member::MemberRefusal;
-use crate::fleet::members::down::{Standing, lines, who_is_down};
+use crate::fleet::members::down::{Standings, lines, who_is_down};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::QUESTION;
 use crate::fleet::servers::clock::FarOff;
 use crate::host::Host;
 
 impl BringUp<'_> {
-    pub(super) async fn who_is_down(&self) -> Standing {
+    pub(super) async fn who_is_down(&self) -> Standings {
         let unit = self.layout.unit_name();
         who_is_down(self.etcd_client().ok(), self.connections, &self.member.cluster, &unit).await
     }

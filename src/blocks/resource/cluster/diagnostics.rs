@@ -209,8 +209,8 @@ fn vacating(
 }
 
 /// The diagnostics for the servers that were to leave the cluster named `cluster`.
-pub(super) fn left(cluster: &str, left: &[(String, Left)]) -> Diagnostics {
-    let said = left.iter().map(|(name, left)| match left {
+pub(super) fn left<'a>(cluster: &str, left: impl IntoIterator<Item = &'a (String, Left)>) -> Diagnostics {
+    let said = left.into_iter().map(|(name, left)| match left {
         Left::Cleared(found) => cleared(name, found),
         Left::Behind(why) => Diagnostic::from(Warning::ServerNotCleared { cluster, name, why }).into(),
         Left::Failed(why) => {

@@ -49,7 +49,7 @@ use crate::config::model::random::random_text;
 use crate::config::model::{cluster as model, unfinished};
 use crate::config::schema::cluster::{CLUSTER, VIEW};
 use crate::config::schema::timeouts;
-use crate::core::reconcile::clear::{clear_all, remaining};
+use crate::core::reconcile::clear::{Left, clear_all, remaining};
 use crate::core::reconcile::establish::establish;
 use crate::core::topology::{ClusterName, Topology};
 use crate::fleet::links;
@@ -184,7 +184,7 @@ impl ClusterResource {
         }
         if !established.wrote {
             if let Some(recovery) = &recovery {
-                diagnostics.push(recovering::is_made(&cluster.name, recovery));
+                diagnostics.push(recovering::is_made(&cluster.name, recovery, false));
             }
             return refused(diagnostics);
         }
@@ -213,7 +213,14 @@ impl ClusterResource {
             let founded = established.founded;
             state.set(CLUSTER.founding(), if founded { FOUNDED } else { PREPARED });
         }
-        diagnostics.append(diagnostics::left(&cluster.name, &established.left));
+        // The user has declared the lost servers gone, and needs no command to clear them.
+        let is_lost = |name: &String| recovery.as_ref().is_some_and(|recovery| recovery.lost().contains(name));
+        let left = established.left.iter();
+        let left = left.filter(|(name, left)| !(is_lost(name) && matches!(left, Left::Behind(_))));
+        diagnostics.append(diagnostics::left(&cluster.name, left));
+        if let Some(recovery) = &recovery {
+            diagnostics.push(recovering::is_made(&cluster.name, recovery, !diagnostics.has_errors()));
+        }
         if !prior.is_null() {
             let failed = established.failed.keys().cloned().collect();
             unfinished::put_back(

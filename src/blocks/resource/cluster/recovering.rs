@@ -11,6 +11,7 @@ use super::warnings::Warning;
 use crate::backend::etcd::cluster::survivor::Recovering;
 use crate::config::model::founding::FOUNDED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
+use crate::core::membership::quorum;
 use crate::core::membership::recovery::{RecoveryRefusal, Wanted, acknowledgement, is_acknowledged};
 use crate::core::reconcile::recover::{Obstacle, recover};
 use crate::core::topology::ClusterName;
@@ -75,16 +76,13 @@ impl Planned {
     }
 }
 
-/// A warning for an apply that failed after the recovery.
-pub(super) fn is_made(cluster: &str, recovery: &Planned) -> Diagnostic {
-    let lost: Vec<&str> = recovery.lost().iter().map(String::as_str).collect();
+/// Says that the cluster is recovered, and what is left to do. `is_whole`: the cluster's update went through afterwards.
+pub(super) fn is_made(cluster: &str, recovery: &Planned, is_whole: bool) -> Diagnostic {
     let survivor = &recovery.wanted.survivor;
-    Warning::Recovered {
-        cluster,
-        survivor,
-        lost,
+    match is_whole {
+        true => Warning::ClusterRecovered { cluster, survivor }.into(),
+        false => Warning::Recovered { cluster, survivor }.into(),
     }
-    .into()
 }
 
 /// The recovery to plan or apply, if any. A recovery that is already in the state is done.
@@ -135,9 +133,11 @@ pub(super) fn refine(prior: &Value, planned: &mut Value, config: &Value) -> (Opt
     }
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
         let wanted = &recovery.wanted;
-        if wanted.lost.len() >= crate::core::membership::quorum(before.len()) {
+        // A server that is not lost may be a new machine under an old name. Nothing here knows what became of the old one.
+        let needed = quorum(before.len());
+        if before.len() > needed {
             let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
-            let lost = wanted.lost.iter().map(String::as_str).collect();
+            let lost = (wanted.lost.len() >= needed).then(|| wanted.lost.iter().map(String::as_str).collect());
             diagnostics.push(Warning::RecoveryLeavesQuorum { cluster, lost }.into());
         }
         if !before.contains(&wanted.survivor) {
@@ -199,7 +199,7 @@ fn failed(recovering: &Recovering<'_>, wanted: &Wanted, why: &str) -> Diagnostic
 
 fn not_ready(name: &str, why: &str) -> Diagnostic {
     let text = format!(
-        "A recovery first stops all other members of the old cluster. The member on {name} could not be stopped: {why}. The survivor was not \
+        "A recovery stops all other members of the old cluster. The member on {name} could not be stopped: {why}. The survivor's data was not \
          changed. Correct the cause and run `terraform apply` again."
     );
     Diagnostic::error(

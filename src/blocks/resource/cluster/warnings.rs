@@ -38,11 +38,15 @@ pub(crate) enum Warning<'a> {
     Recovered {
         cluster: &'a str,
         survivor: &'a str,
-        lost: Vec<&'a str>,
     },
+    ClusterRecovered {
+        cluster: &'a str,
+        survivor: &'a str,
+    },
+    /// `lost` is `None` if the lost servers alone are no quorum.
     RecoveryLeavesQuorum {
         cluster: &'a str,
-        lost: Vec<&'a str>,
+        lost: Option<Vec<&'a str>>,
     },
     ServerNotWritten {
         name: &'a str,
@@ -142,28 +146,35 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!("{}\n\n{codes}", lines.join("\n\n"));
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::Recovered {
-                cluster,
-                survivor,
-                lost,
-            } => {
-                let lost = lost.join(", ");
+            Warning::Recovered { cluster, survivor } => {
                 let detail = format!(
                     "The cluster was recovered from the data on {survivor}. The errors of this apply come from later steps. Keep `recovery` in the \
-                     configuration, correct the errors, and apply again. Don't start the lost servers ({lost})."
+                     configuration, correct the errors, and apply again. Keep the old machines off."
+                );
+                Diagnostic::warning(code, format!("Cluster {cluster} is recovered"), detail).at(CLUSTER.recovery())
+            }
+            Warning::ClusterRecovered { cluster, survivor } => {
+                let detail = format!(
+                    "The cluster has a quorum again, with the data of {survivor}. Warnings of the plan describe the time before the recovery. What is \
+                     left to do:\n\n  1. Keep lost or replaced machines off, or delete them.\n  2. Restart the clients that watch keys. Some, such as \
+                     Traefik, keep old values without an error.\n  3. If servers were lost, add new ones, so that the cluster tolerates a failure \
+                     again."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is recovered"), detail).at(CLUSTER.recovery())
             }
             Warning::RecoveryLeavesQuorum { cluster, lost } => {
+                let who = match lost {
+                    Some(lost) => format!("The lost servers {} are", lost.join(", ")),
+                    None => "If new machines have taken the names of servers, the old machines may be".to_owned(),
+                };
                 let detail = format!(
-                    "The lost servers {} are a quorum of the old cluster. If they come back, they accept writes again, from the same clients and \
+                    "{who} a quorum of the old cluster. If they come back, they accept writes again, from the same clients and \
                      with the same certificates. That would be a split brain: two clusters with different data. Delete those machines, or run this \
                      as root on each of them before clients can reach it:\n\n  {}\n\nIf you can do neither, rotate the CAs after the recovery \
                      (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Disaster recovery\".",
-                    lost.join(", "),
                     crate::host::by_hand::retire(&[format!("etcd-{cluster}")])
                 );
-                Diagnostic::warning(code, "The lost servers could form a second cluster", detail)
+                Diagnostic::warning(code, "The old machines could form a second cluster", detail)
                     .at(CLUSTER.recovery().lost())
             }
             Warning::ServerNotWritten { name, in_doubt, why } => {

@@ -1,15 +1,70 @@
-//! The errors and warnings of a member's delete.
+//! A member's delete, with its errors and warnings.
+
+use std::time::Duration;
 
 use super::warnings::Warning;
+use super::{Decoded, MemberResource};
 use crate::backend::etcd::member::leave::Leave;
 use crate::backend::etcd::member::revoked;
 use crate::config::kind::Kind;
+use crate::config::model::private_state::{Note, PrivateState};
+use crate::config::warnings;
+use crate::core::membership::leaving::{ClusterPlan, Fate};
 use crate::etcd::put_away;
+use crate::fleet::members::claim::Owner;
+use crate::fleet::members::leave::Delete;
 use crate::fleet::members::leaving::{Departed, failed};
+use crate::fleet::members::sight::leave_out_strangers;
 use crate::fleet::servers::mounted;
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-pub(super) fn of_departed(leave: &Leave<'_>, departed: Departed) -> Option<Diagnostic> {
+impl MemberResource {
+    pub(super) async fn leave(
+        &self,
+        mut decoded: Decoded,
+        (private, plan): (&PrivateState, ClusterPlan),
+        within: Duration,
+    ) -> Diagnostics {
+        let (fate, owner) = match private.has(Note::Created) {
+            true => (Fate::Replaced, Owner::Itself),
+            false => (Fate::Gone, self.owner(&decoded, private).await),
+        };
+        // A member whose own server went to another cluster may still be in the member list of this one.
+        if !matches!(owner, Owner::Itself | Owner::OtherCluster) {
+            let server = &decoded.member.server;
+            tracing::info!(
+                server,
+                ?owner,
+                "the member belongs to a newer object of Terraform's: it stays as it is"
+            );
+            return owner.remark(Kind::Etcd.member(), server).into_iter().collect();
+        }
+        let strangers = leave_out_strangers(&self.connections, &mut decoded.member.cluster).await;
+        let member = &decoded.member;
+        if strangers.are_all {
+            let warning = warnings::Warning::NotDeletedFromOtherCluster {
+                what: &format!("The member {}", member.server),
+                servers: &strangers.servers,
+            };
+            return Diagnostic::from(warning).into();
+        }
+        let steps = Leave {
+            connections: &self.connections,
+            member,
+            topology: &decoded.topology,
+            layout: &decoded.layout,
+        };
+        let delete = Delete {
+            fate,
+            plan,
+            object: private.object.clone(),
+            within,
+        };
+        delete.run(&steps, |departed| of_departed(&steps, departed)).await
+    }
+}
+
+fn of_departed(leave: &Leave<'_>, departed: Departed) -> Option<Diagnostic> {
     let (member, data) = (leave.member, leave.layout.data_dir().to_string());
     let (name, cluster) = (&member.server, &member.cluster.name);
     match departed {

@@ -36,22 +36,18 @@ use tokio::time::Instant;
 
 use crate::backend::etcd::member::bring_up::BringUp;
 use crate::backend::etcd::member::errors::BringUpError;
-use crate::backend::etcd::member::leave::Leave;
 use crate::backend::etcd::member::{Decoded, thing};
 use crate::blocks::ownership::objects::Creating;
 use crate::blocks::ownership::ordering;
-use crate::config::kind::Kind;
 use crate::config::model::cluster;
 use crate::config::model::keys::Keys;
 use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::{download_password, timeouts};
-use crate::core::membership::leaving::Fate;
 use crate::etcd::release::Arch;
 use crate::etcd::version::Version;
-use crate::fleet::members::claim::{Claim, Owner};
-use crate::fleet::members::leave::Delete;
+use crate::fleet::members::claim::Claim;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -407,37 +403,7 @@ impl Resource for MemberResource {
                 Diagnostic::from(MemberBlockRefusal::LeavingNotAdopted { name, service }).into()
             }
             Ok(decoded) if private.has(Note::Lost) => self.forget(&decoded).await,
-            Ok(decoded) => {
-                let (fate, owner) = match replaced {
-                    true => (Fate::Replaced, Owner::Itself),
-                    false => (Fate::Gone, self.owner(&decoded, &private).await),
-                };
-                if owner != Owner::Itself {
-                    let server = &decoded.member.server;
-                    tracing::info!(
-                        server,
-                        ?owner,
-                        "the member belongs to a newer object of Terraform's: it stays as it is"
-                    );
-                    let remark = owner.remark(Kind::Etcd.member(), server).into_iter().collect();
-                    return ApplyResponse::deleted(request.prior, private.write(), remark);
-                }
-                let steps = Leave {
-                    connections: &self.connections,
-                    member: &decoded.member,
-                    topology: &decoded.topology,
-                    layout: &decoded.layout,
-                };
-                let delete = Delete {
-                    fate,
-                    plan,
-                    object: private.object.clone(),
-                    within,
-                };
-                delete
-                    .run(&steps, |departed| leave::of_departed(&steps, departed))
-                    .await
-            }
+            Ok(decoded) => self.leave(decoded, (&private, plan), within).await,
             Err(diagnostics) => diagnostics,
         };
         // The mark of a replacement belongs to the plan, and must not be stored.

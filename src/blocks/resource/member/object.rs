@@ -44,23 +44,14 @@ impl MemberResource {
 
     /// A member whose server is gone for good: there is no quorum to take it out of the cluster, and the one that its cluster becomes
     /// does not have it.
-    pub(super) async fn forget(&self, Decoded { member, layout, .. }: &Decoded) -> Diagnostics {
+    pub(super) async fn forget(&self, Decoded { member, .. }: &Decoded) -> Diagnostics {
         let Some(server) = member.server() else {
             return Diagnostics::new();
         };
-        let (name, cluster) = (&member.server, &member.cluster.name);
+        let name = &member.server;
         match self.connections.connect(server, READ, false).await {
             Ok(_) => Diagnostic::from(MemberBlockRefusal::LeavingNotLost { name }).into(),
-            Err(error) => {
-                let error = error.to_string();
-                Diagnostic::from(Warning::MemberForgotten {
-                    name,
-                    command: crate::etcd::put_away::command(layout),
-                    cluster,
-                    error,
-                })
-                .into()
-            }
+            Err(_) => Diagnostic::from(Warning::MemberForgotten { name }).into(),
         }
     }
 }

@@ -107,9 +107,6 @@ pub(crate) enum Warning<'a> {
     },
     MemberForgotten {
         name: &'a str,
-        command: String,
-        cluster: &'a str,
-        error: String,
     },
     ServerLeftBehind {
         name: &'a str,
@@ -354,17 +351,8 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!("Addresses have changed, and {}.", left.join("; "));
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
             }
-            Warning::MemberForgotten {
-                name,
-                command,
-                cluster,
-                error,
-            } => {
-                let detail = format!(
-                    "The cluster's `recovery` lists the server as permanently lost, so the member was only removed from the state. If the machine \
-                     comes back, its member can't join the recovered cluster {cluster}. In that case, stop and uninstall the member. This \
-                     command, run there as root, does that and keeps the data under another name:\n\n  {command}\n\n{error}"
-                );
+            Warning::MemberForgotten { name } => {
+                let detail = "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.";
                 Diagnostic::warning(code, format!("Member {name} was only removed from the state"), detail)
                     .at(MEMBER.server())
             }
