@@ -1,6 +1,6 @@
 //! How a call of Terraform's comes out.
 
-use crate::core::membership::{founding, leaving, member, vacating};
+use crate::core::membership::{founding, joining, leaving, member, vacating};
 
 #[derive(Debug)]
 pub(super) enum Outcome {
@@ -36,6 +36,7 @@ pub(super) enum Why {
     Cluster(String),
     /// A refusal by the decisions in `membership`.
     Member(member::MemberRefusal),
+    Join(joining::JoinRefusal),
     Leaving(leaving::LeavingRefusal),
     Founding(Vec<founding::FoundingRefusal>),
 }

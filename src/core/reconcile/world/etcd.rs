@@ -12,12 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::chance::Chance;
 use super::history::{History, Id, List, founding_id, url, voters};
-use super::machine::{Log, Machine, Process, Server, Wanted};
+use super::machine::{Files, Log, Machine, Process, Server, Wanted};
 use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::joining::{self, JoinFacts, JoinRefusal};
 use crate::core::membership::member::Ids;
 use crate::core::membership::quorum;
 
 pub(super) type Violation = String;
+
+/// The usual quota of a member.
+pub(super) const QUOTA: u64 = 100;
 
 /// All servers, and all clusters that were ever founded on them.
 pub(super) struct World {
@@ -39,6 +43,12 @@ pub(super) struct World {
     pub recorded: BTreeMap<Server, Ids>,
     /// Options that no etcd starts with.
     pub unfit: BTreeSet<u32>,
+    /// Options with half the usual quota.
+    pub small_quota: BTreeSet<u32>,
+    /// The size of the database.
+    pub database: u64,
+    /// Whether the state that is applied lacks the keys of the CAs.
+    pub lacks_keys: bool,
     /// Whether the cluster is to be founded from a snapshot.
     pub restores: bool,
     pub k3s: bool,
@@ -91,6 +101,9 @@ impl World {
             had_quorum: BTreeSet::new(),
             recorded: BTreeMap::new(),
             unfit: BTreeSet::new(),
+            small_quota: BTreeSet::new(),
+            database: 1,
+            lacks_keys: false,
             restores: false,
             k3s: false,
             authority: 0,
@@ -107,6 +120,17 @@ impl World {
     /// Something happened that must never be. The first one is kept.
     pub(super) fn violated(&mut self, violation: Violation) {
         self.violation.get_or_insert(violation);
+    }
+
+    /// What stops a member with these options from joining. One that `has_certificates` needs no keys.
+    pub(super) fn join_obstacle(&self, wanted: Wanted, has_certificates: bool) -> Option<JoinRefusal> {
+        let quota = |files: Wanted| QUOTA / (1 + u64::from(self.small_quota.contains(&files.options)));
+        joining::obstacle(&JoinFacts {
+            has_ca_keys: Some(has_certificates || !self.lacks_keys),
+            database: Some(self.database),
+            quota: Some(quota(wanted)),
+            others_quota: self.machines.iter().filter_map(Machine::files_run).map(quota).min(),
+        })
     }
 
     /// Whether a process has the lock in a cluster.

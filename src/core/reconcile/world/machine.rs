@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::{Id, List};
+use crate::core::membership::damage::Damage;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::Ids;
+use crate::core::membership::standing::{Cause, Sight, Standing};
 
 /// A server, by its number.
 pub(super) type Server = usize;
@@ -33,12 +35,23 @@ pub(super) struct Log {
     pub id: Id,
     /// Whether one of its values differs from the history's.
     pub damaged: bool,
+    pub files: Files,
     /// How much of the history it holds.
     pub length: usize,
     /// The minor version whose format it has: an older one does not start.
     pub minor: u64,
     /// It holds entries of 3.5, which 3.7 can't read.
     pub old_entries: bool,
+}
+
+/// Whether etcd can read the files of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Files {
+    Whole,
+    /// No start has shown it yet.
+    Damaged,
+    /// The last start failed on them.
+    Failed,
 }
 
 impl Log {
@@ -171,6 +184,32 @@ impl Machine {
     /// Whether it has nothing of a member.
     pub(super) fn is_empty(&self) -> bool {
         self.log.is_none() && self.files.is_none() && self.process == Process::Stopped
+    }
+
+    pub(super) fn whole_log(&self) -> Option<&Log> {
+        self.log.as_ref().filter(|log| log.files == Files::Whole)
+    }
+
+    /// `fleet/members/sight.rs`.
+    pub(super) fn sight(&self) -> Sight {
+        let failure = match self.log {
+            Some(log) if log.files == Files::Failed => Some(Cause::Damaged(Damage::Files)),
+            _ => self.missing_mount().map(Cause::Unmounted),
+        };
+        Sight {
+            token: self.token.map(|token| token.to_string()),
+            data: self.log.is_some(),
+            runs: self.runs(),
+            has_leader: self.knows_leader,
+            failure: failure.or((self.process == Process::Failed).then_some(Cause::Exits)),
+        }
+    }
+
+    pub(super) fn standing(&self, token: u32) -> Standing {
+        match self.up {
+            true => self.sight().standing(&[&token.to_string()]),
+            false => Standing::NotReached,
+        }
     }
 
     pub(super) fn is_set_back(&self) -> bool {

@@ -6,7 +6,7 @@
 //! * [`turn`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
 //! * [`rules`]: the invariants that must hold whenever the provider acts.
-//! * [`story`]: the user's changes, the faults between them, and the end. [`shared`]: time.
+//! * [`story`]: the user's changes, the faults between them, and the end, in which the user follows the remedies to a healthy cluster. [`shared`]: time.
 //!
 //! `WORLD_STORIES=100000 cargo test --lib reconcile::world` tells that many new ones.
 
@@ -36,7 +36,9 @@ use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestEr
 use crate::core::membership::member::MemberRefusal;
 use call::Why;
 use etcd::Violation;
-use story::{Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_difference, any_mishap, any_story};
+use story::{
+    Act, End, Event, Fault, Mishap, Stage, Story, any_action, any_difference, any_hindrance, any_mishap, any_story,
+};
 
 fn stories() -> u32 {
     let given = std::env::var("WORLD_STORIES").ok();
@@ -94,6 +96,9 @@ const WANTED: &[&str] = &[
     "copy replaced",
     "adopted",
     "recovered",
+    "recovered as advised",
+    "member that can't start replaced",
+    "left to another cluster",
     "reinstalled",
     "k3s founded",
     "k3s joined",
@@ -166,6 +171,32 @@ fn no_change_spreads_damage_or_follows_an_older_state() {
     let seen = play(&any_difference(), stories() / 5).seen;
     let tried = ["damaged member replaced", "older state applied"].map(|what| seen.contains_key(what));
     assert!(tried == [true; 2] || only_rules(), "{seen:?}");
+}
+
+#[test]
+fn no_member_leaves_that_can_not_join_again() {
+    let seen = play(&any_hindrance(), stories() / 10).seen;
+    let tried = ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| seen.contains_key(what));
+    assert!(tried == [true; 3] || only_rules(), "{seen:?}");
+}
+
+/// Two of three members can't start after a power cut.
+#[test]
+fn a_quorum_with_damaged_files_is_recovered() {
+    let applies = Act {
+        parallelism: 5,
+        ..Act::default()
+    };
+    let cut = Act {
+        roll: true,
+        faults: vec![(0, Fault::Corrupt(1)), (0, Fault::Corrupt(2))],
+        ..applies.clone()
+    };
+    let story = story(1, 3, vec![applies, cut]);
+    let mut stage = Stage::new(&story);
+    let end = stage.play(&story);
+    assert!(matches!(end, Ok(End::ConvergedAfter(_))), "{end:?}");
+    assert_eq!(stage.world.lock().seen["recovered as advised"], 1);
 }
 
 /// One server, a quorum or all.
@@ -269,7 +300,10 @@ fn a_cluster_that_had_a_quorum_is_never_founded_again() {
         let mut stage = Stage::new(&story);
         let end = stage.play(&story).unwrap();
         assert_eq!(end == End::Converged, mask == 0b001, "{story:?}: {end:?}");
-        assert_eq!(stage.world.lock().histories.len(), 1, "{story:?}");
+        let world = stage.world.lock();
+        let recovered = world.seen.get("recovered as advised").copied().unwrap_or(0);
+        assert_eq!(recovered, usize::from(mask == 0b011 && !story.k3s), "{story:?}");
+        assert_eq!(world.histories.len(), 1 + recovered, "{story:?}");
     }
 }
 

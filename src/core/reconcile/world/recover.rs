@@ -25,11 +25,11 @@ pub(super) struct Recovering<'a> {
 }
 
 impl Recovering<'_> {
-    /// The servers that are not lost, and have data of the old cluster.
+    /// The servers that are not lost, and have whole data of the old cluster.
     pub(super) fn with_old_data(&self, world: &World) -> Servers {
         let has_data = |server: &Server| {
             world.machines[*server]
-                .log
+                .whole_log()
                 .is_some_and(|log| log.history == self.history)
         };
         self.servers.difference(&self.lost).copied().filter(has_data).collect()
@@ -58,10 +58,8 @@ impl Backend for Recovering<'_> {
         let world = self.world.lock();
         let seen = |server: Server| match &world.machines[server] {
             machine if machine.up => Seen::Reached(Holding {
-                token: machine.token.map(|token| token.to_string()),
-                data: machine.log.is_some(),
+                sight: machine.sight(),
                 recovered: machine.log.is_some_and(|log| log.history != self.history),
-                leader: machine.knows_leader,
             }),
             _ => Seen::Unreached("down".to_owned()),
         };
@@ -96,7 +94,20 @@ impl Backend for Recovering<'_> {
     }
 
     async fn read_log(&self, _: &Wanted) -> Result<(), String> {
-        self.on(self.survivor, |_| {}).await
+        let starts = |world: &mut World| {
+            let is_old = world.machines[self.survivor]
+                .log
+                .is_some_and(|log| log.history == self.history);
+            if let Some(Err(violation)) = is_old.then(|| world.restart(self.survivor)) {
+                world.violated(violation);
+            }
+        };
+        self.on(self.survivor, starts).await?;
+        let machine = &self.world.lock().machines[self.survivor];
+        let is_made = machine.log.is_some_and(|log| log.history != self.history);
+        (is_made || machine.runs())
+            .then_some(())
+            .ok_or_else(|| "it does not start".to_owned())
     }
 
     async fn remake(&self, _: &Wanted, (): ()) -> Result<(), String> {

@@ -4,10 +4,12 @@ mod any;
 mod differences;
 mod ending;
 mod events;
+mod joins;
 mod machines;
+mod remedies;
 mod volumes;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::MutexGuard;
 use std::time::Duration;
 
@@ -17,12 +19,12 @@ use super::call::Why;
 use super::establish::Places;
 use super::etcd::{Violation, World};
 use super::history::voters;
-use super::machine::{Machine, Ports, Process as Runs, Server, Servers, Wanted};
+use super::machine::{Files, Machine, Ports, Process as Runs, Server, Servers, Wanted};
 use super::shared::{Shared, at};
 use super::terraform::{Config, PlanRefused, Replace, Run, State};
 use crate::core::membership::quorum;
 
-pub(super) use any::{any_action, any_difference, any_mishap, any_story};
+pub(super) use any::{any_action, any_difference, any_hindrance, any_mishap, any_story};
 pub(super) use events::Event;
 use machines::{boot, reinstall, wipe};
 pub(super) use volumes::Mishap;
@@ -40,6 +42,8 @@ pub(super) enum Fault {
     Stop(Server),
     /// The data directory is gone.
     Wipe(Server),
+    /// Its data is there, and etcd can't read it.
+    Corrupt(Server),
     /// The data of the first one's member takes the place of the second one's, as on a machine that was cloned.
     Copy(Server, Server),
     /// The servers of these bits don't reach the others.
@@ -107,7 +111,7 @@ fn bits(mask: u16) -> Servers {
     (0..SERVERS).filter(|server| mask & (1 << server) != 0).collect()
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum End {
     /// Everything is as configured, and a second run finds nothing to do.
     Converged,
@@ -126,6 +130,10 @@ pub(super) struct Stage {
     token: u32,
     processes: usize,
     rounds: usize,
+    /// How many applies have run to their end.
+    applies: Cell<usize>,
+    /// Whether the cluster was made by other means.
+    adopted: bool,
 }
 
 impl Stage {
@@ -150,6 +158,8 @@ impl Stage {
             token: 0,
             processes: story.processes,
             rounds: 0,
+            applies: Cell::new(0),
+            adopted: false,
         }
     }
 
@@ -403,6 +413,15 @@ impl Stage {
             Fault::Crash(server) if world.machines[server].runs() => world.machines[server].end(Runs::Crashed),
             Fault::Stop(server) => world.machines[server].end(Runs::Stopped),
             Fault::Wipe(server) => wipe(world, server),
+            Fault::Corrupt(server) => {
+                let machine = &mut world.machines[server];
+                if let Some(log) = &mut machine.log {
+                    log.files = Files::Damaged;
+                    if machine.runs() {
+                        machine.end(Runs::Crashed);
+                    }
+                }
+            }
             Fault::Copy(from, to) => {
                 let has_member = |server: Server| world.machines[server].log.is_some() && !world.is_copy(server);
                 let same_cluster = world.machines[from].token == world.machines[to].token;
@@ -450,7 +469,10 @@ impl Stage {
         led.next().is_some_and(|(history, of)| {
             let with_data = voters(of.list()).filter(|(id, one)| {
                 let machine = &world.machines[one.server];
-                counts(machine) && machine.log.is_some_and(|log| log.history == history && log.id == *id)
+                counts(machine)
+                    && machine
+                        .whole_log()
+                        .is_some_and(|log| log.history == history && log.id == *id)
             });
             with_data.count() >= quorum(voters(of.list()).count())
         })
@@ -472,6 +494,7 @@ impl Stage {
     }
 
     async fn run(&self, run: Run) -> Result<Run, Violation> {
+        self.applies.set(self.applies.get() + 1);
         let run = RefCell::new(run);
         self.until_done(Run::drive(&run, &self.world)).await?;
         Ok(run.into_inner())

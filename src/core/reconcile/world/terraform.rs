@@ -15,6 +15,7 @@ use super::etcd::World;
 use super::machine::{Addresses, Ports, Server, Servers, Wanted};
 use super::turn::Process;
 use crate::core::membership::incarnation::Incarnation;
+use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::leaving::Fate;
 use crate::core::membership::ordering::Size;
 use crate::core::membership::phase::Phase;
@@ -120,6 +121,7 @@ pub(super) enum PlanRefused {
     Version,
     TwoApplies,
     OlderState,
+    Join(JoinRefusal),
 }
 
 impl Run {
@@ -150,7 +152,7 @@ impl Run {
             let before = before.map(|(server, one)| (server, MemberState { orphan: true, ..one }));
             state.deposed.extend(before);
         }
-        state.check_plan(world, config)?;
+        state.check_plan(world, config, &replace.members)?;
         let first = token * 8;
         let mut run = Self {
             token: state.cluster.as_ref().map_or(token, |cluster| cluster.token),

@@ -81,6 +81,10 @@ impl bring_up::etcd::Backend for Member<'_> {
     }
 
     async fn add_learner(&self, survey: &Survey) -> Result<(), Why> {
+        let has_certificates = self.world.lock().machines[self.plan.server].files.is_some();
+        if let Some(refusal) = self.world.lock().join_obstacle(self.plan.wanted, has_certificates) {
+            return Err(Why::Join(refusal));
+        }
         self.until_listed(|world| {
             let locked = self.is_locked(world, survey);
             world.may_add(survey.history, survey, locked)?;

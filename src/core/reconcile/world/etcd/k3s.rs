@@ -32,6 +32,7 @@ impl World {
             id,
             length,
             minor: files.minor,
+            files: Files::Whole,
             old_entries: false,
         });
         Ok(())

@@ -46,6 +46,11 @@ impl World {
             machine.end(Process::Failed);
             return Ok(());
         };
+        if log.files != Files::Whole {
+            log.files = Files::Failed;
+            machine.end(Process::Failed);
+            return Ok(());
+        }
         let of = &self.histories[log.history];
         let listed = of
             .list()
@@ -115,6 +120,7 @@ impl World {
         self.note("join");
         Some(Log {
             damaged: self.is_leader_damaged(history),
+            files: Files::Whole,
             history,
             id,
             length: 0,
@@ -146,6 +152,7 @@ impl World {
         self.note("found");
         Ok(Some(Log {
             damaged: false,
+            files: Files::Whole,
             history,
             id,
             length: 1,

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::joins::Hindrance;
 use super::{Act, Event, Fault, Mishap, SERVERS, Story};
 
 fn any_fault() -> impl Strategy<Value = Fault> {
@@ -14,6 +15,7 @@ fn any_fault() -> impl Strategy<Value = Fault> {
         3 => server.clone().prop_map(Fault::Crash),
         1 => server.clone().prop_map(Fault::Stop),
         2 => server.clone().prop_map(Fault::Wipe),
+        2 => server.clone().prop_map(Fault::Corrupt),
         1 => pair.prop_map(|(from, to)| Fault::Copy(from, to)),
         1 => server.clone().prop_map(Fault::Full),
         1 => server.prop_map(Fault::Port),
@@ -143,6 +145,23 @@ pub(crate) fn any_difference() -> impl Strategy<Value = Story> {
             ..story.acts.swap_remove(0)
         };
         story.k3s &= matches!(event, Event::Damage(_));
+        story.acts = vec![founds, meets];
+        story
+    })
+}
+
+/// A new etcd cluster that can't take every member.
+pub(crate) fn any_hindrance() -> impl Strategy<Value = Story> {
+    let hindrance = prop::sample::select(&[Hindrance::NoCaKeys, Hindrance::NoSpace, Hindrance::SmallerQuota][..]);
+    (of_etcd(), hindrance).prop_map(|(mut story, hindrance)| {
+        let founds = Act {
+            parallelism: 10,
+            ..Act::default()
+        };
+        let meets = Act {
+            event: Some(Event::Hindrance(hindrance)),
+            ..story.acts.swap_remove(0)
+        };
         story.acts = vec![founds, meets];
         story
     })

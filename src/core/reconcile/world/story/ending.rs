@@ -10,51 +10,35 @@ use crate::core::reconcile::world::machine::{Process as Runs, Server, Servers};
 use crate::core::reconcile::world::terraform::Replace;
 
 impl Stage {
-    /// All faults are gone, and the user applies until nothing changes any more. After a refusal, the user brings back all listed members, as the
-    /// error advises, and tries again.
+    /// All faults are gone. The user follows the remedies to a healthy cluster, and then asks for the desired one again.
     pub(super) async fn bring_to_its_end(&mut self) -> Result<End, Violation> {
         self.end_faults();
-        let end = self.converge().await?;
-        if end == End::Converged || !self.can_live() {
-            return Ok(end);
-        }
-        let desired = self.config.clone();
-        // Include the founders: they count until the founding is observed to be complete.
-        let listed = {
-            let world = self.world();
-            let lives = world.histories.iter().filter(|of| of.led && !of.over);
-            let founders: Servers = lives.flat_map(|of| of.founders.keys().copied()).collect();
-            world.listed().union(&founders).copied().collect::<Servers>()
-        };
-        // All members in the place of others at once take two applies, as the refusal says.
-        let once = !desired.members.is_disjoint(&listed);
-        let mut back = self.bring_back(&listed, &end).await?;
-        if back != End::Converged && !is_for_the_user(&back) {
-            // Another one that is to leave in the same apply needs the quorum which is to come back.
-            let all = &(&listed | &desired.servers) | &self.state.members();
-            back = self.bring_back(&all, &back).await?;
-        }
-        if back != End::Converged && !is_for_the_user(&back) {
-            // `FoundingRefusal::HalfFounded` advises the servers of the state.
-            back = self
-                .bring_back(&self.state.ports().into_keys().collect(), &back)
-                .await?;
-        }
-        for (what, desired) in [("brought back", None), ("brought to the desired state", Some(desired))] {
-            if desired.is_some() && !once {
+        self.wait()?;
+        if !self.has_way_out() {
+            // The applies may complete a bootstrap.
+            let end = self.converge().await?;
+            if end == End::Converged || !self.has_way_out() {
                 return Ok(end);
             }
-            if let Some(desired) = desired {
-                self.config = desired;
-                back = self.converge().await?;
-            }
-            match back {
+        }
+        let desired = self.config.clone();
+        let Some(refused) = self.follow_remedies().await? else {
+            return Ok(End::Converged);
+        };
+        // All members in the place of others at once take two applies, as the refusal says.
+        if !desired.members.is_disjoint(&self.world().listed()) {
+            self.config = desired;
+            match self.converge().await? {
                 End::Converged => {}
-                ref back if is_for_the_user(back) => return Ok(end),
-                back => return Err(format!("the cluster could live, and is not {what}: {back:?}")),
+                end if needs_two_steps(&end) => drop(self.follow_remedies().await?),
+                end => {
+                    return Err(format!(
+                        "the cluster is healthy, and is not brought to the desired state: {end:?}"
+                    ));
+                }
             }
         }
-        Ok(End::ConvergedAfter(Box::new(end)))
+        Ok(End::ConvergedAfter(Box::new(refused)))
     }
 
     pub(super) fn end_faults(&self) {
@@ -66,22 +50,6 @@ impl Stage {
             boot(&mut world, server);
         }
         world.faults += 1;
-    }
-
-    /// Members on all of these servers, at the ports that they had.
-    async fn bring_back(&mut self, servers: &Servers, end: &End) -> Result<End, Violation> {
-        self.config.servers.clone_from(servers);
-        self.config.members.clone_from(servers);
-        self.config.ports = self.state.ports();
-        // Options that stopped a member are mended before its port changes, as `MemberRefusal::StartedOnly` advises.
-        let machines = self.world().machines.clone();
-        for server in servers.iter().filter(|server| !machines[**server].runs()) {
-            if let Some(files) = machines[*server].files {
-                self.config.ports.insert(*server, files.port);
-            }
-        }
-        self.tell(|| format!("{end:?}; bringing back {servers:?}"));
-        self.converge().await
     }
 
     /// The user applies the same until nothing changes any more, and does what each plan says of copied data.
@@ -105,7 +73,7 @@ impl Stage {
     }
 
     /// `Damage::advice`. Returns whether that helped.
-    async fn mend_copies(&mut self) -> Result<bool, Violation> {
+    pub(super) async fn mend_copies(&mut self) -> Result<bool, Violation> {
         let copies = self.copies();
         for (copy, original) in &copies {
             if self.goes_on_elsewhere(*copy, *original) {
@@ -147,7 +115,7 @@ impl Stage {
 
     /// An object whose successor was not created any more is deleted first, and that may need members that are down. They are mended alone
     /// (`-target`). Returns whether that helped.
-    async fn mend_others_first(&mut self) -> Result<bool, Violation> {
+    pub(super) async fn mend_others_first(&mut self) -> Result<bool, Violation> {
         if !self.state.has_deposed() {
             return Ok(false);
         }
@@ -175,30 +143,38 @@ impl Stage {
         copy.runs() && !original.runs() && original.log.is_some()
     }
 
+    /// One plan, and its apply if it has changes. An apply that succeeds ends as refused for no reason.
+    pub(super) async fn apply_once(&mut self) -> Result<End, Violation> {
+        self.wait()?;
+        let can_live = self.can_live();
+        let run = match self.plan(&Replace::default(), 10, false) {
+            Ok(run) if run.is_nothing() => {
+                self.is_converged()?;
+                if self.can_live() && !run.state.is_founded() {
+                    return Err("a refresh of a living cluster does not remember its quorum".to_owned());
+                }
+                return Ok(End::Converged);
+            }
+            Ok(run) => run,
+            Err(refused) => return Ok(End::PlanRefused(refused)),
+        };
+        let run = self.run(run).await?;
+        self.state = run.state;
+        if can_live && !self.can_live() {
+            return Err(format!("the cluster lived, and an apply ended it: {:?}", run.failed));
+        }
+        let mut failed = run.failed;
+        failed.sort_by_key(|(server, _)| *server);
+        Ok(End::Refused(failed))
+    }
+
     async fn apply_until_settled(&mut self) -> Result<End, Violation> {
         let mut before = None;
         loop {
-            self.wait()?;
-            let can_live = self.can_live();
-            let run = match self.plan(&Replace::default(), 10, false) {
-                Ok(run) if run.is_nothing() => {
-                    self.is_converged()?;
-                    if self.can_live() && !run.state.is_founded() {
-                        return Err("a refresh of a living cluster does not remember its quorum".to_owned());
-                    }
-                    return Ok(End::Converged);
-                }
-                Ok(run) => run,
-                Err(refused) => return Ok(End::PlanRefused(refused)),
-            };
-            let run = self.run(run).await?;
-            self.state = run.state;
-            if can_live && !self.can_live() {
-                return Err(format!("the cluster lived, and an apply ended it: {:?}", run.failed));
+            let end = self.apply_once().await?;
+            if !matches!(end, End::Refused(_)) {
+                return Ok(end);
             }
-            let mut failed = run.failed;
-            failed.sort_by_key(|(server, _)| *server);
-            let end = End::Refused(failed);
             if end != End::Refused(Vec::new()) && before.as_ref() == Some(&end) {
                 return Ok(end);
             }
@@ -288,8 +264,8 @@ impl Stage {
     }
 }
 
-/// Whether only another configuration can end it.
-fn is_for_the_user(end: &End) -> bool {
+/// Whether the configuration can't be reached in one step, or at all.
+fn needs_two_steps(end: &End) -> bool {
     match end {
         End::Converged | End::ConvergedAfter(_) => false,
         End::Refused(all) => all.iter().any(|(_, why)| needs_another_configuration(why)),
@@ -299,7 +275,7 @@ fn is_for_the_user(end: &End) -> bool {
 
 fn needs_another_configuration(why: &Why) -> bool {
     match why {
-        Why::StillInUse | Why::HoldsData | Why::Vacating(_) => true,
+        Why::Join(_) | Why::StillInUse | Why::HoldsData | Why::Vacating(_) => true,
         Why::Member(refusal) => matches!(
             refusal,
             member::MemberRefusal::Skew { .. }

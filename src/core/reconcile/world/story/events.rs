@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::membership::recovery;
-use crate::core::reconcile::recover::recover;
+use crate::core::reconcile::recover::{self as recovering, recover};
 use crate::core::reconcile::upkeep::Obstacle;
 use crate::core::reconcile::upkeep::defragment::defragment;
 use crate::core::reconcile::upkeep::restart::restart;
@@ -26,6 +26,8 @@ pub(crate) enum Event {
     Damage(usize),
     /// The cluster grows or gets another CA, and the user applies the act's changes with the state from before.
     OlderState { rotates: bool },
+    /// New members can't join as they are, and the user replaces one.
+    Hindrance(joins::Hindrance),
     /// Two calls of `etcd_restart` run at the same time.
     Restart,
     /// `etcd_defragment` runs beside `etcd_restart`.
@@ -52,10 +54,16 @@ impl Stage {
         match event {
             Event::Damage(member) => return self.damage(member, act).await,
             Event::OlderState { rotates } => return self.older_state(rotates, act).await,
+            Event::Hindrance(hindrance) => return self.hinder_joins(hindrance, act).await,
             _ => {}
         }
         // These need the user.
-        let passes = |(_, fault): &(usize, Fault)| !matches!(fault, Fault::Wipe(_) | Fault::Copy(..) | Fault::Stop(_));
+        let passes = |(_, fault): &(usize, Fault)| {
+            !matches!(
+                fault,
+                Fault::Wipe(_) | Fault::Corrupt(_) | Fault::Copy(..) | Fault::Stop(_)
+            )
+        };
         let act = Act {
             parallelism: act.parallelism,
             killed: act.killed,
@@ -71,7 +79,7 @@ impl Stage {
                     .await
             }
             Event::Restart | Event::Defragmentation => self.invoke(event, &act).await,
-            Event::Reinstall(_) | Event::Damage(_) | Event::OlderState { .. } => Ok(()),
+            Event::Reinstall(_) | Event::Damage(_) | Event::OlderState { .. } | Event::Hindrance(_) => Ok(()),
         }
     }
 
@@ -136,6 +144,7 @@ impl Stage {
         {
             return Ok(());
         }
+        self.adopted = true;
         for server in &self.config.members {
             let machine = &mut self.world().machines[*server];
             (machine.foreign, machine.token, machine.object) = (true, None, None);
@@ -147,6 +156,69 @@ impl Stage {
             now => Err(format!(
                 "an adoption ends as {end:?}, with {now:?} in place of {before:?}"
             )),
+        }
+    }
+
+    /// An apply with a `recovery` in which no server is lost.
+    pub(super) async fn recover_from(
+        &mut self,
+        survivor: Server,
+    ) -> Result<Result<(), recovering::Obstacle>, Violation> {
+        self.token += 1;
+        self.applies.set(self.applies.get() + 1);
+        let (world, servers) = (self.world.clone(), self.state.servers());
+        let history = self.world().machines[survivor].log.map_or(0, |log| log.history);
+        let wanted = recovery::Wanted {
+            before: self.state.token().unwrap_or_default().to_string(),
+            after: self.token.to_string(),
+            survivor: name(survivor),
+            lost: Default::default(),
+        };
+        let backend = Recovering {
+            world: &world,
+            servers: servers.clone(),
+            lost: Servers::new(),
+            survivor,
+            history,
+            token: self.token,
+        };
+        let outcome = self.until_done(recover(&backend, &wanted)).await?;
+        self.tell(|| format!("recovery from s{survivor}: {outcome:?}"));
+        if outcome.is_ok() {
+            self.world().note("recovered as advised");
+            // The same apply goes on with the members.
+            self.applies.set(self.applies.get() - 1);
+            self.state.recover(backend.token, survivor, &backend.lost);
+            self.config.ports = self.state.ports();
+            self.forget_other_machines(&servers);
+            (self.config.servers, self.config.members) = (servers.clone(), servers);
+        }
+        Ok(outcome)
+    }
+
+    /// Servers with files of the old cluster are refused, so the user installs them again.
+    fn forget_other_machines(&self, servers: &Servers) {
+        for server in (0..SERVERS).filter(|server| !servers.contains(server)) {
+            self.world().machines[server] = Machine::new();
+        }
+    }
+
+    /// No delete with a state from before a recovery may touch the recovered cluster.
+    async fn destroy_with(&mut self, older: State) -> Result<(), Violation> {
+        let newer = std::mem::replace(&mut self.state, older);
+        if let Ok(run) = self.plan(&Replace::default(), 10, true) {
+            self.run(run).await?;
+        }
+        self.state = newer;
+        let world = self.world();
+        match self
+            .config
+            .members
+            .iter()
+            .find(|server| !world.machines[**server].runs())
+        {
+            Some(server) => Err(format!("a destroy with an older state has stopped s{server}")),
+            None => Ok(()),
         }
     }
 
@@ -194,15 +266,14 @@ impl Stage {
                 ));
             }
         }
+        let older = self.state.clone();
         self.state.recover(backend.token, survivor, &backend.lost);
         (self.config.servers, self.config.members) = (left.clone(), left);
         let end = self.converge().await?;
-        // Servers with files of the old cluster are refused, so the user installs them again.
-        for server in (0..SERVERS).filter(|server| !self.config.servers.contains(server)) {
-            self.world().machines[server] = Machine::new();
+        self.forget_other_machines(&self.config.servers);
+        match end {
+            End::Converged => self.destroy_with(older).await,
+            end => Err(format!("a recovered cluster ends as {end:?}")),
         }
-        (end == End::Converged)
-            .then_some(())
-            .ok_or_else(|| format!("a recovered cluster ends as {end:?}"))
     }
 }

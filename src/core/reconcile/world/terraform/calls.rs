@@ -7,10 +7,11 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use super::super::call::Outcome;
 use super::super::leave::{self, Leave};
 use super::super::shared::Shared;
-use super::super::turn::Process;
+use super::super::turn::{Process, name};
 use super::{ActiveCall, Delete, Made, Planned, Run};
 use crate::core::membership::incarnation::is_superseded;
 use crate::core::membership::leaving::{ClusterPlan, Fate};
+use crate::core::membership::standing::Strangers;
 
 /// Terraform plans so many members at once that it comes to their cluster in time.
 const SEVERAL: usize = 4;
@@ -81,6 +82,12 @@ impl Run {
 }
 
 impl Delete {
+    fn strangers(&self, world: &Shared, token: u32) -> Strangers {
+        let world = world.lock();
+        let standing = |server: &usize| (name(*server), world.machines[*server].standing(token));
+        Strangers::among(&self.servers.iter().map(standing).collect())
+    }
+
     /// Whether the member's server says that it belongs to another object. One that is down says nothing.
     async fn has_successor(&self, world: &Shared, process: &Process, token: u32) -> bool {
         world.moment().await;
@@ -103,6 +110,10 @@ async fn make(planned: Planned, process: &Process, world: &Shared, plan: Cluster
                 if !delete.superseded {
                     world.lock().left.insert(delete.server);
                 }
+                return (made, Outcome::Done);
+            }
+            if delete.strangers(world, token).are_all {
+                world.lock().note("left to another cluster");
                 return (made, Outcome::Done);
             }
             let leave = Leave {

@@ -4,11 +4,17 @@ use super::{Config, PlanRefused, State};
 use crate::core::membership::ordering::is_deadlock;
 use crate::core::reconcile::world::establish::names;
 use crate::core::reconcile::world::etcd::World;
+use crate::core::reconcile::world::machine::Servers;
 
 impl State {
     /// Also tells the rules what the run is to keep. `config` is `None` for a destroy.
-    pub(super) fn check_plan(&self, world: &mut World, config: Option<&Config>) -> Result<(), PlanRefused> {
-        world.authority = self.authority;
+    pub(super) fn check_plan(
+        &self,
+        world: &mut World,
+        config: Option<&Config>,
+        replace: &Servers,
+    ) -> Result<(), PlanRefused> {
+        (world.authority, world.lacks_keys) = (self.authority, self.lacks_keys);
         world.keeps_three = config.is_some_and(|config| config.members.len() >= 3)
             && world.damaged().1 >= 3
             && self.members.values().all(|member| member.servers.len() >= 3);
@@ -17,6 +23,13 @@ impl State {
         };
         if !world.k3s && !cluster.recovers && world.is_newer_than(cluster.token, self.authority, &cluster.servers) {
             return Err(PlanRefused::OlderState);
+        }
+        let is_created = |server: &&usize| replace.contains(server) || !self.members.contains_key(server);
+        for server in config.members.iter().filter(is_created) {
+            let keeps_files = !replace.contains(server) && world.machines[*server].files.is_some();
+            if let Some(refusal) = world.join_obstacle(config.wanted, keeps_files) {
+                return Err(PlanRefused::Join(refusal));
+            }
         }
         let planned = names(&config.servers);
         let mut upgraded = { self.members.iter() }

@@ -68,6 +68,8 @@ pub(crate) struct State {
     pub(super) deposed: Vec<(Server, MemberState)>,
     /// The cluster's CA.
     pub(crate) authority: u32,
+    /// It was imported without the keys of the CAs.
+    pub(crate) lacks_keys: bool,
 }
 
 impl State {
@@ -135,6 +137,13 @@ impl State {
             (cluster.token, cluster.founders, cluster.phase) = (token, [survivor].into(), Phase::Founded);
             (cluster.recovers, cluster.views_differ) = (true, true);
         }
+    }
+
+    pub(crate) fn servers(&self) -> Servers {
+        self.cluster
+            .iter()
+            .flat_map(|cluster| cluster.servers.clone())
+            .collect()
     }
 
     pub(crate) fn ports(&self) -> Ports {
