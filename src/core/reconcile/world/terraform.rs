@@ -45,6 +45,10 @@ impl Config {
         }
     }
 
+    pub(super) fn asks_the_same(&self, other: &Self) -> bool {
+        (&self.members, self.wanted, self.ports()) == (&other.members, other.wanted, other.ports())
+    }
+
     fn ports(&self) -> Ports {
         let ports = self
             .servers

@@ -47,7 +47,7 @@ impl Stage {
         for _ in 0..3 * MOST_APPLIES {
             self.wait()?;
             let (config, token) = (self.config.clone(), self.state.token());
-            self.follow_warnings(last.is_some() && config == self.as_it_was())
+            self.follow_warnings(last.is_some() && config.asks_the_same(&self.as_it_was()))
                 .await?;
             let end = match self.apply_once().await? {
                 End::Converged if self.applies.get() <= until => {
@@ -63,7 +63,7 @@ impl Stage {
                     end
                 }
             };
-            if config != self.config || token != self.state.token() {
+            if !config.asks_the_same(&self.config) || token != self.state.token() {
                 first.get_or_insert(end);
             }
         }
@@ -159,8 +159,9 @@ impl Stage {
                     | MemberRefusal::Skew { .. }
                     | MemberRefusal::Version { .. },
                 ) => self.revert_version(),
-                // Both say to apply again first.
+                // These say to apply again first.
                 Why::Member(MemberRefusal::JoinFirst { .. } | MemberRefusal::K3s(NotNow::InDoubt))
+                | Why::Pairs
                 | Why::Late
                 | Why::Halted
                     if !again => {}
