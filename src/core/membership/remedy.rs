@@ -182,8 +182,8 @@ impl fmt::Display for Remedy {
             ),
             Self::Restore => write!(f, "No server has member data. {ETCD_IS_LOST}."),
             Self::RotateCas => f.write_str(
-                "If the keys are lost, have the cluster make new CAs: set `tls.ca_rotation` of the etcd_cluster to a new value, change nothing else, and \
-                 apply three times. See \"Rotate the CAs\" in the guide \"TLS\".",
+                "If the keys are lost, have the cluster make new CAs: set `tls.ca_rotation` of the etcd_cluster to a new value, and \
+                 apply three times. If the CAs were your own, also remove their certificates from `tls`. See \"Rotate the CAs\" in the guide \"TLS\".",
             ),
             Self::RaiseQuota { bytes } => write!(f, "Set `quota-backend-bytes` in the `config` of all members to at least {bytes}, and apply."),
         }
