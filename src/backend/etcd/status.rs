@@ -33,8 +33,6 @@ use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_fil
 
 /// How far back rejected connections are counted.
 const REJECTED_WITHIN: Duration = Duration::from_secs(600);
-/// How long dialling a peer may take, in seconds.
-const DIALLING: u64 = 3;
 /// How long a question that needs a quorum may take.
 const QUESTION: Duration = Duration::from_secs(5);
 const LOOK: Fragment = Fragment::steps(
@@ -223,20 +221,9 @@ async fn dial_peers(
         })
     });
     let targets: Vec<Target> = targets.collect();
-    let script = dialling::append(Script::new("dialling the peers"), &targets, DIALLING, 1);
-    let Some(model) = cluster.servers.get(from.as_str()) else {
-        return BTreeMap::new();
-    };
-    let Ok(host) = connections.connect(model, Duration::from_secs(DIALLING), false).await else {
-        return BTreeMap::new();
-    };
-    match host.run_checked(&script).await {
-        Ok(output) => {
-            let mut dialled = dialling::outcomes(&output, DIALLING);
-            dialled.retain(|_, outcome| *outcome != Dialled::NoProgram);
-            dialled
-        }
-        Err(_) => BTreeMap::new(),
+    match cluster.servers.get(from.as_str()) {
+        Some(model) => dialling::dial_peers(connections, model, &targets).await,
+        None => BTreeMap::new(),
     }
 }
 

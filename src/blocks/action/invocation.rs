@@ -114,6 +114,11 @@ impl<'a> Invocation<'a> {
                  of the members back, and invoke the action again.",
             ),
             Obstacle::Late(error) => self.busy(&error),
+            Obstacle::Timeout => self.trouble(
+                "has an unfinished action",
+                "The action's `timeout` ended while it asked the members. Completed steps are not undone. If `terraform plan` reports a member that \
+                 is down, repair that member. Otherwise raise `timeout`. Then invoke the action again.",
+            ),
             Obstacle::Stopped => self.stopped(),
             Obstacle::Refused { server, refusal, down } => {
                 let mut detail = format!("The member on {server} was not restarted: {refusal}.");

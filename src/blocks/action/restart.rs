@@ -18,11 +18,12 @@ use crate::core::membership::pairs;
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet};
 use crate::core::reconcile::upkeep::restart::{Backend, restart};
+use crate::core::topology::Dialled;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
-use crate::fleet::members::comparison;
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::{closed, comparison};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, Progress};
 use crate::plugin::declare::attributes;
@@ -179,6 +180,32 @@ impl Backend for Restarting<'_> {
             Some((from, to)) => Err(format!("{from} is not connected to {to}")),
             None => Ok(()),
         }
+    }
+
+    async fn check_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
+        let (invocation, answering) = (self.members.invocation, before.list.answering());
+        let is_asked =
+            |from: &str, to: &str| (from == name && answering.contains(to)) || (to == name && answering.contains(from));
+        let (mut closed, answer) = tokio::join!(
+            closed::find(
+                invocation.connections,
+                &invocation.model,
+                &invocation.topology,
+                is_asked
+            ),
+            self.members.etcd_client.ask(name, QUESTION)
+        );
+        // A member that is still starting may not listen yet.
+        closed.retain(|one| answer.is_ok() || one.outcome != Dialled::Refused);
+        if closed.is_empty() {
+            return Ok(());
+        }
+        let detail = format!(
+            "The member on {name} was restarted, and is not connected with all other members. No further member was restarted.{} Then invoke this \
+             action again with the remaining `servers`.",
+            closed::paragraphs(&closed)
+        );
+        Err(invocation.trouble("has a closed peer port", detail))
     }
 
     fn report_back(&self, name: &str, after: Duration) {

@@ -38,6 +38,8 @@ const LOOKS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 
 /// How often one run writes the files of a running member. A server that never reports them as right would keep the loop going.
 pub const MOST_INSTALLS: u8 = 3;
+/// How often one run starts a member with its data. A process that keeps exiting would keep the loop going.
+const MOST_RESUMES: u8 = 2;
 
 /// A member that is to be there.
 #[derive(Clone, Debug)]
@@ -152,12 +154,16 @@ async fn bring_up<B: Backend, K: Kind<B>>(
         restarted: false,
         began_empty: false,
         installs: 0,
+        resumes: 0,
+        may_resume: !K::MAY_END_WHILE_STARTING,
+        others_checked: None,
         patience: None,
     };
     let outcome = run.reconcile(kind).await;
     if let (Err(_), true, Some(restarting)) = (&outcome, run.restarted, &run.restarting) {
         restarting.fail();
     }
+    session.setbacks.note_end(&desired.server, outcome.is_ok());
     run.end_turn().await;
     let stays = match &outcome {
         Ok(_) => true,
@@ -204,6 +210,11 @@ struct Run<'a, B: Backend> {
     /// The run started it without data, so it has no other member's.
     began_empty: bool,
     installs: u8,
+    resumes: u8,
+    /// Whether an exit of the member leads to a start. A process that keeps exiting may have run at the first look.
+    may_resume: bool,
+    /// When the run began to wait for a quorum, or last looked whether one can come about.
+    others_checked: Option<Instant>,
     patience: Option<Patience>,
 }
 
@@ -241,6 +252,12 @@ impl<B: Backend> Run<'_, B> {
                 // It has ended after its restart. Another start would give the turn to the next member, as if this one were well.
                 Step::Install(Start::Resume) if self.restarted && !K::MAY_END_WHILE_STARTING => {
                     return Err(backend.exited_error().await.into());
+                }
+                Step::Install(Start::Resume | Start::AsItIs)
+                    if self.resumes >= MOST_RESUMES && !K::MAY_END_WHILE_STARTING =>
+                {
+                    let exited = backend.exited_error().await;
+                    self.unless_stale(Err(exited.into())).await?;
                 }
                 Step::Install(start) => {
                     // It changes no list, and others that are to make the quorum may wait for their turn.
@@ -309,8 +326,10 @@ impl<B: Backend> Run<'_, B> {
         match start {
             Start::Restart | Start::Snapshot => self.may_restart()?,
             Start::Found | Start::Join => self.began_empty = true,
-            Start::Resume | Start::AsItIs | Start::No => {}
+            Start::Resume | Start::AsItIs => self.resumes = self.resumes.saturating_add(1),
+            Start::No => {}
         }
+        self.may_resume &= start == Start::No;
         let survey = self.survey.take();
         self.seen = self.backend.install(&self.seen, start, survey.as_ref()).await?;
         let memory = &mut self.memory;

@@ -7,6 +7,7 @@ mod measurements;
 mod once;
 mod plans;
 mod restarts;
+mod setbacks;
 mod sightings;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,6 +20,7 @@ pub use measurements::Measurements;
 pub use once::Once;
 pub use plans::{Plans, Restore};
 pub use restarts::{Restarting, Restarts};
+pub use setbacks::Setbacks;
 pub use sightings::Sightings;
 
 #[derive(Default)]
@@ -28,6 +30,7 @@ pub struct Session {
     pub plans: Plans,
     pub restarts: Arc<Restarts>,
     pub joins: Arc<Joins>,
+    pub setbacks: Setbacks,
     pub seen: Sightings,
     pub measured: Measurements,
     pub once: Once,
@@ -39,6 +42,7 @@ impl Session {
         self.departures.clear();
         self.plans.clear();
         self.restarts.forget_failure();
+        self.setbacks.clear();
         self.seen.clear();
         self.once.clear();
     }

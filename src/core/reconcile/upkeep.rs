@@ -25,6 +25,8 @@ pub enum Obstacle<E> {
     /// The turn did not come.
     #[strum(serialize = "turn-timeout")]
     Late(Late),
+    /// Its time ended before the next step.
+    Timeout,
     #[strum(serialize = "interrupted")]
     Stopped,
     /// A rule forbids the restart of this server's member.
@@ -84,7 +86,69 @@ pub async fn take_turn<B: Admin>(
     };
     tokio::select! {
         biased;
-        _ = limits.pause(limits.remaining() + GRACE) => Err(Obstacle::Stopped),
+        paused = limits.pause(limits.remaining() + GRACE) => Err(paused.map_or(Obstacle::Stopped, |()| Obstacle::Timeout)),
         taken = taken => taken,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use tokio::time::Instant;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::core::membership::member_list::MemberList;
+    use crate::core::reconcile::turn::Lock;
+
+    /// A cluster whose members never answer.
+    struct Silent;
+
+    #[async_trait]
+    impl Lock for Silent {
+        fn is_lost(&self) -> bool {
+            false
+        }
+
+        async fn release(self) {}
+    }
+
+    #[async_trait]
+    impl Admin for Silent {
+        type Survey = MemberList;
+        type Lock = Self;
+        type Error = ();
+
+        async fn survey(&self, _: Option<&str>) -> Result<Option<MemberList>, ()> {
+            std::future::pending().await
+        }
+
+        fn list(&self, survey: &MemberList) -> MemberList {
+            survey.clone()
+        }
+
+        async fn lock(&self, _: &MemberList, _: &Limits) -> Result<Self, ()> {
+            Ok(Self)
+        }
+
+        async fn move_leader(&self, _: &MemberList) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_of_the_time_is_no_request_to_stop() {
+        let limits = Limits {
+            deadline: Instant::now() + Duration::from_secs(60),
+            stop: CancellationToken::new(),
+        };
+        let session = Session::default();
+        let code = async || {
+            take_turn(&Silent, &session, None, &limits)
+                .await
+                .err()
+                .map(|why| why.code())
+        };
+        assert_eq!(code().await, Some("action-timeout"));
+        limits.stop.cancel();
+        assert_eq!(code().await, Some("action-interrupted"));
     }
 }

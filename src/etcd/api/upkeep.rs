@@ -6,6 +6,14 @@ use etcd_client::{AlarmAction, AlarmOptions, AlarmType, CompactionOptions, GetOp
 
 use super::{Alarm, Api, ApiError};
 
+pub struct KeysHash {
+    pub value: u32,
+    /// The revision of the member's last compaction.
+    pub compaction: i64,
+    /// The member's revision when it began to hash.
+    pub current: i64,
+}
+
 impl Api {
     /// The cluster's revision, read linearizably.
     ///
@@ -23,14 +31,18 @@ impl Api {
         Ok(answer.header().map_or(0, etcd_client::ResponseHeader::revision))
     }
 
-    /// The hash of this member's keys up to a revision, and the revision of its last compaction.
+    /// The hash of this member's keys up to a revision. Revision 0 is its current one.
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn hash(&self, revision: i64, timeout: Duration) -> Result<(u32, i64), ApiError> {
+    pub async fn hash(&self, revision: i64, timeout: Duration) -> Result<KeysHash, ApiError> {
         let mut client = self.client();
         let answer = self.call("endpoint hashkv", timeout, client.hash_kv(revision)).await?;
-        Ok((answer.hash(), answer.compact_version()))
+        Ok(KeysHash {
+            value: answer.hash(),
+            compaction: answer.compact_version(),
+            current: answer.header().map_or(0, etcd_client::ResponseHeader::revision),
+        })
     }
 
     /// Makes the member commit its database, as a side effect of hashing the whole file.

@@ -1,5 +1,6 @@
 //! Reads the revisions and hashes by which [`crate::core::membership::consistency`] compares the voters' data.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -37,8 +38,8 @@ fn subject(cluster: &str, kind: Kind, voters: usize) -> Subject {
     }
 }
 
-/// A linearizable read shows every write that any member had applied before it. Also returns the lowest revision, which all can hash.
-async fn revisions(voters: &[&Asked]) -> (Vec<Reading>, i64) {
+/// A linearizable read shows every write that any member had applied before it. Also returns each voter's revision.
+async fn revisions(voters: &[&Asked]) -> (Vec<Reading>, BTreeSet<i64>) {
     let reported = voters.iter().map(|(.., status)| status.revision).max().unwrap_or(0);
     let read = join_all(voters.iter().map(|(_, api, _)| api.revision(QUESTION))).await;
     let pairs = || {
@@ -54,17 +55,27 @@ async fn revisions(voters: &[&Asked]) -> (Vec<Reading>, i64) {
         hash: None,
     });
     let current = pairs().map(|((.., status), read)| read.unwrap_or(status.revision));
-    (readings.collect(), current.min().unwrap_or(0))
+    (readings.collect(), current.collect())
 }
 
 async fn by_hashes(subject: &Subject, voters: &[&Asked]) -> Option<Disagreement> {
-    let (mut readings, revision) = revisions(voters).await;
-    let hashes = join_all(voters.iter().map(|(_, api, _)| api.hash(revision, HASHING))).await;
+    let hash_all = |revision| join_all(voters.iter().map(move |(_, api, _)| api.hash(revision, HASHING)));
+    let lowest = |all: &BTreeSet<i64>| all.first().copied().unwrap_or(0);
+    let (mut readings, read) = revisions(voters).await;
+    // A quiet cluster may be compacted at its current revision. etcd answers for that number from a cache, and not at all after a restart.
+    // For revision 0 it reads its database.
+    let is_quiet = read.len() == 1;
+    let mut hashes = hash_all(if is_quiet { 0 } else { lowest(&read) }).await;
+    let hashed: BTreeSet<i64> = hashes.iter().flatten().map(|hash| hash.current).collect();
+    if is_quiet && hashed.len() > 1 {
+        // A write came between the answers.
+        hashes = hash_all(lowest(&revisions(voters).await.1)).await;
+    }
     for ((reading, hash), (.., status)) in readings.iter_mut().zip(hashes).zip(voters) {
-        reading.hash = hash.ok().map(|(value, compaction)| Hash {
+        reading.hash = hash.ok().map(|hash| Hash {
             version: status.version.clone(),
-            compaction,
-            value,
+            compaction: hash.compaction,
+            value: hash.value,
         });
     }
     compare(subject.clone(), &readings)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use time::OffsetDateTime;
 
+use super::closed::{self, Closed};
 use super::comparison;
 use super::down::{Standings, lines, who_is_down};
 use super::etcd_client::EtcdClient;
@@ -46,17 +47,25 @@ impl ClusterComplaints<'_> {
 
     /// A warning if the cluster has no quorum.
     pub async fn quorum(&self) -> Option<Diagnostic> {
-        self.lack(&self.standing().await)
+        self.lack(&self.standing().await).await
     }
 
     /// A warning if the cluster is known to have no quorum. Once for a cluster and run.
-    pub fn lack(&self, standing: &Standings) -> Option<Diagnostic> {
+    pub async fn lack(&self, standing: &Standings) -> Option<Diagnostic> {
         if standing.has_quorum() != Some(false) || !self.claim_message("quorum") {
             return None;
         }
         self.connections.session(self.cluster.token()).seen.note_no_quorum();
         let (voters, well) = standing.voters();
-        let (kind, name, down) = (self.kind, self.name, lines(&standing.down) + &self.dialled_names());
+        let runs = |server: &str| {
+            standing
+                .down
+                .iter()
+                .all(|one| one.server != server || one.standing.runs())
+        };
+        let closed = self.closed(|from, to| runs(from) && runs(to)).await;
+        let down = lines(&standing.down) + &closed::paragraphs(&closed) + &self.dialled_names();
+        let (kind, name) = (self.kind, self.name);
         Some(
             Warning::NoQuorum {
                 kind,
@@ -68,6 +77,17 @@ impl ClusterComplaints<'_> {
             }
             .into(),
         )
+    }
+
+    async fn closed(&self, is_asked: impl Fn(&str, &str) -> bool) -> Vec<Closed> {
+        closed::find(self.connections, self.cluster, self.etcd_client.topology(), is_asked).await
+    }
+
+    /// Of a member to which no peer has a connection: a warning if its peer port is closed to them.
+    pub async fn of_undialled(&self, server: &str, members: &[Member]) -> Option<Diagnostic> {
+        let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
+        let closed = self.closed(|from, to| to == server && listed.contains(from)).await;
+        (!closed.is_empty()).then(|| Finding::PeerPortClosed { server, closed }.into())
     }
 
     /// A paragraph for each server that the others reach by a DNS name.
@@ -91,7 +111,7 @@ impl ClusterComplaints<'_> {
             if standing.has_quorum() != Some(false) && standing.down.iter().any(|one| one.server == server) {
                 return Diagnostic::from(Warning::MemberCutOff { server }).into();
             }
-            return self.lack(&standing).into_iter().collect();
+            return self.lack(&standing).await.into_iter().collect();
         }
         let mut found: Diagnostics = self.of_position(server, status).await.into_iter().collect();
         if !status.errors.is_empty() {
@@ -159,11 +179,13 @@ impl ClusterComplaints<'_> {
 
     /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Once for a cluster and run.
     /// Only the servers that `members` lacks are asked, so a healthy cluster costs nothing.
-    pub async fn of_split(&self, api: &Api, members: &[Member]) -> Option<Diagnostic> {
+    pub async fn of_split(&self, server: &str, api: &Api, members: &[Member]) -> Option<Diagnostic> {
         if members.is_empty() {
             return None;
         }
-        let listed: BTreeSet<String> = self.etcd_client.names_of(members).into_values().collect();
+        // A member that was started by hand may list itself at a peer URL that names no server.
+        let listed = self.etcd_client.names_of(members).into_values();
+        let listed: BTreeSet<String> = listed.chain([server.to_owned()]).collect();
         let unlisted = self.cluster.servers.keys().filter(|name| !listed.contains(*name));
         let asked = unlisted.map(|name| async move {
             let answer = self.etcd_client.ask(name, QUESTION).await.ok();

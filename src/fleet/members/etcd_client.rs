@@ -141,6 +141,10 @@ impl<'a> EtcdClient<'a> {
         }
     }
 
+    pub fn topology(&self) -> &Topology {
+        self.topology
+    }
+
     /// Notes whether a quorum answers, and most members still don't give the same member list.
     pub fn note_doubt(&self, in_doubt: bool) {
         self.in_doubt.store(in_doubt, Ordering::Relaxed);

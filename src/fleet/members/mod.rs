@@ -5,6 +5,7 @@ pub mod ahead;
 pub mod borrowing;
 pub mod certificates;
 pub mod claim;
+pub mod closed;
 pub mod comparison;
 pub mod complaints;
 pub mod down;

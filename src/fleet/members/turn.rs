@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::survey::{QUESTION, Survey};
 use crate::core::membership::upkeep::{UNKNOWN_MEMBER, differing};
+use crate::core::reconcile::session::Session;
 use crate::core::reconcile::turn::{self, Late};
 use crate::etcd::api::Alarm;
 use crate::etcd::lock::{Lock, LockError};
@@ -18,6 +19,11 @@ pub enum TurnError {
     /// Other members of this run took all the time.
     #[error(transparent)]
     Late(#[from] Late),
+    /// The member of this server kept the turn, and did not come up.
+    #[error(
+        "it waited for the member of {0}, which has not become healthy. Fix the error that is reported for {0}, and apply again"
+    )]
+    Behind(String),
     /// Another process has the cluster's lock, or it can't be taken.
     #[error(transparent)]
     Lock(#[from] LockError),
@@ -39,6 +45,21 @@ pub enum TurnError {
     /// The provider is not configured.
     #[error(transparent)]
     Connections(#[from] ConnectionError),
+}
+
+impl TurnError {
+    /// Why the turn did not come in time in this run.
+    pub fn late(session: &Session) -> Self {
+        session.setbacks.overdue().map_or(Self::Late(Late), Self::Behind)
+    }
+
+    /// A further sentence, if more time may help.
+    pub fn advice(&self) -> &'static str {
+        match self {
+            Self::Late(_) | Self::Lock(_) => ". A higher value in `timeouts` lets the next apply wait longer",
+            _ => "",
+        }
+    }
 }
 
 /// The turn of a member of etcd.

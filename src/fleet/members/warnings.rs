@@ -1,5 +1,6 @@
 //! The warnings about members that contradict each other or the state. `docs/guides/codes.md` says what each means.
 
+use super::closed::{self, Closed};
 use crate::etcd::api::Member;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -11,6 +12,7 @@ pub(crate) const NEWER_STATE: &str = "Use the newest state and configuration. If
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Finding<'a> {
     MembersDiffer { name: &'a str, found: String },
+    PeerPortClosed { server: &'a str, closed: Vec<Closed> },
     UnknownLearner { name: &'a str, learner: &'a Member },
     UnknownVoters { name: &'a str, voters: Vec<&'a str> },
 }
@@ -24,6 +26,18 @@ impl From<Finding<'_>> for Diagnostic {
                 Diagnostic::warning(
                     code,
                     format!("The members of the cluster {name} hold different data"),
+                    detail,
+                )
+            }
+            Finding::PeerPortClosed { server, closed } => {
+                let detail = format!(
+                    "The member takes part in the cluster only through the connections that it opens itself. A restart of any member can't be \
+                     verified meanwhile.{}",
+                    closed::paragraphs(&closed)
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("The other members can't connect to the member on {server}"),
                     detail,
                 )
             }

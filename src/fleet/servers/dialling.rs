@@ -2,18 +2,39 @@
 //! silent address there keeps every other channel of the connection from being opened.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use super::connections::Connections;
+use crate::config::model::server::ServerModel;
 use crate::core::topology::{Address, Dialled};
 use crate::host::hosts_file::LOOK_UP;
 use crate::host::{Fragment, Output, Script};
 
 const RESOLVE: Fragment = Fragment::functions(include_str!("resolve.sh"), &[LOOK_UP]);
 
+/// How long dialling a peer may take, in seconds.
+const DIALLING: u64 = 3;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub name: String,
     pub address: Address,
     pub port: u16,
+}
+
+/// Dials each peer once from this server. Empty if the server can't tell.
+pub async fn dial_peers(connections: &Connections, from: &ServerModel, peers: &[Target]) -> BTreeMap<String, Dialled> {
+    if peers.is_empty() {
+        return BTreeMap::new();
+    }
+    let Ok(host) = connections.connect(from, Duration::from_secs(DIALLING), false).await else {
+        return BTreeMap::new();
+    };
+    let script = append(Script::new("dialling the peers"), peers, DIALLING, 1);
+    let output = host.run_checked(&script).await;
+    let mut dialled = output.map(|output| outcomes(&output, DIALLING)).unwrap_or_default();
+    dialled.retain(|_, outcome| *outcome != Dialled::NoProgram);
+    dialled
 }
 
 /// Appends the dialling of all targets at once, `tries` times each, for `seconds` at most. [`outcomes`] reads what it prints.

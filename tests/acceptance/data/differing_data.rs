@@ -201,6 +201,46 @@ fn a_follower_with_a_damaged_value_gives_no_snapshot() -> Result<()> {
 }
 
 #[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_quiet_cluster_is_compared_after_a_compaction() -> Result<()> {
+    let lab = Builder::standard(&prefix("differs-quiet")).only(&THREE).up()?;
+    let scene = Scene::found(&lab, &THREE)?;
+    let terraform = &scene.terraform;
+    to_lead(&lab, &THREE, "c1")?;
+    let written: Value = serde_json::from_str(&ctl(&lab, "a1", &format!("put marked {MARKER} -w json"))?)?;
+    ctl(
+        &lab,
+        "a1",
+        &format!("compact --physical {}", written["header"]["revision"]),
+    )?;
+    let script = format!(
+        "systemctl stop etcd-main; for at in $(grep -abo {MARKER} {DATABASE} | cut -d: -f1); do
+           printf WRONG | dd of={DATABASE} bs=1 seek=$at conv=notrunc status=none; done; systemctl start etcd-main"
+    );
+    on(&lab, "a1", &script)?;
+    eventually("the member serves the damage", || {
+        Ok(ctl(&lab, "a1", "get marked").is_ok_and(|value| value.contains("WRONG")))
+    })?;
+    let file = terraform.work().join("main.db");
+    let path = format!("path = {}", quoted(&file.display().to_string()));
+    terraform.write("more.tf", &resource(&path))?;
+    terraform.coded("apply", &["-target=etcd_snapshot.main"])?.ok()?;
+    let saved = String::from_utf8_lossy(&std::fs::read(file)?).into_owned();
+    ensure!(saved.contains(MARKER), "the snapshot lacks the right value");
+
+    terraform.write("more.tf", "")?;
+    let replaced = terraform.coded("apply", &[r#"-replace=etcd_member.this["b1"]"#])?;
+    follow(
+        &scene,
+        &replaced.refused("leaving-data-differs", &[])?,
+        "a1",
+        "terraform apply",
+    )?;
+    is_right(&lab, &THREE)?;
+    scene.is_whole()
+}
+
+#[test]
 #[ignore = "by name: tests/slow comparison"]
 fn how_long_the_comparison_of_a_gibibyte_takes() -> Result<()> {
     let lab = Builder::standard(&prefix("differs-large")).only(&THREE).up()?;

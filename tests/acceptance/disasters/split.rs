@@ -55,6 +55,16 @@ fn is_named_and_mended(name: &str, given_up: &[&str], stays: &str) -> Result<()>
             "One part of the cluster has c1, and the other part has a1, b1.",
         ],
     )?;
+    // As after a start by hand, its list names no server.
+    let id = ctl(&lab, "c1", "member list")?;
+    let id = id.split(',').next().unwrap_or_default();
+    ctl(
+        &lab,
+        "c1",
+        &format!("member update {id} --peer-urls=https://127.0.0.1:2380"),
+    )?;
+    let plan = night.terraform.coded("plan", &[r#"-target=etcd_member.this["c1"]"#])?;
+    plan.warned("cluster-split", &["has c1, and", "has a1, b1."])?;
     // The steps of the guide.
     for host in given_up {
         on(

@@ -6,3 +6,4 @@ mod advice_more;
 mod advice_ports;
 mod advice_servers;
 mod complaints;
+mod waits;

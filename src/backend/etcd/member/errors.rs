@@ -9,10 +9,11 @@ use crate::config::model::keys::KeyError;
 use crate::core::membership::joining::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::bring_up::{MOST_INSTALLS, Obstacle};
+use crate::core::reconcile::turn::Late;
 use crate::core::topology::ViewError;
 use crate::etcd::layout::PathError;
 use crate::etcd::version::VersionRefusal;
-use crate::fleet::members::down::{Down, not_well};
+use crate::fleet::members::down::{Down, lines, not_well};
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::turn::TurnError;
 use crate::fleet::servers::clock::{Code, FarOff};
@@ -111,6 +112,13 @@ pub(crate) enum BringUpError {
         /// From the journal.
         log: String,
     },
+    /// It runs, and the quorum needs members that can't start.
+    #[error(
+        "the member on server {server} runs, but the cluster has no quorum, because these members can't start:{}\nRepair them, and apply again. \
+         `terraform plan` shows the next step",
+        lines(.down)
+    )]
+    OthersCannotStart { server: String, down: Vec<Down> },
     /// The leader's database has not arrived in time.
     #[error(
         "the member on server {server} is still receiving the leader's database: {} MB have arrived in {}. The transfer continues without Terraform, and \
@@ -137,7 +145,7 @@ pub(crate) enum BringUpError {
     Clock(FarOff),
     /// It was not its turn.
     #[error(
-        "the member of server {server} was not changed: {source}. A higher value in `timeouts` lets the next apply wait longer"
+        "the member of server {server} was not changed: {source}{}", .source.advice()
     )]
     Turn { server: String, source: TurnError },
     /// Another member did not come back from its restart.
@@ -228,9 +236,9 @@ impl BringUpError {
             Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
             Self::Halted { failed, .. } => Obstacle::Halted(failed.clone()),
             Self::Turn {
-                source: TurnError::Late(late),
+                source: TurnError::Late(_) | TurnError::Behind(_),
                 ..
-            } => Obstacle::Late(*late),
+            } => Obstacle::Late(Late),
             Self::Stopped { runs } => Obstacle::Stopped { runs: *runs },
             Self::Connections(ConnectionError::Stopped) => Obstacle::Stopped { runs: false },
             other => Obstacle::Step(other),

@@ -63,6 +63,7 @@ impl BringUp<'_> {
             key: false,
             obstacles: true,
             data_id: self.suspect,
+            callers: false,
         };
         let mut seen = observe::observe(host, self.member, self.layout, look).await?;
         if seen.replaced {
@@ -271,6 +272,7 @@ impl BringUp<'_> {
         };
         let unchanged = plan.installed || as_it_is;
         let plan = if unchanged { None } else { Some(self.plan(seen)?) };
+        let is_down = matches!(start, Start::Resume | Start::AsItIs);
         let mut script = Script::new("installing the member").timeout(self.remaining());
         script = script
             .set("data", self.layout.data_dir().as_str())
@@ -278,6 +280,7 @@ impl BringUp<'_> {
             .set("directory", self.layout.etc_dir().as_str())
             .set("pki", self.layout.pki_dir().as_str())
             .set("unit", self.layout.unit_name())
+            .set("is_down", if is_down { "yes" } else { "" })
             .include(MOUNTS)
             .include(PREPARE)
             .include(PREPARE_DATA);

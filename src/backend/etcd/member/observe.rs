@@ -101,6 +101,8 @@ pub(crate) struct Seen {
     pub data_id: Option<u64>,
     /// Another process that has one of the member's ports.
     pub port_taken: Option<(u16, String)>,
+    /// Whether it runs, and no connection to its peer port is open. Only [`Look::callers`] finds that out.
+    pub is_undialled: bool,
     /// SHA-256 of the files that were asked for, by path.
     pub files: BTreeMap<String, String>,
     /// The processor, as `uname -m` says.
@@ -225,6 +227,8 @@ pub(crate) struct Look<'a> {
     pub obstacles: bool,
     /// The member ID in the log of a running member too. Without a quorum, etcd may not answer with it.
     pub data_id: bool,
+    /// Whether any peer has a connection to the member.
+    pub callers: bool,
 }
 
 /// Observes. Changes nothing.
@@ -253,6 +257,8 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
             None => ports,
         })
         .unwrap_or_default();
+    let dialled = member.server().filter(|_| look.callers);
+    let hex_port = dialled.map(|server| format!("{:04X}", server.peer_port));
     let is_given = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
     let version = Version::parse(&member.version).ok().filter(|_| !is_given);
     for_snapshots(script, member, layout, look)
@@ -271,6 +277,7 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .set("read_log", if look.data_id { "yes" } else { "" })
         .set("former", member.cluster.adopted_from.as_deref().unwrap_or_default())
         .set("ports", ports)
+        .set("hex_port", hex_port.unwrap_or_default())
         .set("binary", look.binary)
         .set("sum_can_wait", if look.sum_can_wait { "yes" } else { "" })
         .set("files", look.files.join(" "))
@@ -397,6 +404,7 @@ pub(crate) fn seen(output: &Output) -> Seen {
         last: text("last").filter(|version| !version.is_empty()),
         data_id: output.value("log-head").and_then(wal::member_id_of_hex),
         port_taken: ports::read(output).into_iter().next(),
+        is_undialled: output.value("undialled").is_some(),
         files: output
             .values("file")
             .filter_map(|line| line.split_once(' '))

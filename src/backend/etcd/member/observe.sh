@@ -1,6 +1,6 @@
 # Observes the member on this server. Changes nothing. Given: cluster, data, unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
 # head (how many bytes of its log say whose it is), read_log (also if it runs), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), schedule (where it is to be
-# seen whether something is in the way of it), reader.
+# seen whether something is in the way of it), reader, hex_port (its peer port as /proc has it, or empty).
 # Forks are dear on a small server, so loops do without them where they can.
 etc=/etc/etcd/$cluster
 await_start "$unit" "$etc" "$data"
@@ -65,6 +65,9 @@ if { [ "$main" = 0 ] || [ -n "$read_log" ]; } && [ $content = member ]; then
 fi
 if [ "$main" = 0 ] || [ -n "$obstacles" ]; then tell_missing_mount "$data/member"; fi
 report_ports "$ports" "$main"
+if [ -n "$hex_port" ] && [ "$main" != 0 ] && ! grep -qs "^ *[0-9]*: [0-9A-F]*:$hex_port [0-9A-F:]* 01 " /proc/net/tcp /proc/net/tcp6; then
+  tell undialled yes
+fi
 # The sha256sum of uutils 0.0.30 ends at the first missing file.
 set --
 for file in $files; do if [ -f "$file" ]; then set -- "$@" "$file"; fi; done

@@ -94,6 +94,7 @@ impl BringUp<'_> {
             .set("unit", layout.unit_name())
             .include(MOUNTS)
             .include(PREPARE)
+            .set("is_down", "")
             .include(PREPARE_DATA);
         if unconfirmed {
             let program = binary::executable(self.member, self.version, seen)?;

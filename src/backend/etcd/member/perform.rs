@@ -98,9 +98,9 @@ impl BringUp<'_> {
         match obstacle {
             Obstacle::Refused(refusal, damage) => self.refusal(refusal, damage).await,
             Obstacle::Halted(failed) => BringUpError::Halted { server, failed },
-            Obstacle::Late(late) => BringUpError::Turn {
+            Obstacle::Late(_) => BringUpError::Turn {
                 server,
-                source: late.into(),
+                source: TurnError::late(&self.session()),
             },
             Obstacle::Stopped { runs } => BringUpError::Stopped { runs },
             Obstacle::Step(error) => error,
@@ -366,6 +366,10 @@ impl Backend for Reached<'_, '_> {
 
     async fn was_set_back(&self) -> bool {
         log::read(self.host, &self.member.layout.unit_name()).await.damage == Some(Damage::SetBack)
+    }
+
+    async fn is_quorum_blocked(&self, mending: &BTreeSet<String>) -> bool {
+        !self.member.blocking_quorum(mending).await.is_empty()
     }
 
     async fn exited_error(&self) -> BringUpError {

@@ -1,4 +1,4 @@
-# The member's data directory. Given: user, data. Needs host/privilege.sh and host/mounts.sh.
+# The member's data directory. Given: user, data, is_down (not empty if the member does not run). Needs host/privilege.sh and host/mounts.sh.
 if [ ! -d "${data%/*}/" ]; then (umask 022; mkdir -p "${data%/*}/"); fi
 if [ ! -d "$data" ]; then
   # Debian's package leaves this folder to its own user, and closed to all others.
@@ -19,13 +19,20 @@ fi
   fi
   chown "$user:$user" .
   chmod 0700 .
-  # Data from another machine belongs to the IDs that the user had there. Its folder is the last to change, so that this can be repeated.
-  if [ -d member ] && [ ! -L member ] && [ "$(stat -c %u member)" != "$(id -u "$user")" ]; then
-    here=$(pwd -P)
-    cd -P member
-    if [ "$(pwd -P)" != "$here/member" ]; then echo "$data/member was replaced by a link. Nothing was changed there" >&2; exit 4; fi
+  if [ ! -d member ] || [ -L member ]; then exit 0; fi
+  here=$(pwd -P)
+  cd -P member
+  if [ "$(pwd -P)" != "$here/member" ]; then echo "$data/member was replaced by a link. Nothing was changed there" >&2; exit 4; fi
+  if [ "$(stat -c %u .)" != "$(id -u "$user")" ]; then
+    # Data from another machine belongs to the IDs that the user had there. Its folder is the last to change, so that this can be repeated.
     close_folders .
     chown -hR "$user:$user" .
+    relabel -R "$here"
+  elif [ -n "$is_down" ] && [ -n "$(find . -xdev ! -user "$user" -print -quit 2>/dev/null)" ]; then
+    # As after `sudo etcdutl defrag`. The user can change no name while the folders are root's. A file with a second name may be one
+    # from elsewhere, to which that user has made a hard link.
+    find . -xdev -type d -exec chown -h 0:0 {} ';' -exec chmod 0700 {} ';'
+    find . -xdev -depth '(' -type d -o -type f -links 1 ')' -exec chown -h "$user:$user" {} +
     relabel -R "$here"
   fi
 )

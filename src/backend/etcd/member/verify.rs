@@ -131,6 +131,11 @@ impl BringUp<'_> {
                 arrived,
             };
         }
+        let down = self.blocking_quorum(&BTreeSet::new()).await;
+        if !down.is_empty() {
+            let server = self.member.server.clone();
+            return BringUpError::OthersCannotStart { server, down };
+        }
         let log = self.log(host).await;
         BringUpError::NoHealth {
             server: self.member.server.clone(),

@@ -6,7 +6,9 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use crate::core::membership::damage::Damage;
 use crate::core::membership::member::MemberRefusal;
-use crate::fleet::members::down::{Standings, lines, who_is_down};
+use crate::core::membership::quorum;
+use crate::core::membership::standing::Standing;
+use crate::fleet::members::down::{Down, Standings, lines, who_is_down};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::QUESTION;
 use crate::fleet::servers::clock::FarOff;
@@ -62,6 +64,22 @@ impl BringUp<'_> {
         let down = self.who_is_down().await.down;
         tracing::info!(server = self.member.server, %refusal, down = lines(&down), "waiting for other members");
         !down.is_empty() && down.iter().all(|one| one.stays_down(coming))
+    }
+
+    /// The other members that can't start, if no quorum can come about without them. Those of `mending` may still start.
+    pub(super) async fn blocking_quorum(&self, mending: &BTreeSet<String>) -> Vec<Down> {
+        let all = self.who_is_down().await;
+        let (voters, has_none) = (all.voters().0, all.has_quorum() == Some(false));
+        let mut stuck = all.down;
+        stuck.retain(|one| {
+            matches!(one.standing, Standing::CannotStart(_))
+                && one.server != self.member.server
+                && !mending.contains(&one.server)
+        });
+        match has_none && voters < quorum(voters) + stuck.len() {
+            true => stuck,
+            false => Vec::new(),
+        }
     }
 
     /// Stale connections could keep the members unhealthy for minutes.

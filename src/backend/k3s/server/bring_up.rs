@@ -21,6 +21,7 @@ use crate::core::topology::{Topology, Translation};
 use crate::fleet::members::claim::Claim;
 use crate::fleet::members::down::{Down, who_is_down};
 use crate::fleet::members::survey::{QUESTION, Survey};
+use crate::fleet::members::turn::TurnError;
 use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, Secret, by_hand};
@@ -167,9 +168,9 @@ impl BringUp<'_> {
         match obstacle {
             Obstacle::Step(error) => error,
             Obstacle::Stopped { .. } => ConnectionError::Stopped.into(),
-            Obstacle::Late(late) => BringUpError::Turn {
+            Obstacle::Late(_) => BringUpError::Turn {
                 server,
-                source: late.into(),
+                source: TurnError::late(&self.session()),
             },
             Obstacle::Halted(failed) => {
                 let why = format!(

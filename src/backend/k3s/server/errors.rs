@@ -7,6 +7,7 @@ use crate::core::membership::k3s::tokens::Mismatch;
 use crate::core::membership::k3s::versions::Misstep;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::bring_up::Obstacle;
+use crate::core::reconcile::turn::Late;
 use crate::fleet::members::down::{Down, not_well};
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::turn::TurnError;
@@ -92,7 +93,7 @@ pub(crate) enum BringUpError {
     #[error("k3s was not changed: {0}. Then apply again")]
     Clock(FarOff),
     /// It was not its turn.
-    #[error("server {server} was not changed: {source}. A higher value in `timeouts` lets the next apply wait longer")]
+    #[error("server {server} was not changed: {source}{}", .source.advice())]
     Turn { server: String, source: TurnError },
     /// The service failed, or did not become ready.
     #[error("k3s on server {server} {what}. The last lines of its log:\n{log}")]
@@ -138,9 +139,9 @@ impl BringUpError {
             Self::Clock(_) => return Code::ServerClockFarOff.into(),
             Self::Copied { .. } => Obstacle::Refused(MemberRefusal::Copied, None),
             Self::Turn {
-                source: TurnError::Late(late),
+                source: TurnError::Late(_) | TurnError::Behind(_),
                 ..
-            } => Obstacle::Late(*late),
+            } => Obstacle::Late(Late),
             Self::Connections(ConnectionError::Stopped) | Self::Unreached(ConnectionError::Stopped) => {
                 Obstacle::Stopped { runs: false }
             }

@@ -80,7 +80,7 @@ impl K3sServerResource {
                 }
                 diagnostics.append(of_cluster.of_status(server, &api, &status).await);
                 diagnostics.append(of_cluster.of_strangers(&members).into_iter().collect());
-                diagnostics.append(of_cluster.of_split(&api, &members).await.into_iter().collect());
+                diagnostics.append(of_cluster.of_split(server, &api, &members).await.into_iter().collect());
             }
             None => {
                 if !seen.runs() && seen.data_id.is_some() {

@@ -79,7 +79,7 @@ impl Complaints<'_> {
         let standing = of_cluster.standing().await;
         let has_quorum = standing.has_quorum();
         if has_quorum == Some(false) {
-            return (None, of_cluster.lack(&standing).into_iter().collect());
+            return (None, of_cluster.lack(&standing).await.into_iter().collect());
         }
         let server = &self.decoded.member.server;
         let found = log::read(host, &self.decoded.layout.unit_name()).await;

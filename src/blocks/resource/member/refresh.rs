@@ -82,6 +82,7 @@ impl MemberResource {
             binary: &binary,
             files: &files,
             key: true,
+            callers: true,
             ..Look::default()
         };
         let (seen, asked) = tokio::join!(
@@ -228,6 +229,13 @@ impl MemberResource {
                 }
             }
             Settled::Answers(answer) => {
+                if seen.is_undialled && answer.status.has_leader() && !awaits_adoption {
+                    let closed = looked
+                        .of_cluster()
+                        .of_undialled(&decoded.member.server, &answer.members)
+                        .await;
+                    diagnostics.append(closed.into_iter().collect());
+                }
                 let said = Self::of_answer(&mut state, decoded, &looked, *answer).await;
                 diagnostics.append(said);
             }
@@ -296,7 +304,11 @@ impl MemberResource {
             diagnostics.push(looked.of_damage(&damage).await);
             return diagnostics;
         }
-        diagnostics.append(looked.of_cluster().of_split(api, &members).await.into_iter().collect());
+        let split = looked
+            .of_cluster()
+            .of_split(&decoded.member.server, api, &members)
+            .await;
+        diagnostics.append(split.into_iter().collect());
         diagnostics.append(looked.of_cluster().of_strangers(&members).into_iter().collect());
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
         let wanted = { decoded.topology.find(&decoded.member.server).ok() }

@@ -84,6 +84,10 @@ pub trait Backend: RemoveMember + Fleet {
     async fn was_set_back(&self) -> bool {
         false
     }
+    /// Whether so many voters can't start that no quorum can come about. This run may still repair the members of `mending`.
+    async fn is_quorum_blocked(&self, _mending: &BTreeSet<String>) -> bool {
+        false
+    }
     /// The member's process has ended while the run waited for it.
     async fn exited_error(&self) -> Self::Error;
     /// The member did not answer for so long.

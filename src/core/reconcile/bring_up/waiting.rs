@@ -80,7 +80,7 @@ impl<B: Backend> Run<'_, B> {
         }
         let now = Instant::now();
         let over = self.patience.as_ref().is_some_and(|patience| now >= patience.until);
-        if !refusal.may_pass() || over {
+        if !refusal.may_pass() || over || self.waits_in_vain().await {
             let damage = self.memory.copied.take().filter(|_| refusal == MemberRefusal::Copied);
             return Err(Obstacle::Refused(refusal, damage));
         }
@@ -110,7 +110,33 @@ impl<B: Backend> Run<'_, B> {
             .run_if_due(self.backend.close_stale_connections(None))
             .await;
         self.patience = Some(patience);
-        self.limits.pause(AGAIN).await.map_err(|_| self.stopped())
+        self.limits.pause(AGAIN).await.map_err(|_| self.stopped())?;
+        // A member that has exited meanwhile needs a start, and no quorum for a restart.
+        if self.restarting.is_some()
+            && self.backend.observed(&self.seen).service == Service::Running
+            && !self.backend.runs().await?
+        {
+            self.seen = self.backend.observe().await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the quorum needs members that can't start. The others are asked only during a long wait.
+    async fn waits_in_vain(&mut self) -> bool {
+        if self.others_checked.get_or_insert_with(Instant::now).elapsed() < SHORT_PATIENCE {
+            return false;
+        }
+        let mending = &self.session.departures.coming() - &self.session.setbacks.failed();
+        let is_blocked = self.backend.is_quorum_blocked(&mending).await;
+        self.others_checked = Some(Instant::now());
+        is_blocked
+    }
+
+    /// Tells the members that wait for the turn why it does not come.
+    fn note_if_overdue(&self, began: Instant) {
+        if self.turn.is_some() && began.elapsed() >= SHORT_PATIENCE {
+            self.session.setbacks.note_overdue(&self.desired.server);
+        }
     }
 
     /// A joining etcd takes the member list from the first peer that answers, and exits if that one has not heard of it. A peer that stays behind
@@ -148,12 +174,17 @@ impl<B: Backend> Run<'_, B> {
                 Err(last) => last,
             };
             if !backend.runs().await? {
+                if std::mem::take(&mut self.may_resume) && !self.restarted {
+                    self.seen = backend.observe().await?;
+                    return Ok(());
+                }
                 return Err(backend.exited_error().await.into());
             }
+            self.note_if_overdue(began);
             // etcd waits on a stale connection as long as the kernel does, and sends into it meanwhile.
             waited.run_if_due(backend.close_stale_connections(None)).await;
             self.pause_running(SOON).await?;
-            if Instant::now() >= self.limits.deadline {
+            if Instant::now() >= self.limits.deadline || self.waits_in_vain().await {
                 return Err(backend.no_answer_error(began.elapsed(), last).await.into());
             }
         }
@@ -175,6 +206,7 @@ impl<B: Backend> Run<'_, B> {
                 self.end_turn().await;
                 until = self.limits.deadline.min(Instant::now() + VERIFY);
             }
+            self.note_if_overdue(began);
             if Instant::now() >= until {
                 return Err(backend.not_connected_error(began.elapsed(), missing).await.into());
             }

@@ -21,6 +21,9 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// How often to look whether the member is back.
 const SOON: Duration = Duration::from_millis(100);
 
+/// How long a member may stay away before the peer ports are tried, and between two tries. After a reboot a network may come up late.
+const DIAL_AFTER: Duration = Duration::from_secs(30);
+
 /// Performs the steps of a restart. It decides nothing.
 #[async_trait]
 pub trait Backend: Fleet {
@@ -32,6 +35,10 @@ pub trait Backend: Fleet {
     async fn restart(&self, server: &str, survey: &Self::Survey) -> Result<(), Self::Error>;
     /// Whether the member has caught up, and is connected both ways with all that answered `before`.
     async fn is_back(&self, server: &str, before: &Self::Survey) -> Result<(), Self::Missing>;
+    /// An error if a peer port is closed between the member and those that answered `before`.
+    async fn check_ports(&self, _server: &str, _before: &Self::Survey) -> Result<(), Self::Error> {
+        Ok(())
+    }
     /// Reports that the member is back.
     fn report_back(&self, server: &str, after: Duration);
     /// The error for a member that is not back in time.
@@ -139,8 +146,14 @@ async fn perform<B: Backend>(
 ) -> Result<(), Obstacle<B::Error>> {
     let (began, mut waited) = (Instant::now(), Waited::from_now());
     backend.restart(server, survey).await.map_err(Obstacle::Step)?;
+    let mut dialled = Instant::now();
     while let Err(last) = backend.is_back(server, survey).await {
-        if limits.remaining().is_zero() {
+        let is_over = limits.remaining().is_zero();
+        if is_over || dialled.elapsed() >= DIAL_AFTER {
+            backend.check_ports(server, survey).await.map_err(Obstacle::Step)?;
+            dialled = Instant::now();
+        }
+        if is_over {
             return Err(Obstacle::Step(backend.not_back_error(server, last)));
         }
         waited.run_if_due(backend.close_stale_connections(None)).await;

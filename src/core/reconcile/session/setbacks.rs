@@ -1,0 +1,49 @@
+//! The members that did not come up in this run, for the members that wait for them.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use super::locked;
+
+#[derive(Default)]
+pub struct Setbacks {
+    facts: Mutex<Facts>,
+}
+
+#[derive(Default)]
+struct Facts {
+    failed: BTreeSet<String>,
+    overdue: Option<String>,
+}
+
+impl Setbacks {
+    pub(super) fn clear(&self) {
+        *locked(&self.facts) = Facts::default();
+    }
+
+    /// The member has the turn, and has not become healthy in the usual time.
+    pub fn note_overdue(&self, member: &str) {
+        locked(&self.facts).overdue.get_or_insert_with(|| member.to_owned());
+    }
+
+    /// The call that brings this member up has ended.
+    pub fn note_end(&self, member: &str, is_up: bool) {
+        let mut facts = locked(&self.facts);
+        if is_up {
+            facts.failed.remove(member);
+            facts.overdue.take_if(|overdue| overdue == member);
+        } else {
+            facts.failed.insert(member.to_owned());
+        }
+    }
+
+    /// The first member that kept the turn for long, and has not come up since.
+    pub fn overdue(&self) -> Option<String> {
+        locked(&self.facts).overdue.clone()
+    }
+
+    /// The members whose calls have failed.
+    pub fn failed(&self) -> BTreeSet<String> {
+        locked(&self.facts).failed.clone()
+    }
+}
