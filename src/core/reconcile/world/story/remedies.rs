@@ -139,6 +139,11 @@ impl Stage {
         self.tell(|| format!("the user reads {end:?}"));
         let failed = match end {
             End::PlanRefused(PlanRefused::Join(refusal)) => return self.follow_remedy(&refusal.remedy()).await,
+            // An upgrade has begun, and can't be taken back. So the change of the servers comes second.
+            End::PlanRefused(PlanRefused::TwoApplies) if again => {
+                self.config = self.as_it_was();
+                return Ok(());
+            }
             End::PlanRefused(PlanRefused::Version | PlanRefused::TwoApplies) => {
                 self.revert_version();
                 return Ok(());
