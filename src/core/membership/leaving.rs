@@ -134,7 +134,8 @@ impl fmt::Display for LeavingRefusal {
             LeavingRefusal::LastOne => f.write_str(
                 "this is the last member of its cluster, and the cluster is not being destroyed. Without this member, new members would have nothing to \
                  join. To move the cluster, add the new members in one apply, and remove this member in the next. To destroy the cluster, remove its \
-                 etcd_cluster in the same run",
+                 etcd_cluster in the same run. If the plan deletes a deposed object, run `terraform state rm` for this member, and apply: the new \
+                 object takes over the running member",
             ),
             LeavingRefusal::LastServer => f.write_str("this server is to be replaced, but no other server of its cluster is running"),
             LeavingRefusal::Awaited { coming } => write!(

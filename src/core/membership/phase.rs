@@ -57,7 +57,11 @@ impl Phase {
     pub fn refresh_k3s(self, id: &str, servers: &BTreeMap<String, k3s::Seen>) -> Refreshed {
         let stranded = k3s::is_stranded(servers);
         let blank = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.id.as_deref() != Some(id));
-        let forgotten = self == Self::Prepared && stranded && servers.values().any(blank);
+        // The next update gives a new machine the ID. So this can't wait until all servers are reached.
+        let has_permit = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.permit);
+        let is_unreached = |seen: &k3s::Seen| !matches!(seen, k3s::Seen::Reached(_));
+        let may_be_used = stranded || (servers.values().any(is_unreached) && !servers.values().any(has_permit));
+        let forgotten = self == Self::Prepared && may_be_used && servers.values().any(blank);
         let founded = forgotten.then_some(true).or_else(|| k3s::known(servers));
         let empty = |seen: &k3s::Seen| matches!(seen, k3s::Seen::Reached(one) if one.data == k3s::Data::Empty && one.unmounted.is_none());
         self.next(founded, stranded, servers.values().all(empty))

@@ -182,7 +182,12 @@ impl Stage {
             history,
             token: self.token,
         };
-        let outcome = self.until_done(recover(&backend, &wanted)).await?;
+        let mut outcome = self.until_done(recover(&backend, &wanted)).await?;
+        if matches!(outcome, Err(recovering::Obstacle::Survivor(_))) {
+            // "Apply again: the recovery continues from this step."
+            self.applies.set(self.applies.get() + 1);
+            outcome = self.until_done(recover(&backend, &wanted)).await?;
+        }
         self.tell(|| format!("recovery from s{survivor}: {outcome:?}"));
         if outcome.is_ok() {
             self.world().note("recovered as advised");

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{End, SERVERS, Stage, wipe};
 use crate::core::membership::k3s::NotNow;
+use crate::core::membership::leaving::LeavingRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::recovery::RecoveryRefusal;
 use crate::core::membership::remedy::Remedy;
@@ -164,6 +165,7 @@ impl Stage {
                     | MemberRefusal::Skew { .. }
                     | MemberRefusal::Version { .. },
                 ) => self.revert_version(),
+                Why::Leaving(LeavingRefusal::LastOne) if self.state.has_deposed() => self.state.remove_deposed(),
                 // These say to apply again first.
                 Why::Member(MemberRefusal::JoinFirst { .. } | MemberRefusal::K3s(NotNow::InDoubt))
                 | Why::Pairs

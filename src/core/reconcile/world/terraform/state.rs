@@ -83,6 +83,13 @@ impl State {
         !self.deposed.is_empty()
     }
 
+    /// `terraform state rm` of each member that has such an object.
+    pub(crate) fn remove_deposed(&mut self) {
+        for (server, _) in std::mem::take(&mut self.deposed) {
+            self.members.remove(&server);
+        }
+    }
+
     pub(crate) fn members(&self) -> Servers {
         let deposed = self.deposed.iter().map(|(server, _)| *server);
         self.members.keys().copied().chain(deposed).collect()
