@@ -36,7 +36,7 @@ impl Command {
         let switch = |wanted: &str| {
             options.iter().rev().find_map(|option| {
                 let (name, value) = option.split_once('=').unwrap_or((option, "true"));
-                (name == wanted).then(|| matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE"))
+                (name == wanted).then_some(matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE"))
             })
         };
         let destroys = name == Some("destroy") || switch("destroy") == Some(true);

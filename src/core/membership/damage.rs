@@ -1,10 +1,7 @@
-//! Damage to one member's data, and the repairs that are safe for its cluster. PURE.
+//! Damage to one member's data. PURE.
 
 use std::collections::BTreeMap;
 use std::fmt;
-
-use super::quorum;
-use super::remedy::Remedy;
 
 /// A kind of damage to a member's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,42 +42,6 @@ impl Damage {
         [Self::Files, Self::SetBack, Self::Inconsistent]
             .into_iter()
             .find(|one| one.code() == code)
-    }
-
-    /// How to repair it by `remedy`, and whether that is safe now: `healthy` of the `others` take part in the cluster. If they are too few, `first`
-    /// says how the cluster gets a quorum.
-    pub fn advice(&self, remedy: &Remedy, (others, healthy): (usize, usize), first: &str) -> String {
-        let needed = quorum(others);
-        if let Self::Doubled { at } = self {
-            return format!(
-                "{self} Do not replace this member. Stop the etcd service on {at}. On this server, move the directory `member` out of the data \
-                 directory. Move the directory `member` from {at} into its place, with the same owner. Start the etcd service on this server. Then \
-                 apply: the member of {at} joins again. A copy that was made before an upgrade to 3.7 may fail to start on this server. Only in that \
-                 case, replace this member after the move."
-            );
-        }
-        if let Remedy::StopSuspect { .. } = remedy {
-            return format!("{self} {remedy}");
-        }
-        if *self == Self::Inconsistent {
-            return format!(
-                "{self} Take a snapshot of each running member, and keep `on_destroy` at `keep_data`. Then: {remedy} Before the join, the apply compares \
-                 the data of the running members. If their data differs, the apply stops and says how to continue. See \"Members that hold different \
-                 data\" in the guide \"Disaster recovery\"."
-            );
-        }
-        if others == 0 {
-            return format!("{self} This is the only member of the cluster. Do not replace it. {first}");
-        }
-        if healthy < needed {
-            return format!(
-                "{self} Do not replace this member yet: without it, {healthy} of {others} members would be healthy, and {needed} are needed for a \
-                 quorum. {first}\n\nIf this member is still damaged when the others are a quorum: {remedy}"
-            );
-        }
-        format!(
-            "{self} {remedy} That is safe now: without this member, {healthy} of {others} members are healthy, and {needed} are needed for a quorum."
-        )
     }
 }
 
@@ -142,17 +103,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_replaced_only_while_the_others_are_a_quorum() {
-        let (block, server) = ("etcd_member", "b1".to_owned());
-        let replace = Remedy::Replace { block, server };
-        let said = |others, healthy| Damage::Files.advice(&replace, (others, healthy), "");
-        assert!(said(2, 2).contains("-replace='etcd_member.<name>[\"b1\"]'"));
-        assert!(said(2, 2).contains("That is safe now: without this member, 2 of 2 members are healthy"));
-        assert!(said(2, 1).contains("Do not replace this member yet"));
-        assert!(said(0, 0).contains("Do not replace it."));
-    }
-
-    #[test]
     fn data_is_a_copy_only_if_its_id_is_another_servers() {
         let names = BTreeMap::from([(1, "a1".to_owned()), (2, "b1".to_owned())]);
         let from = "a1".to_owned();
@@ -198,12 +148,6 @@ mod tests {
         assert_eq!(doubled("a1", Some(1), &copies), Some(Damage::Doubled { at }));
         assert_eq!(doubled("a2", Some(2), &copies), None);
         assert_eq!(doubled("a2", None, &copies), None);
-        let (block, server) = ("etcd_member", "a1".to_owned());
-        let advice = Damage::Doubled { at: "b1".into() }.advice(&Remedy::Replace { block, server }, (2, 2), "");
-        assert!(
-            advice.contains("Do not replace this member.") && !advice.contains("safe now"),
-            "{advice}"
-        );
     }
 
     #[test]

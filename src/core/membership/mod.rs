@@ -4,7 +4,7 @@
 //! * [`consistency`]: whether the members hold the same data.
 //! * [`older_state`]: whether a state is older than its cluster.
 //! * [`ordering`]: the order of joins and restarts in one apply.
-//! * [`damage`]: damage to one member's data, and its repair.
+//! * [`damage`]: damage to one member's data.
 //! * [`founding`]: whether a cluster may be founded, decided once for all its servers.
 //! * [`member`]: the next step of one member.
 //! * [`identity`]: the IDs that etcd will compute, before it does.
@@ -17,6 +17,7 @@
 //! * [`sockets`]: by which address a peer is seen to come.
 //! * [`pairs`]: which directed pairs of members are connected.
 //! * [`recovery`]: whether a cluster that lost its quorum may go on from one member's data.
+//! * [`consent`]: the sentence that allows a recovery.
 //! * [`refounding`]: whether a plan makes a cluster in a founded one's place.
 //! * [`standing`]: whether a member takes part in its cluster, and why not.
 //! * [`remedy`]: the ways out of refusals.
@@ -26,6 +27,7 @@
 //! * [`whereabouts`]: which machine answers for which server.
 //! * [`vacating`]: whether a server may leave the map of servers.
 
+pub mod consent;
 pub mod consistency;
 pub mod damage;
 pub mod founding;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::consent::acknowledgement;
 use super::damage::Damage;
 use super::lost::ETCD_IS_LOST;
 use super::quorum;
-use super::recovery::acknowledgement;
 use super::standing::{Cause, Standing};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub enum Remedy {
     StopSuspect {
         cluster: String,
         suspect: String,
+        /// The command that stops it.
+        stop: String,
         good: String,
     },
     /// The cluster goes on from the data of one member. `survivors` has those to choose from.
@@ -109,6 +111,44 @@ impl Remedy {
     }
 }
 
+impl Damage {
+    /// How to repair it by `remedy`, and whether that is safe now: `healthy` of the `others` take part in the cluster. If they are too few, `first`
+    /// says how the cluster gets a quorum.
+    pub fn advice(&self, remedy: &Remedy, (others, healthy): (usize, usize), first: &str) -> String {
+        let needed = quorum(others);
+        if let Self::Doubled { at } = self {
+            return format!(
+                "{self} Do not replace this member. Stop the etcd service on {at}. On this server, move the directory `member` out of the data \
+                 directory. Move the directory `member` from {at} into its place, with the same owner. Start the etcd service on this server. Then \
+                 apply: the member of {at} joins again. A copy that was made before an upgrade to 3.7 may fail to start on this server. Only in that \
+                 case, replace this member after the move."
+            );
+        }
+        if let Remedy::StopSuspect { .. } = remedy {
+            return format!("{self} {remedy}");
+        }
+        if *self == Self::Inconsistent {
+            return format!(
+                "{self} Take a snapshot of each running member, and keep `on_destroy` at `keep_data`. Then: {remedy} Before the join, the apply compares \
+                 the data of the running members. If their data differs, the apply stops and says how to continue. See \"Members that hold different \
+                 data\" in the guide \"Disaster recovery\"."
+            );
+        }
+        if others == 0 {
+            return format!("{self} This is the only member of the cluster. Do not replace it. {first}");
+        }
+        if healthy < needed {
+            return format!(
+                "{self} Do not replace this member yet: without it, {healthy} of {others} members would be healthy, and {needed} are needed for a \
+                 quorum. {first}\n\nIf this member is still damaged when the others are a quorum: {remedy}"
+            );
+        }
+        format!(
+            "{self} {remedy} That is safe now: without this member, {healthy} of {others} members are healthy, and {needed} are needed for a quorum."
+        )
+    }
+}
+
 fn repair(server: &str, cause: &Cause) -> String {
     match cause {
         Cause::DiskFull => format!("Free space on the disk of {server}"),
@@ -147,10 +187,10 @@ impl fmt::Display for Remedy {
                 "The Terraform state does not have this member yet. On {server}, stop the service {unit}, and move the directory `member` out of \
                  {folder}. Then apply: the member joins again and gets its data from the other members."
             ),
-            Self::StopSuspect { cluster, suspect, good } => write!(
+            Self::StopSuspect { cluster, suspect, stop, good } => write!(
                 f,
                 "The alarm CORRUPT names {suspect}, so don't replace {good}. Take these steps. The cluster may have no quorum from the first step \
-                 until {good} runs.\n\n  1. On {suspect}, run as root: systemctl stop etcd-{cluster}\n  2. Wait until the member on {good} has started \
+                 until {good} runs.\n\n  1. On {suspect}, run as root: {stop}\n  2. Wait until the member on {good} has started \
                  by itself.\n  3. On {good}, run as root: etcdctl-{cluster} alarm disarm\n  4. Run: terraform apply \
                  -replace='etcd_member.<name>[\"{suspect}\"]'"
             ),
@@ -193,6 +233,27 @@ impl fmt::Display for Remedy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_is_replaced_only_while_the_others_are_a_quorum() {
+        let (block, server) = ("etcd_member", "b1".to_owned());
+        let replace = Remedy::Replace { block, server };
+        let said = |others, healthy| Damage::Files.advice(&replace, (others, healthy), "");
+        assert!(said(2, 2).contains("-replace='etcd_member.<name>[\"b1\"]'"));
+        assert!(said(2, 2).contains("That is safe now: without this member, 2 of 2 members are healthy"));
+        assert!(said(2, 1).contains("Do not replace this member yet"));
+        assert!(said(0, 0).contains("Do not replace it."));
+    }
+
+    #[test]
+    fn a_doubled_member_is_not_replaced() {
+        let (block, server) = ("etcd_member", "a1".to_owned());
+        let advice = Damage::Doubled { at: "b1".into() }.advice(&Remedy::Replace { block, server }, (2, 2), "");
+        assert!(
+            advice.contains("Do not replace this member.") && !advice.contains("safe now"),
+            "{advice}"
+        );
+    }
 
     #[test]
     fn a_recovery_is_the_last_way_to_a_quorum() {

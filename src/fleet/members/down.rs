@@ -18,6 +18,7 @@ use crate::core::membership::{SeenVoters, quorum};
 use crate::etcd::api::{Alarm, Api, Status};
 use crate::fleet::servers::clock::FarOff;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::host::by_hand;
 
 const QUESTION: Duration = Duration::from_secs(5);
 
@@ -180,7 +181,7 @@ impl Standings {
         Remedy::for_quorum(cluster, &folder, &voters)
     }
 
-    /// The same in words.
+    /// The same for a message.
     pub fn way_to_quorum(&self, kind: Kind, cluster: &str, damaged: Option<(&str, &Damage)>) -> String {
         let has_unreached = self.down.iter().any(|one| one.standing == Standing::NotReached);
         match self.remedy(cluster, damaged) {
@@ -197,6 +198,7 @@ impl Standings {
                 Remedy::StopSuspect {
                     cluster: cluster.to_owned(),
                     suspect: suspect.clone(),
+                    stop: by_hand::stop_member(&format!("etcd-{cluster}")),
                     good: server.to_owned(),
                 }
             }

@@ -45,7 +45,7 @@ fn read(output: &Output) -> Seen {
     let service = ServiceState::of(output);
     let has_ended = !service.runs() && (service.has_failed() || service.is_starting());
     let failure = match log::cause(output) {
-        // Whoever stopped the service may have repaired any other cause since.
+        // The user who stopped the service may have repaired any other cause since.
         Some(damaged @ Cause::Damaged(_)) => Some(damaged),
         cause => has_ended.then(|| cause.unwrap_or(Cause::Exits)),
     };

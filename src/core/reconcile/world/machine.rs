@@ -47,7 +47,7 @@ pub(super) struct Log {
 /// Whether etcd can read the files of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Files {
-    Whole,
+    Readable,
     /// No start has shown it yet.
     Damaged,
     /// The last start failed on them.
@@ -187,7 +187,7 @@ impl Machine {
     }
 
     pub(super) fn whole_log(&self) -> Option<&Log> {
-        self.log.as_ref().filter(|log| log.files == Files::Whole)
+        self.log.as_ref().filter(|log| log.files == Files::Readable)
     }
 
     /// `fleet/members/sight.rs`.

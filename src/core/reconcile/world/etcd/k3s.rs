@@ -32,7 +32,7 @@ impl World {
             id,
             length,
             minor: files.minor,
-            files: Files::Whole,
+            files: Files::Readable,
             old_entries: false,
         });
         Ok(())

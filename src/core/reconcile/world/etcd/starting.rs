@@ -46,7 +46,7 @@ impl World {
             machine.end(Process::Failed);
             return Ok(());
         };
-        if log.files != Files::Whole {
+        if log.files != Files::Readable {
             log.files = Files::Failed;
             machine.end(Process::Failed);
             return Ok(());
@@ -120,7 +120,7 @@ impl World {
         self.note("join");
         Some(Log {
             damaged: self.is_leader_damaged(history),
-            files: Files::Whole,
+            files: Files::Readable,
             history,
             id,
             length: 0,
@@ -152,7 +152,7 @@ impl World {
         self.note("found");
         Ok(Some(Log {
             damaged: false,
-            files: Files::Whole,
+            files: Files::Readable,
             history,
             id,
             length: 1,
