@@ -76,7 +76,8 @@ impl Standing {
     pub fn has_vote(&self) -> bool {
         match self {
             Self::Serves | Self::NoQuorum | Self::Stopped => true,
-            Self::CannotStart(_) => !self.has_damaged_files(),
+            Self::CannotStart(Cause::Damaged(Damage::Files | Damage::Copied { .. })) => false,
+            Self::CannotStart(_) => true,
             Self::NoData | Self::OtherCluster(_) | Self::NotReached => false,
         }
     }

@@ -210,7 +210,7 @@ impl World {
 
     /// Whether the etcd of one server and that of another one have connections.
     pub(super) fn are_connected(&self, one: Server, other: Server) -> bool {
-        let is_stale = |from: Server, to: Server| self.machines[from].stale.contains(&to);
+        let is_stale = |from: Server, to: Server| from != to && self.machines[from].stale.contains(&to);
         self.machines[one].place == self.machines[other].place && !is_stale(one, other) && !is_stale(other, one)
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::etcd::World;
-use super::history::{History, founding_id, voters};
+use super::history::{History, Listed, founding_id, voters};
 use super::machine::{Log, Process, Server, Servers};
 use super::shared::Shared;
 use super::turn::{name, servers};
@@ -74,19 +74,11 @@ impl Backend for Recovering<'_> {
         for server in servers(names) {
             let fenced = self.on(server, |world| {
                 let of = &world.histories[self.history];
-                let voting: Servers = voters(of.list()).map(|(_, one)| one.server).collect();
-                let is_listed = |server: &&Server| {
-                    world.machines[**server]
-                        .log
-                        .is_some_and(|log| of.list().contains_key(&log.id))
+                let with_data = self.with_old_data(world);
+                let has_own_data = |(id, one): &(_, &Listed)| {
+                    with_data.contains(&one.server) && world.machines[one.server].log.is_some_and(|log| log.id == *id)
                 };
-                if self
-                    .with_old_data(world)
-                    .intersection(&voting)
-                    .filter(is_listed)
-                    .count()
-                    >= of.quorum()
-                {
+                if voters(of.list()).filter(has_own_data).count() >= of.quorum() {
                     world.violated(format!("s{server} is fenced, and a quorum still has its data"));
                 }
                 let machine = &mut world.machines[server];
