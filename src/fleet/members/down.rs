@@ -127,7 +127,7 @@ impl Standings {
     /// Whether they have a quorum, if what was reached tells.
     pub fn has_quorum(&self) -> Option<bool> {
         let (all, well) = self.voters();
-        let unreached = { self.down.iter() }.filter(|one| one.standing == Standing::NotReached);
+        let unreached = self.down.iter().filter(|one| one.standing == Standing::NotReached);
         let unreached = unreached.filter(|one| self.voters.iter().any(|name| name.as_ref() == Some(&one.server)));
         let leaderless = self.down.iter().any(|one| one.answers);
         let voters = SeenVoters {

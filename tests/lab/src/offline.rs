@@ -46,7 +46,9 @@ pub fn confine_if_permitted<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
 /// Whether this thread is in such a namespace.
 pub(crate) fn is_confined() -> bool {
     let devices = fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
-    { devices.lines() }.any(|line| line.split(':').next().map(str::trim) == Some(DEVICE))
+    devices
+        .lines()
+        .any(|line| line.split(':').next().map(str::trim) == Some(DEVICE))
 }
 
 fn unshare() -> rustix::io::Result<()> {
