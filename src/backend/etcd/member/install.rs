@@ -8,7 +8,7 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::file::WantedFile;
 use super::observe::{self, Look, Seen};
-use super::service_files::{guard_file, service_files};
+use super::service_files::service_files;
 use super::wanted::{self, Certificates, certificates, configurations};
 use super::{revoked, scheduled, textfile};
 use crate::backend::etcd::member::{PREPARE, PREPARE_DATA};
@@ -17,7 +17,6 @@ use crate::core::topology::timing;
 use crate::etcd::command;
 use crate::etcd::config::{check, restarting};
 use crate::etcd::restoring::{self, Order, RESTORE_DATA, snapshot_folder};
-use crate::etcd::version::{Minor, Version};
 use crate::etcd::wal::HAS_LOG;
 use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::scripts::{BINARIES, START, TCP_RETRIES};
@@ -29,7 +28,6 @@ use crate::host::{Fragment, Host, MOUNTS, Output, PRIVILEGE, RunError, Script, s
 const LEEWAY: Duration = Duration::from_millis(50);
 /// The longest that founders let the first one start before them.
 const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
-const OLD_ENTRIES: Fragment = Fragment::steps(include_str!("old_entries.sh"), &[PRIVILEGE]);
 const RESTORE: Fragment = Fragment::steps(include_str!("restore.sh"), &[PRIVILEGE, RESTORE_DATA, HAS_LOG]);
 
 /// The server's desired state, and its differences from the observed state.
@@ -174,55 +172,6 @@ impl BringUp<'_> {
             installed,
             restart_needed,
         })
-    }
-
-    /// Whether the member's log holds entries that the wanted version of etcd can't read: 3.7 knows nothing of the
-    /// requests of etcd's second API that a member up to 3.5 wrote when it started (its `apply.Apply` panics:
-    /// "unmarshal should never fail").
-    pub(super) async fn has_old_entries(&self, host: &Host, seen: &Seen) -> Result<bool, BringUpError> {
-        if self.version.minor() < Minor::V3_7 {
-            return Ok(false);
-        }
-        let runs = match &seen.last {
-            Some(last) => Some(last.clone()),
-            None => Box::pin(self.running_version()).await,
-        };
-        // Where nothing says which version it is, the log does.
-        if runs.is_some_and(|runs| Version::parse(&runs).map(|runs| runs.minor()) != Ok(Minor::V3_6)) {
-            return Ok(false);
-        }
-        let script = Script::new("looking for old entries in the member's log")
-            .timeout(self.remaining())
-            .set("user", self.layout.user())
-            .set("data", self.layout.data_dir().as_str())
-            .include(OLD_ENTRIES);
-        Ok(host.run_checked(&script).await?.value("old-entries").is_some())
-    }
-
-    /// Restarts the member with a configuration that makes it write a raft snapshot at once. It never reads older log entries again.
-    pub(super) async fn restart_for_snapshot(&self, host: &Host, seen: &Seen) -> Result<Seen, BringUpError> {
-        let before = seen.configuration.as_deref().unwrap_or_default();
-        let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
-        let file = WantedFile {
-            path: self.layout.snapshot_file().to_string(),
-            mode: 0o640,
-            contents: lines
-                .chain(["snapshot-count: 1"])
-                .map(|line| format!("{line}\n"))
-                .collect::<String>()
-                .into(),
-        };
-        let pending = root_file(self.layout.restart_pending().to_string(), "");
-        let script = Script::new("having the member write a raft snapshot")
-            .timeout(self.remaining())
-            .set("unit", self.layout.unit_name())
-            .set("data", self.layout.data_dir().as_str())
-            .set("pending", self.layout.restart_pending().as_str())
-            .write_file(&pending);
-        let script = file.put(guard_file(self.layout).put(script, self.layout), self.layout);
-        host.run_checked(&script.line(include_str!("snapshot.sh"))).await?;
-        Box::pin(self.has_v2_traces(host, seen, true)).await?;
-        Ok(self.observe(host).await?)
     }
 
     /// Has the cluster's names kept in `/etc/hosts`, whatever else writes that file.

@@ -18,6 +18,7 @@ mod membership_changes;
 pub(crate) mod model;
 pub(crate) mod moved;
 pub(crate) mod observe;
+mod old_entries;
 pub(crate) mod outcome;
 pub(crate) mod own_data;
 mod perform;

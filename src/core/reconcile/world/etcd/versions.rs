@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::Why;
+use super::super::call::Why;
 use super::super::machine::{Process, Server};
 use super::World;
 use crate::core::membership::member::{Says, Versions};

@@ -1,0 +1,63 @@
+//! Entries in a member's log that the next version of etcd can't read.
+
+use super::bring_up::BringUp;
+use super::errors::BringUpError;
+use super::file::WantedFile;
+use super::observe::Seen;
+use super::service_files::guard_file;
+use crate::etcd::version::{Minor, Version};
+use crate::fleet::servers::each::root_file;
+use crate::host::{Fragment, Host, PRIVILEGE, Script};
+
+const OLD_ENTRIES: Fragment = Fragment::steps(include_str!("old_entries.sh"), &[PRIVILEGE]);
+
+impl BringUp<'_> {
+    /// Whether the member's log holds entries that the wanted version of etcd can't read: 3.7 knows nothing of the
+    /// requests of etcd's second API that a member up to 3.5 wrote when it started (its `apply.Apply` panics:
+    /// "unmarshal should never fail").
+    pub(super) async fn has_old_entries(&self, host: &Host, seen: &Seen) -> Result<bool, BringUpError> {
+        if self.version.minor() < Minor::V3_7 {
+            return Ok(false);
+        }
+        let runs = match &seen.last {
+            Some(last) => Some(last.clone()),
+            None => Box::pin(self.running_version()).await,
+        };
+        // Where nothing says which version it is, the log does.
+        if runs.is_some_and(|runs| Version::parse(&runs).map(|runs| runs.minor()) != Ok(Minor::V3_6)) {
+            return Ok(false);
+        }
+        let script = Script::new("looking for old entries in the member's log")
+            .timeout(self.remaining())
+            .set("user", self.layout.user())
+            .set("data", self.layout.data_dir().as_str())
+            .include(OLD_ENTRIES);
+        Ok(host.run_checked(&script).await?.value("old-entries").is_some())
+    }
+
+    /// Restarts the member with a configuration that makes it write a raft snapshot at once. It never reads older log entries again.
+    pub(super) async fn restart_for_snapshot(&self, host: &Host, seen: &Seen) -> Result<Seen, BringUpError> {
+        let before = seen.configuration.as_deref().unwrap_or_default();
+        let lines = before.lines().filter(|line| !line.starts_with("snapshot-count:"));
+        let file = WantedFile {
+            path: self.layout.snapshot_file().to_string(),
+            mode: 0o640,
+            contents: lines
+                .chain(["snapshot-count: 1"])
+                .map(|line| format!("{line}\n"))
+                .collect::<String>()
+                .into(),
+        };
+        let pending = root_file(self.layout.restart_pending().to_string(), "");
+        let script = Script::new("having the member write a raft snapshot")
+            .timeout(self.remaining())
+            .set("unit", self.layout.unit_name())
+            .set("data", self.layout.data_dir().as_str())
+            .set("pending", self.layout.restart_pending().as_str())
+            .write_file(&pending);
+        let script = file.put(guard_file(self.layout).put(script, self.layout), self.layout);
+        host.run_checked(&script.line(include_str!("snapshot.sh"))).await?;
+        Box::pin(self.has_v2_traces(host, seen, true)).await?;
+        Ok(self.observe(host).await?)
+    }
+}
