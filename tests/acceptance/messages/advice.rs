@@ -185,9 +185,9 @@ fn of_refusals_about_a_members_data() -> Result<()> {
     on(&lab, "a2", &format!("mv {data} /root/of-others"))?;
 
     // An older etcd than the others have, and a newer one.
-    for version in ["3.5.30", "3.7.3"] {
+    for (version, whose) in [("3.5.30", "this member"), ("3.7.3", "every member")] {
         let (_, said) = night.refused(&grown(version)?, &["Code: member-join-version-mismatch"])?;
-        let right = between(&said, "`version` of this member to ", ", and apply")?;
+        let right = between(&said, &format!("`version` of {whose} to "), ", and apply")?;
         ensure!(right == "3.6", "{said}");
     }
     night
