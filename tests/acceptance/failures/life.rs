@@ -190,6 +190,10 @@ impl<'a> Life<'a> {
             !ALARM_TEXTS.iter().any(|text| said.contains(text)),
             "a false alarm: {said}"
         );
+        // Until Linux gives the old connections up, a member may hear its leader and not be heard. No plan can see that.
+        if matches!(fault, Fault::NatForgets(_)) && output.success() {
+            self.await_all_members().context(said.clone())?;
+        }
         // A cluster that is being founded needs the rest of its apply.
         if step.changes != [Change::Restore] {
             let before = self.history.writes();
@@ -211,10 +215,7 @@ impl<'a> Life<'a> {
         }
         // A NAT's loss has not healed until Linux gives the old connections up. The judge did not look then.
         if applied.ok()?.warnings.contains(CUT_OFF) {
-            let hosts = Vec::from_iter(self.wanted.hosts.iter().copied());
-            within("the member comes back", RETURN, || {
-                one_cluster(self.lab, &hosts).map(|_| true)
-            })?;
+            self.await_all_members()?;
             let again = self.apply()?.ok()?;
             ensure!(!again.warnings.contains(CUT_OFF), "{again}");
         }
@@ -225,6 +226,13 @@ impl<'a> Life<'a> {
             2 if !self.terraform.attributes("etcd_cluster.main")?["rotation"].is_null() => Ok(refusals),
             _ => bail!("the plan is not empty: {plan}"),
         }
+    }
+
+    fn await_all_members(&self) -> Result<()> {
+        let hosts = Vec::from_iter(self.wanted.hosts.iter().copied());
+        within("every member takes writes", RETURN, || {
+            one_cluster(self.lab, &hosts).map(|_| true)
+        })
     }
 
     fn end(&mut self) -> Result<()> {
