@@ -210,7 +210,10 @@ impl fmt::Display for Remedy {
                 if !lost.is_empty() {
                     f.write_str("Remove the lost servers from `servers`. ")?;
                 }
-                f.write_str("See \"Recover from quorum loss\" in the guide \"Disaster recovery\".")
+                f.write_str(
+                    "If that `recovery` is still there from an earlier outage, it counts as done: remove it, run `terraform apply \
+                     -target='etcd_cluster.<name>'`, and add it again. See \"Recover from quorum loss\" in the guide \"Disaster recovery\".",
+                )
             }
             Self::RestoreDatabase { cluster, server, folder } => write!(
                 f,

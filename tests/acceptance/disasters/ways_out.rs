@@ -105,7 +105,8 @@ fn members_with_damaged_files_are_no_votes_against_a_recovery() -> Result<()> {
     let plan = terraform
         .coded("plan", &[])?
         .warned("no-quorum", &["at the time of this plan"])?;
-    terraform.write("main.tf", &usual.cluster("recovery", advised_recovery(&plan)?).render())?;
+    let recovers = usual.clone().cluster("recovery", advised_recovery(&plan)?).render();
+    terraform.write("main.tf", &recovers)?;
     terraform
         .coded("apply", &[])?
         .warned("cluster-recovered", &["Restart the clients that watch"])?
@@ -114,7 +115,18 @@ fn members_with_damaged_files_are_no_votes_against_a_recovery() -> Result<()> {
         on(&lab, host, &format!("ls -d {MEMBER}.before-*/wal"))?;
     }
     has_its_key(&lab, &THREE)?;
-    terraform.nothing_to_do()
+    terraform.nothing_to_do()?;
+
+    // The next outage meets the same `recovery` in the configuration.
+    for host in &THREE[1..] {
+        on(&lab, host, &format!("systemctl stop etcd-main; rm -r {MEMBER}"))?;
+    }
+    let advice = ["counts as done", "-target='etcd_cluster.<name>'"];
+    terraform.coded("plan", &[])?.warned("no-quorum", &advice)?;
+    terraform.write("main.tf", &usual.render())?;
+    terraform.coded("apply", &["-target=etcd_cluster.main"])?.ok()?;
+    terraform.converge(&recovers)?;
+    has_its_key(&lab, &THREE)
 }
 
 #[test]
