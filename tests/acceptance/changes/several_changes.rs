@@ -87,14 +87,15 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
         .refused("changes-need-two-applies", &["`version`"])?;
     terraform.converge(&Configuration::new(&lab, &swapped, VERSION)?.render())?;
 
-    // No plan shows the provider a `-replace` beside the other members' upgrade.
+    // The plan of the successor refuses a `-replace` beside the other members' upgrade, before the member leaves.
     terraform.write("main.tf", &both)?;
-    let before = started(&lab, &["a1", "b2"])?;
+    let before = started(&lab, &swapped)?;
     terraform
         .coded("apply", &[REPLACE])?
-        .refused("member-restart-before-join", &["revert that change"])?;
-    ensure!(started(&lab, &["a1", "b2"])? == before, "a member was restarted");
-    terraform.converge(&Configuration::new(&lab, &swapped, VERSION)?.render())?;
+        .refused("changes-need-two-applies", &["`version` set to a release of 3.6"])?;
+    ensure!(started(&lab, &swapped)? == before, "a member was restarted");
+    terraform.write("main.tf", &Configuration::new(&lab, &swapped, VERSION)?.render())?;
+    terraform.coded("apply", &[REPLACE])?.ok()?;
     terraform.converge(&both).map(drop)
 }
 
