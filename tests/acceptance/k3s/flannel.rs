@@ -107,8 +107,9 @@ impl<'a> Node<'a> {
             true => (
                 "flannel-wg",
                 mtu - 80,
-                "systemd-run --quiet --collect wireguard-go -f flannel-wg
-                until wg set flannel-wg listen-port 51820 private-key /root/key 2>/dev/null; do sleep 0.1; done"
+                // The process of a deleted device removes the socket when it ends, also that of its successor.
+                "systemctl stop flannel-wg 2>/dev/null || true; systemd-run --quiet --collect --unit=flannel-wg wireguard-go -f flannel-wg
+                timeout 60 sh -c 'until wg set flannel-wg listen-port 51820 private-key /root/key 2>/dev/null; do sleep 0.1; done'"
                     .to_owned(),
                 "ip route replace 10.42.0.0/16 dev flannel-wg; wg pubkey </root/key",
             ),
