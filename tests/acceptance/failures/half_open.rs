@@ -86,7 +86,8 @@ fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
     // As an apply leaves it that has met the fault: a1 has not heard of the learner.
     ctl(&lab, "b1", &format!("member remove {id}"))?;
     lab.forget_connections("A")?;
-    ctl(&lab, "b1", add)?;
+    // Within the same second, etcd would give it the ID that was just removed.
+    eventually("the learner is added again", || ctl(&lab, "b1", add).map(|_| true))?;
     let grown = Configuration::new(&lab, &four, VERSION)?;
     scene.terraform.write("main.tf", &grown.render())?;
     scene.terraform.apply()?;
