@@ -112,6 +112,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
         "host/init/by_hand.rs",
         "host/init/openrc.sh",
         "host/init/openrc/state.sh",
+        "host/init/packaged.sh",
         "host/init/sandbox.sh",
         "host/init/systemd.sh",
         "host/init/trial.sh",
@@ -339,6 +340,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
         "etcd/release/fetch.sh",
         "host/hosts_file/edit.sh",
         "backend/etcd/member/adopt.sh",
+        "backend/etcd/member/hand_over.sh",
     ];
     only_in("root works in the data directory", &others, |line| {
         let touches = [

@@ -244,7 +244,7 @@ fn line(key: &str, value: &Value) -> String {
     }
 }
 
-const FEATURE_GATES: &str = "feature-gates";
+pub const FEATURE_GATES: &str = "feature-gates";
 const COMPACTION_MODE: &str = "auto-compaction-mode";
 /// The comment tells an import that the user has not set the mode.
 const IMPLIED_MODE: &str = "auto-compaction-mode: \"periodic\" # the default\n";

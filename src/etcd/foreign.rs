@@ -7,8 +7,9 @@ use std::net::IpAddr;
 
 pub use started_with::{Options, StartedWith};
 
-use super::config::{check_option, default_option, owned_option};
-use super::version::Version;
+use super::config::table::find;
+use super::config::{FEATURE_GATES, check_option, default_option, owned_option};
+use super::version::{Minor, Version};
 
 /// A member of a cluster that was made by other means.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +28,10 @@ pub struct ForeignMember {
     pub certificates: CertificateFiles,
     /// Its other options, as the attribute `config` has them.
     pub config: BTreeMap<String, String>,
+    /// The options that `config` does not need: etcd ignores them, or the provider sets them in another form.
+    pub dropped: Vec<String>,
+    /// Whether etcd takes the common name of a client's certificate for its user.
+    pub client_cert_auth: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,6 +95,12 @@ pub enum Obstacle {
     )]
     #[strum(serialize = "invalid-urls")]
     Urls { option: &'static str, value: String },
+    #[error(
+        "the member also serves clients without TLS, at {plain}. This provider uses TLS at every address, so a client there would be locked out. Give \
+         such clients a certificate and an https URL. Then replace http by https in listen-client-urls, and restart the members one after the other"
+    )]
+    #[strum(serialize = "plain-client-url")]
+    PlainClientUrl { plain: String },
     /// One with TLS, the other one without.
     #[error(
         "{} are served with TLS and {} without. This provider uses TLS for both or for neither. First enable or disable TLS for both, one member at a time",
@@ -104,14 +115,11 @@ pub enum Obstacle {
     },
     /// TLS that is not mutual, or not by files.
     #[error(
-        "{option} {problem}: a cluster with TLS can only be adopted if it uses mTLS with certificates from files. That needs client-cert-auth, \
-         peer-client-cert-auth, and the trusted-ca-file for both clients and peers. First configure the members that way, one at a time"
+        "{option} is not set: a cluster with TLS can only be adopted if it uses mTLS with certificates from files. That needs a certificate \
+         and a trusted-ca-file for both clients and peers. Give all clients certificates of that CA first. Then configure the members that way, one at a time"
     )]
     #[strum(serialize = "unsupported-tls")]
-    Tls {
-        option: &'static str,
-        problem: &'static str,
-    },
+    Tls { option: &'static str },
     /// A number that is none.
     #[error(
         "{option} is {value:?}, which is not a number of milliseconds. Correct that option in the member's current configuration, and restart the member \
@@ -171,6 +179,13 @@ impl ForeignMember {
             let urls: Option<Vec<Endpoint>> = value.split(',').map(Endpoint::parse).collect();
             match urls {
                 Some(urls) if urls.iter().all(|url| url.tls == urls[0].tls) => urls,
+                Some(_) if key == "listen-client-urls" => {
+                    let plain: Vec<&str> = value.split(',').filter(|url| url.trim().starts_with("http:")).collect();
+                    obstacles.push(Obstacle::PlainClientUrl {
+                        plain: plain.join(", "),
+                    });
+                    Vec::new()
+                }
                 _ => {
                     obstacles.push(Obstacle::Urls { option: key, value });
                     Vec::new()
@@ -200,47 +215,22 @@ impl ForeignMember {
         }
         let mut certificates = CertificateFiles::default();
         if tls {
-            let mut file = |key: &'static str, wanted: bool| {
-                if wanted && !options.contains_key(key) {
-                    let problem = "is not set";
-                    obstacles.push(Obstacle::Tls { option: key, problem });
+            // With a trusted CA, etcd demands client certificates even if client-cert-auth is off.
+            let mut file = |key: &'static str| {
+                if !options.contains_key(key) {
+                    obstacles.push(Obstacle::Tls { option: key });
                 }
                 option(key, "")
             };
             certificates = CertificateFiles {
-                peer_authority: file("peer-trusted-ca-file", true),
-                client_authority: file("trusted-ca-file", true),
-                certificate: file("cert-file", true),
-                key: file("key-file", true),
+                peer_authority: file("peer-trusted-ca-file"),
+                client_authority: file("trusted-ca-file"),
+                certificate: file("cert-file"),
+                key: file("key-file"),
             };
-            file("peer-cert-file", true);
-            for key in ["client-cert-auth", "peer-client-cert-auth"] {
-                if option(key, "false") != "true" {
-                    let problem = "is off";
-                    obstacles.push(Obstacle::Tls { option: key, problem });
-                }
-            }
+            file("peer-cert-file");
         }
-        let mut config = BTreeMap::new();
-        for (key, value) in options {
-            if TAKEN.contains(&key.as_str()) || means_nothing(key, value) {
-                continue;
-            }
-            let refuse = |why: String| Obstacle::Option {
-                option: key.clone(),
-                value: value.clone(),
-                why,
-            };
-            match check_option(key, value, version) {
-                _ if owned_option(key).is_some_and(|owned| {
-                    obstacles.push(refuse(owned.why.to_owned()));
-                    true
-                }) => {}
-                Err(error) => obstacles.push(refuse(error.to_string())),
-                Ok(typed) if default_option(key, version).as_ref() == Some(&typed) => {}
-                Ok(_) => drop(config.insert(key.clone(), value.clone())),
-            }
-        }
+        let (config, dropped) = further_options(options, version, &mut obstacles);
         if !obstacles.is_empty() {
             return Err(obstacles);
         }
@@ -253,8 +243,55 @@ impl ForeignMember {
             election_timeout,
             certificates,
             config,
+            dropped,
+            client_cert_auth: option("client-cert-auth", "false") == "true",
         })
     }
+}
+
+/// The options for the attribute `config`, and the names of those that became a feature gate which the provider sets anyway.
+fn further_options(options: &Options, version: &Version, obstacles: &mut Vec<Obstacle>) -> (Options, Vec<String>) {
+    let (mut config, mut dropped, mut gates) = (Options::new(), Vec::new(), Vec::new());
+    let our_gates = default_option(FEATURE_GATES, version).unwrap_or_default();
+    for (key, value) in options {
+        if TAKEN.contains(&key.as_str()) || means_nothing(key, value) {
+            continue;
+        }
+        if let Some(gate) = find(key)
+            .and_then(|option| option.gate)
+            .filter(|_| version.minor() >= Minor::V3_6)
+        {
+            let gate = format!("{gate}={value}");
+            match our_gates
+                .as_str()
+                .unwrap_or_default()
+                .split(',')
+                .any(|ours| ours == gate)
+            {
+                true => dropped.push(key.clone()),
+                false => gates.push(gate),
+            }
+            continue;
+        }
+        let checked = match owned_option(key) {
+            Some(owned) => Err(owned.why.to_owned()),
+            None => check_option(key, value, version).map_err(|error| error.to_string()),
+        };
+        match checked {
+            Err(why) => obstacles.push(Obstacle::Option {
+                option: key.clone(),
+                value: value.clone(),
+                why,
+            }),
+            Ok(typed) if default_option(key, version).as_ref() == Some(&typed) => {}
+            Ok(_) => drop(config.insert(key.clone(), value.clone())),
+        }
+    }
+    if !gates.is_empty() {
+        gates.extend(config.remove(FEATURE_GATES));
+        config.insert(FEATURE_GATES.to_owned(), gates.join(","));
+    }
+    (config, dropped)
 }
 
 /// The step that removes an option before the member is adopted, as the end of a sentence and one more.
@@ -324,6 +361,24 @@ mod tests {
     }
 
     #[test]
+    fn a_trusted_ca_is_enough() {
+        let member = of(
+            "listen-peer-urls=https://192.0.2.1:2380 listen-client-urls=https://192.0.2.1:2379 cert-file=a key-file=b \
+             trusted-ca-file=c peer-cert-file=d peer-trusted-ca-file=e",
+        )
+        .unwrap();
+        assert!(member.tls && !member.client_cert_auth);
+    }
+
+    #[test]
+    fn options_that_became_feature_gates_are_dropped_or_translated() {
+        let given = options("experimental-initial-corrupt-check=true experimental-enable-lease-checkpoint=true");
+        let member = ForeignMember::of(&given, &Version::parse("3.6.16").unwrap()).unwrap();
+        assert_eq!(member.dropped, ["experimental-initial-corrupt-check"]);
+        assert_eq!(member.config, options("feature-gates=LeaseCheckpoint=true"));
+    }
+
+    #[test]
     fn obstacles_are_named() {
         let said = |text: &str| of(text).unwrap_err().join("\n");
         assert!(said("wal-dir=/fast/wal").contains("wal-dir=/fast/wal, which can't be adopted: the write-ahead log"));
@@ -334,13 +389,12 @@ mod tests {
         let half = said("listen-peer-urls=https://10.0.0.11:2380 peer-client-cert-auth=true");
         assert!(half.contains("peers are served with TLS and clients without"), "{half}");
         assert!(half.contains("peer-trusted-ca-file is not set"), "{half}");
-        let one_way = said(
-            "listen-peer-urls=https://1.2.3.4:2380 listen-client-urls=https://1.2.3.4:2379 cert-file=a key-file=b \
-             trusted-ca-file=c peer-cert-file=d peer-trusted-ca-file=e peer-client-cert-auth=true",
-        );
-        assert!(one_way.starts_with("client-cert-auth is off"), "{one_way}");
         assert!(said("listen-peer-urls=unix://x:1").contains("listen-peer-urls is \"unix://x:1\""));
-        assert!(said("listen-client-urls=http://1.1.1.1:1,https://1.1.1.1:2").contains("all http or all https"));
+        assert!(said("listen-peer-urls=http://192.0.2.1:1,https://192.0.2.1:2").contains("all http or all https"));
+        assert!(
+            said("listen-client-urls=https://192.0.2.1:2,http://127.0.0.1:2")
+                .contains("without TLS, at http://127.0.0.1:2.")
+        );
         assert!(said("heartbeat-interval=1s").contains("not a number of milliseconds"));
     }
 

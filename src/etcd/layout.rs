@@ -138,6 +138,15 @@ const SHARED: &[&str] = &[
     "/var/lib/etcd",
 ];
 
+/// The directory that packages and other installers of etcd take for their own.
+pub const PACKAGE_DATA: &str = "/var/lib/etcd";
+
+/// A data directory that belongs to no other installation of etcd.
+#[must_use]
+pub fn data_dir_apart(cluster: &str) -> String {
+    format!("/var/lib/etcd-members/{cluster}")
+}
+
 /// The paths of one cluster's member on a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {

@@ -6,6 +6,7 @@ pub mod certificates;
 pub mod command;
 pub mod config;
 pub mod foreign;
+pub mod installation;
 pub mod layout;
 pub mod lock;
 pub mod metrics;

@@ -40,6 +40,7 @@ pub mod unit;
 use std::sync::LazyLock;
 
 use self::unit::MANAGED;
+use super::Fragment;
 use super::output::Output;
 use super::privilege::PRIVILEGE;
 use super::said;
@@ -47,6 +48,9 @@ use super::shell::{quote, without_comments};
 
 /// A script for systemd writes this on a server with OpenRC, and does nothing else.
 const HAS_OPENRC: &str = "tpe:openrc";
+
+/// The shell function `has_package_of_etcd`.
+pub const PACKAGED: Fragment = Fragment::functions(include_str!("init/packaged.sh"), &[]);
 
 /// The shell function `service_state UNIT`, for scripts that a server runs by itself.
 pub const SERVICE_STATE: &str = "service_state() { if [ -d /run/etcd-services ]; then /bin/sh /etc/etcd-services state \"$1\"; \

@@ -61,7 +61,7 @@ pub use fragment::Fragment;
 pub use hosts::{ConnectOptions, Host, Hosts, Tunnel};
 pub use identity::Identity;
 pub use init::state::ServiceState;
-pub use init::{InitSystem, SERVICE_STATE, TRY_AS_SERVICE};
+pub use init::{InitSystem, PACKAGED, SERVICE_STATE, TRY_AS_SERVICE};
 pub use init::{by_hand, calendar, sandbox, unit};
 pub use known_hosts::HostKey;
 pub use mounts::MOUNTS;

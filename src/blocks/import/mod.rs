@@ -18,7 +18,7 @@ use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
 use crate::config::schema::member::SCHEDULED;
 use crate::config::ssh_settings::ShownKeys;
 use crate::core::membership::incarnation::Incarnation;
-use crate::core::topology::timing;
+use crate::core::topology::{Advertised, timing};
 use crate::etcd::{certificates, program, yaml};
 use crate::fleet::members::leaving::imported;
 use crate::fleet::servers::connections::Connections;
@@ -27,6 +27,7 @@ use crate::host::{Fragment, Host, RunError, Script};
 use crate::plugin::block::ImportResponse;
 use crate::plugin::declare::object;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
 /// How long a server may take to answer.
@@ -38,6 +39,28 @@ pub(crate) struct Found {
     /// The attributes that `etcd_cluster` has and `etcd_member.cluster` takes from it.
     pub cluster: Value,
     pub members: BTreeMap<String, FoundMember>,
+    /// Whether the members advertise client URLs of a kind that the provider does not have.
+    pub advertises_otherwise: bool,
+}
+
+impl Found {
+    /// Reads `advertise_to_clients` from the members' client URLs.
+    fn new(mut cluster: Value, members: BTreeMap<String, FoundMember>) -> Self {
+        let urls = members
+            .iter()
+            .filter_map(|(server, member)| Some((server.as_str(), member.client_url.as_deref()?)));
+        let topology = crate::config::model::cluster::topology(&cluster, &Path::root(), &mut Diagnostics::new());
+        let found = topology.and_then(|topology| Advertised::of(&topology, &urls.collect()));
+        let kind = found.unwrap_or(Advertised::PrivateAddresses);
+        // A cluster of the provider's own has no value for the default.
+        let is_default = kind == Advertised::Names && cluster.get(CLUSTER.adopted_from()).is_null();
+        cluster.set(CLUSTER.advertise_to_clients(), (!is_default).then(|| kind.as_str()));
+        Self {
+            cluster,
+            members,
+            advertises_otherwise: found.is_none(),
+        }
+    }
 }
 
 /// A member as read from its server.
@@ -65,10 +88,12 @@ pub(crate) struct FoundMember {
     pub cluster_id: Option<String>,
     /// As the member list has it.
     pub peer_url: Option<String>,
-    /// As the member list has it.
+    /// The client URLs that it advertises.
     pub client_url: Option<String>,
     /// The names in the member's old certificate for clients that the new one will lack.
     pub lost_names: Vec<String>,
+    /// Its options that have no effect.
+    pub dropped_options: Vec<String>,
     adopted_from: Option<String>,
     pub snapshots: Value,
 }
@@ -174,6 +199,8 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
             token: text("token"),
             object: output.value("object").and_then(imported),
             configuration: decoded("config"),
+            client_url: decoded("config")
+                .and_then(|text| Some(options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
             founding: decoded("founding"),
             founded_empty_at: text("founded-empty")
                 .filter(|time| crate::config::model::cluster::time_of(time).is_some()),
@@ -192,7 +219,7 @@ async fn read_back(connections: &Connections, name: &str, servers: &Value) -> Re
     .await?;
     let cluster =
         together(name, servers, &members).map_err(|problem| hindered(Code::ImportClusterUnusable, name, &problem))?;
-    Ok(Found { cluster, members })
+    Ok(Found::new(cluster, members))
 }
 
 /// The one error that an import has.

@@ -57,8 +57,7 @@ impl K3sClusterModel {
 
     /// Whether nodes are in several networks. The options of flannel, the advertised addresses and the rules for pods follow from it.
     pub fn spans_networks(&self, topology: &Topology) -> bool {
-        let networks: BTreeSet<_> = topology.servers().values().map(|server| &server.network).collect();
-        networks.len() > 1 || self.remote_agents == Some(true)
+        topology.has_several_networks() || self.remote_agents == Some(true)
     }
 
     /// The name, servers and ID of its etcd, for the code that both kinds of cluster share. A client for it needs `EtcdClient::by_address`.
@@ -76,6 +75,7 @@ impl K3sClusterModel {
             preflight: None,
             restore: None,
             adopted_from: None,
+            advertise_to_clients: None,
         }
     }
 }

@@ -9,11 +9,11 @@ use super::server::ServerModel;
 use crate::config::schema::durations::MEMBER_LIFETIME;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::core::membership::preflight::CHECKS;
-use crate::core::topology::Address;
-use crate::plugin::declare::attributes;
+use crate::core::topology::{Address, Advertised, Domain};
+use crate::plugin::declare::{Declared, attributes};
 use crate::plugin::diagnostics::Diagnostic;
-use crate::plugin::schema::{Attribute, Type};
-use crate::plugin::value::Value;
+use crate::plugin::schema::{Attribute, Kind, Type};
+use crate::plugin::value::{Value, from_value};
 
 attributes! {
     /// `etcd_cluster`, or the `cluster` of another block.
@@ -30,6 +30,10 @@ attributes! {
         pub token: Option<String> [or_computed, use_state],
         /// The domain of the members' host names, which only the cluster's own servers resolve. Default: `<name>.etcd.internal`.
         domain: String [or_computed, use_state, requires_replace],
+        /// What the members advertise to clients that follow the member list, such as Patroni or `etcdctl --cluster`: `names`, `private_addresses` or
+        /// `public_addresses`. Public addresses need TLS, and a server without one advertises its private address. A change causes a rolling restart.
+        /// Default: `names`, which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
+        pub advertise_to_clients: Option<Advertised> [or_computed, check(advertise_to_clients)],
         /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight measured, 100 at least.
         pub heartbeat_interval: Option<u32> [or_computed, use_state],
         /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight measured, 1000 at least.
@@ -250,13 +254,26 @@ fn preflight() -> Vec<Attribute> {
     switches.chain(PREFLIGHT.attributes()).collect()
 }
 
+impl Declared for Advertised {
+    type Holds = String;
+    fn kind() -> Kind {
+        String::kind()
+    }
+}
+
+fn advertise_to_clients(value: &Value) -> Option<Diagnostic> {
+    let text = "`advertise_to_clients` has to be \"names\", \"private_addresses\" or \"public_addresses\".";
+    from_value::<Advertised>(value)
+        .err()
+        .map(|_| Diagnostic::error("Invalid advertise_to_clients", text))
+}
+
 fn extra_names(value: &Value) -> Option<Diagnostic> {
     let wrong = |name: &str| {
-        name.strip_prefix("*.")
-            .unwrap_or(name)
-            .to_ascii_lowercase()
-            .parse::<Address>()
-            .err()
+        let name = name.to_ascii_lowercase();
+        let error = name.strip_prefix("*.").unwrap_or(&name).parse::<Address>().err();
+        // Installers issue names without a domain, such as `etcd-1`.
+        error.filter(|_| Domain::parse(&name).is_err())
     };
     let why = value.as_list()?.iter().filter_map(Value::as_str).find_map(wrong)?;
     Some(Diagnostic::error("Invalid extra_names", format!("{why}.")))

@@ -41,8 +41,9 @@ attributes! {
         /// The source of the etcd binaries. Default: the official release of `version`, which the server downloads itself. The provider contains the
         /// checksums of known releases.
         pub binary: Option<BinaryModel>,
-        /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`.
-        pub data_dir: Option<String> [or_computed, use_state, requires_replace, check(checks::path)],
+        /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted, the default is usually
+        /// `/var/lib/etcd-members/<cluster>`, outside of the old installation.
+        pub data_dir: Option<String> [or_computed, use_state, check(checks::path)],
         /// Additional etcd options by the names of their flags, without leading dashes, such as `{ "quota-backend-bytes" = "8589934592" }`.
         pub config: Option<BTreeMap<String, String>>,
         /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory. `delete_data` deletes the data directory and
@@ -228,6 +229,9 @@ fn cluster_inputs() -> Vec<Attribute> {
     cluster::inputs([
         CLUSTER.token().input("The token of the cluster."),
         CLUSTER.domain().input("The domain of the members' host names."),
+        CLUSTER
+            .advertise_to_clients()
+            .input("What the members advertise to clients."),
         CLUSTER.heartbeat_interval().input("etcd's heartbeat interval in ms."),
         CLUSTER.election_timeout().input("etcd's election timeout in ms."),
         CLUSTER

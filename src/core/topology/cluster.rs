@@ -175,7 +175,7 @@ impl Topology {
         Ok(self.stable_url(self.server(server)?, |s| s.peer_port))
     }
 
-    /// The client URL that a server's member advertises, with its stable name.
+    /// The client URL of a server's member, with its stable name.
     ///
     /// # Errors
     /// [`ViewError::UnknownServer`] if there is no such server.
@@ -192,6 +192,13 @@ impl Topology {
             .map(|s| format!("{}={}", s.name, self.stable_url(s, |s| s.peer_port)))
             .collect();
         entries.join(",")
+    }
+
+    #[must_use]
+    pub fn has_several_networks(&self) -> bool {
+        let mut networks = self.servers.values().map(|server| &server.network);
+        let first = networks.next();
+        networks.any(|network| Some(network) != first)
     }
 
     /// Which networks the cluster can lose, if every server runs a voting member.

@@ -3,6 +3,7 @@
 //! Pure: nothing here reads a file, a clock or a socket, and nothing here knows Terraform.
 //!
 //! * [`address`](mod@address): where a server is reached from other networks.
+//! * [`advertised`]: the addresses that members advertise to clients.
 //! * [`names`]: the newtypes that everything else is spelled in.
 //! * [`server`]: one server as the user describes it.
 //! * [`cluster`]: a set of servers that was checked as a whole ([`Topology`]), and every server's [`View`] of it.
@@ -16,6 +17,7 @@
 //! * [`error`]: everything that can be wrong with a topology, by server and field.
 
 pub mod address;
+pub mod advertised;
 pub mod cluster;
 pub mod diagram;
 pub mod dialled;
@@ -29,6 +31,7 @@ pub mod timing;
 pub mod translation;
 
 pub use address::{Address, Endpoint};
+pub use advertised::Advertised;
 pub use cluster::{Scheme, Topology, View};
 pub use dialled::Dialled;
 pub use error::{AddressField, ServerField, TopologyError, ViewError};

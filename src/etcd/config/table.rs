@@ -67,6 +67,12 @@ impl EtcdOption {
         self.is_in(minor) && self.owned.is_none() && !is_gate
     }
 
+    /// Whether a file has it in one of the sections for TLS.
+    #[must_use]
+    pub fn is_of_tls(&self) -> bool {
+        self.owned == Some(CERTIFICATES) && (self.key.ends_with("-file") || self.key.ends_with("-auth"))
+    }
+
     /// Whether this is a late release of 3.4 that has it.
     #[must_use]
     pub fn is_backported_to(&self, version: &Version) -> bool {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::super::config::table::{OptionKind, find};
+use super::super::config::table::{EtcdOption, OptionKind, find};
 use super::super::config::{GATEWAY, written_option};
-use super::super::version::Minor;
+use super::super::version::{Minor, Version};
 use super::super::yaml;
 
 /// Options by the names of their flags, without dashes.
@@ -35,6 +35,9 @@ impl StartedWith {
             None => {
                 let mut options = from_environment(&self.environment);
                 options.extend(from_arguments(self.arguments.get(1..).unwrap_or_default()));
+                for (key, value) in &mut options {
+                    *value = plain(key, value);
+                }
                 options
             }
         };
@@ -42,16 +45,45 @@ impl StartedWith {
         Ok(options)
     }
 
-    /// The same with the defaults of a configuration file that an adoption would change.
+    /// The options that this version obeys, with the defaults of a configuration file that an adoption would change. Then the names of those that it
+    /// ignores.
     ///
     /// # Errors
     /// If the configuration file is not YAML.
-    pub fn options_of(&self, minor: Minor) -> Result<Options, String> {
-        let mut options = self.options()?;
-        if self.file.is_some() && minor == Minor::V3_4 {
+    pub fn options_of(&self, version: &Version) -> Result<(Options, Vec<String>), String> {
+        let flags = match self.file {
+            Some(_) => Options::new(),
+            None => from_arguments(self.arguments.get(1..).unwrap_or_default()),
+        };
+        // etcd does not start with a flag that it doesn't know.
+        let is_obeyed = |key: &String| match find(key) {
+            _ if flags.contains_key(key) => true,
+            Some(option) => option.is_in(version.minor()) || option.is_backported_to(version),
+            None => version.is_newer_than_known(),
+        };
+        let (mut options, ignored): (Options, Options) =
+            self.options()?.into_iter().partition(|(key, _)| is_obeyed(key));
+        if self.file.is_some() && version.minor() == Minor::V3_4 {
             options.entry(GATEWAY.into()).or_insert_with(|| "false".into());
         }
-        Ok(options)
+        Ok((options, ignored.into_keys().collect()))
+    }
+}
+
+/// A value of a flag or a variable in its plain form. Go's `strconv` reads several forms of booleans and numbers.
+fn plain(key: &str, value: &str) -> String {
+    let number = || {
+        let digits = value.trim_start_matches('+').replace('_', "").to_lowercase();
+        let bases = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8), ("", 10)];
+        bases
+            .iter()
+            .find_map(|(prefix, base)| u64::from_str_radix(digits.strip_prefix(prefix)?, *base).ok())
+    };
+    match (find(key).map(|option| option.kind), value) {
+        (Some(OptionKind::Bool), "1" | "t" | "T" | "TRUE" | "True") => "true".to_owned(),
+        (Some(OptionKind::Bool), "0" | "f" | "F" | "FALSE" | "False") => "false".to_owned(),
+        (Some(OptionKind::Integer), _) => number().map_or_else(|| value.to_owned(), |number| number.to_string()),
+        _ => value.to_owned(),
     }
 }
 
@@ -99,6 +131,8 @@ fn from_file(text: &str) -> Result<Options, String> {
             ("peer-transport-security", Value::Object(security)) => {
                 options.extend(security_options(security, peer_flag));
             }
+            // etcd reads these only in their sections.
+            (key, _) if find(key).is_some_and(EtcdOption::is_of_tls) => {}
             _ => {
                 options.insert(key.clone(), written_option(key, value));
             }
@@ -171,6 +205,34 @@ mod tests {
         assert_eq!(process.options(), Ok(expected.into()));
         process.file = Some("a: [".to_owned());
         assert!(process.options().is_err());
+    }
+
+    #[test]
+    fn values_are_read_as_go_reads_them() {
+        let process = StartedWith {
+            arguments: words("etcd --pre-vote=F --snapshot-count=0x10 --max-wals=0 --max-snapshots=010 --name=True"),
+            environment: words("ETCD_PEER_CLIENT_CERT_AUTH=True ETCD_QUOTA_BACKEND_BYTES=8_589_934_592"),
+            file: None,
+        };
+        let values: Vec<String> = process.options().unwrap().into_values().collect();
+        assert_eq!(values, ["8", "0", "True", "true", "false", "8589934592", "16"]);
+    }
+
+    #[test]
+    fn options_that_the_version_ignores_are_set_apart() {
+        let mut process = StartedWith {
+            environment: words("ETCD_NAME=a ETCD_PROXY=off ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=True"),
+            ..StartedWith::default()
+        };
+        let ignored = |process: &StartedWith, version: &str| process.options_of(&version.parse().unwrap()).unwrap().1;
+        assert!(ignored(&process, "3.5.30").is_empty());
+        assert_eq!(
+            ignored(&process, "3.7.3"),
+            ["experimental-initial-corrupt-check", "proxy"]
+        );
+        process.file = Some("name: a\ndebug: false\nmisspelt: 1\nclient-cert-auth: true\n".to_owned());
+        assert_eq!(ignored(&process, "3.5.30"), ["debug", "misspelt"]);
+        assert!(!process.options().unwrap().contains_key("client-cert-auth"));
     }
 
     /// Files as others write them. A change here changes how clusters of theirs are adopted.

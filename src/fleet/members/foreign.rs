@@ -1,20 +1,26 @@
 //! Observes a member that another service runs: its options, and the place of its data. Changes nothing.
 
+mod data;
+mod etc;
+
 use std::net::IpAddr;
+
+pub use data::Data;
+pub use etc::EtcFolder;
 
 use crate::config::model::server::ServerModel;
 use crate::config::schema::server::SERVER;
-use crate::core::topology::ClusterName;
+use crate::etcd::config::CONFIG_VALUE;
 use crate::etcd::foreign::{ForeignMember, Obstacle, StartedWith};
-use crate::etcd::layout::Layout;
 use crate::etcd::program;
 use crate::etcd::version::Version;
-use crate::etcd::wal::HAS_LOG;
 use crate::fleet::scripts::PROCESS_FILE;
-use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, by_hand};
+use crate::host::{Fragment, Host, Output, PACKAGED, RunError, Script, ServiceState, by_hand};
 
-const FOREIGN: Fragment = Fragment::steps(include_str!("foreign.sh"), &[program::SCRIPT, PROCESS_FILE]);
-const FOREIGN_DATA: Fragment = Fragment::steps(include_str!("foreign_data.sh"), &[HAS_LOG]);
+const FOREIGN: Fragment = Fragment::steps(
+    include_str!("foreign.sh"),
+    &[program::SCRIPT, PROCESS_FILE, PACKAGED, CONFIG_VALUE],
+);
 
 /// The observed state of such a member.
 #[derive(Clone, Debug, Default)]
@@ -29,25 +35,28 @@ pub struct Sight {
     pub version: String,
     /// Its arguments, environment and configuration file.
     pub started_with: StartedWith,
-    /// Its data directory, links followed.
-    pub data: Option<String>,
-    /// Whether the data belongs to another user than the process that names it.
-    pub of_others: bool,
-    /// Whether its data can be renamed to where the provider would have it.
-    pub movable: bool,
-    /// Folders above it that another user can't pass through, and that are not the member's to open.
-    pub closed: Vec<String>,
+    pub data: Data,
+    /// The service's own name, which differs for an alias.
+    pub id: Option<String>,
+    /// Whether the hand-over has begun, and has not ended.
+    pub adopting: bool,
+    /// The data directory of a hand-over that has begun or ended.
+    pub chosen: Option<String>,
+    /// Whether a package of the system has etcd.
+    pub package: bool,
+    pub etc: Option<EtcFolder>,
     /// Units that are active, and would be stopped with the service or start it again.
     pub tied: Vec<String>,
     /// Whether the service of this provider's runs it.
     pub ours: bool,
 }
 
-/// Looks at what runs under `service`, or under the service that this provider would run it by.
+/// Looks at what runs under `service`, or under the service that this provider would run it by. `wanted` is a directory that the data may be asked to
+/// move to.
 ///
 /// # Errors
 /// If the script can't run.
-pub async fn look(host: &Host, cluster: &str, service: &str) -> Result<Sight, RunError> {
+pub async fn look(host: &Host, cluster: &str, service: &str, wanted: Option<&str>) -> Result<Sight, RunError> {
     let script = Script::new("looking at the member's previous service")
         .set("cluster", cluster)
         .set("former", service)
@@ -65,12 +74,9 @@ pub async fn look(host: &Host, cluster: &str, service: &str) -> Result<Sight, Ru
         .set("cluster", cluster)
         .set("former", service)
         .set("data", data)
-        .include(FOREIGN_DATA);
-    let output = host.run_checked(&script).await?;
-    sight.data = output.value("data").map(str::to_owned);
-    sight.of_others = output.value("others").is_some();
-    sight.movable = output.value("movable").is_some();
-    sight.closed = output.values("closed").map(str::to_owned).collect();
+        .set("wanted", wanted.unwrap_or_default().trim_end_matches('/'))
+        .include(data::SCRIPT);
+    sight.data = Data::of(&host.run_checked(&script).await?);
     Ok(sight)
 }
 
@@ -89,10 +95,12 @@ fn sight(output: &Output) -> Sight {
             environment: lines("environment").unwrap_or_default(),
             file: decoded("file"),
         },
-        data: None,
-        of_others: false,
-        movable: false,
-        closed: Vec::new(),
+        data: Data::default(),
+        id: text("former.Id"),
+        adopting: output.value("adopting").is_some(),
+        chosen: text("chosen"),
+        package: output.value("package").is_some(),
+        etc: output.value("etc").and_then(EtcFolder::parse),
         tied: output.values("tied").map(str::to_owned).collect(),
         ours: output.value("ours").is_some(),
     }
@@ -122,6 +130,12 @@ impl NotAdoptable {
 }
 
 impl Sight {
+    /// Whether the server may have data of the member that is in none of the provider's directories yet.
+    #[must_use]
+    pub fn awaits_adoption(&self) -> bool {
+        self.data.path.is_some() || self.adopting || (self.loaded && self.token.is_none())
+    }
+
     /// The member, if it can be adopted.
     ///
     /// # Errors
@@ -130,6 +144,12 @@ impl Sight {
         if !self.loaded && !self.ours {
             return Err(NotAdoptable::because(format!(
                 "there is no service {service}. In adopted_from, name the systemd service that runs etcd"
+            )));
+        }
+        // An alias ends when its service is disabled, and so would the drop-in that blocks it.
+        if let Some(id) = self.id.as_ref().filter(|id| *id != service && !self.ours) {
+            return Err(NotAdoptable::because(format!(
+                "{service} is an alias. Set adopted_from to {id:?}"
             )));
         }
         let Some(executable) = &self.executable else {
@@ -145,10 +165,11 @@ impl Sight {
             return Err(NotAdoptable::because(problem));
         }
         let version = Version::parse(&self.version).map_err(|error| NotAdoptable::because(error.to_string()))?;
-        let options = self.started_with.options_of(version.minor()).map_err(|error| {
+        let (options, ignored) = self.started_with.options_of(&version).map_err(|error| {
             NotAdoptable::because(format!("the member's configuration file is not valid YAML ({error})"))
         })?;
-        let foreign_member = ForeignMember::of(&options, &version).map_err(NotAdoptable::of_options)?;
+        let mut foreign_member = ForeignMember::of(&options, &version).map_err(NotAdoptable::of_options)?;
+        foreign_member.dropped.extend(ignored);
         let mut obstacles = misplaced(&foreign_member, server);
         if !self.ours && !self.tied.is_empty() {
             obstacles.push(format!(
@@ -163,36 +184,6 @@ impl Sight {
         } else {
             Err(NotAdoptable::because(obstacles.join("; ")))
         }
-    }
-}
-
-impl Sight {
-    /// The data directory after the adoption: the current one, or the provider's default. The error says why neither works.
-    ///
-    /// # Errors
-    /// If it can't stay and can't be renamed.
-    pub fn data_dir(&self, cluster: &ClusterName) -> Result<String, String> {
-        if self.of_others {
-            return Err(
-                "the member's data directory is not owned by the user that runs etcd. Correct the directory's owner first".to_owned(),
-            );
-        }
-        let data = self
-            .data
-            .as_deref()
-            .ok_or("the member's data directory holds no write-ahead log")?;
-        let why = match (Layout::new(cluster, Some(data)), self.closed.first()) {
-            (Ok(layout), None) => return Ok(layout.data_dir().to_string()),
-            (Err(error), _) => error.to_string(),
-            (Ok(_), Some(closed)) => format!("{data:?} is below {closed}, which no other user may enter"),
-        };
-        if self.movable {
-            return Ok(format!("/var/lib/etcd/{cluster}"));
-        }
-        Err(format!(
-            "the member's data can't stay where it is ({why}). The data directory can't be renamed to /var/lib/etcd/{cluster} either: that path is on a \
-             different file system, or is not empty. Stop that member and move its data by hand first"
-        ))
     }
 }
 
@@ -246,7 +237,6 @@ mod tests {
                 arguments: words.split_whitespace().map(str::to_owned).collect(),
                 ..StartedWith::default()
             },
-            data: Some("/srv/etcd".into()),
             ..Sight::default()
         }
     }
@@ -320,35 +310,24 @@ mod tests {
     }
 
     #[test]
-    fn data_stays_or_is_renamed_or_is_refused_with_a_reason() {
-        let cluster = ClusterName::parse("main").unwrap();
-        assert_eq!(sight().data_dir(&cluster).as_deref(), Ok("/srv/etcd"));
-        let shared = Sight {
-            data: Some("/var/lib/etcd".into()),
-            ..sight()
-        };
+    fn an_alias_is_refused_with_the_name_of_its_service() {
+        let id = Some("etcd.service".to_owned());
+        let refusal = Sight { id, ..sight() }.member("etcd2.service", &server()).unwrap_err();
+        assert!(refusal.why.ends_with("to \"etcd.service\""), "{}", refusal.why);
+    }
+
+    #[test]
+    fn a_server_without_the_token_awaits_its_adoption_even_if_no_data_is_found() {
+        assert!(sight().awaits_adoption() && !Sight::default().awaits_adoption());
+        let token = Some("adopted-1".to_owned());
+        let adopted = Sight { token, ..sight() };
+        assert!(!adopted.awaits_adoption());
         assert!(
-            shared
-                .data_dir(&cluster)
-                .unwrap_err()
-                .contains("the system uses this directory")
+            Sight {
+                adopting: true,
+                ..adopted
+            }
+            .awaits_adoption()
         );
-        let movable = Sight {
-            movable: true,
-            ..shared
-        };
-        assert_eq!(movable.data_dir(&cluster).as_deref(), Ok("/var/lib/etcd/main"));
-        let closed = Sight {
-            closed: vec!["/srv".into()],
-            ..sight()
-        };
-        assert!(
-            closed
-                .data_dir(&cluster)
-                .unwrap_err()
-                .contains("below /srv, which no other user")
-        );
-        let lost = Sight { data: None, ..sight() };
-        assert!(lost.data_dir(&cluster).unwrap_err().contains("no write-ahead log"));
     }
 }

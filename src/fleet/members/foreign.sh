@@ -1,8 +1,12 @@
 # Finds the service that runs a member: its own, or the one before this provider. Changes nothing. Given: cluster, former. Needs host/privilege.sh,
-# etcd/program.sh and process_file.sh.
+# host/init/packaged.sh, etcd/config/value.sh, etcd/program.sh and process_file.sh.
 etc=/etc/etcd/$cluster
 tell_first_line token "$etc/token"
-tell former.LoadState "$(service_value LoadState "$former")"
+if [ -e "$etc/adopting" ]; then tell adopting yes; fi
+if [ -e "$etc/adopting" ] || [ -e "$etc/token" ]; then read_data_dir "$etc"; tell chosen "$configured"; fi
+service_values LoadState,Id "$former" 2>/dev/null | tell_pairs former.
+if has_package_of_etcd; then tell package yes; fi
+if [ -d /etc/etcd ]; then tell etc "$(stat -L -c '%u %g %a' /etc/etcd)"; fi
 # These units are stopped with it, or would start it again.
 for unit in $(service_value RequiredBy,BoundBy,ConsistsOf,TriggeredBy "$former"); do
   if service_runs "$unit"; then tell_each tied "$unit"; fi

@@ -21,6 +21,11 @@ pub fn unit_path(name: &str) -> String {
     format!("{FOLDER}/{name}")
 }
 
+/// The text of a drop-in at this path that keeps its unit from starting for as long as the file exists. `comment` says why.
+pub fn blocking(path: &str, comment: &str) -> String {
+    format!("{comment}\n[Unit]\nConditionPathExists=!{path}\n")
+}
+
 /// The moment at which a service counts as started.
 #[derive(Clone, Copy, Debug)]
 pub enum Started {

@@ -181,7 +181,7 @@ fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
     for host in THREE {
         all_options(
             host,
-            "'/^client-transport/,$ s/client-cert-auth: true/client-cert-auth: false/'",
+            "-E '/^client-transport/,$ s/(client-cert-auth|trusted-ca-file)/#&/'",
         )?;
     }
     let usual = configuration(&lab, &THREE, ETCD, Kind::Own)?;
@@ -191,12 +191,12 @@ fn of_refusals_to_take_over_a_cluster_with_half_of_tls() -> Result<()> {
     night.refused(
         &usual,
         &[
-            "client-cert-auth is off",
-            "First configure the members that way, one at a time",
+            "trusted-ca-file is not set",
+            "Then configure the members that way, one at a time",
         ],
     )?;
     for host in THREE {
-        all_options(host, "'s/client-cert-auth: false/client-cert-auth: true/'")?;
+        all_options(host, "'s/#//'")?;
     }
     night.leads_out(&usual, &THREE).context("clients show certificates")
 }

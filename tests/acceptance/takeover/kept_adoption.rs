@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Builder, Lab};
 
+use super::installers::{DROP_IN, old_unit_stays_off};
 use super::plain::{HOSTS, Kind, by_names, configuration, imports, make};
 use super::upgrades::{configure_kept, keep_files, keep_state, kept_folder, put_back, stored};
 use crate::harness::etcd_version::USUAL;
@@ -22,7 +23,9 @@ fn an_older_provider_adopts_the_kept_cluster() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.use_provider(&std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?)?;
     make(&lab, &HOSTS, USUAL, Kind::Debian, &terraform.work())?;
-    let text = configuration(&lab, &HOSTS, USUAL, Kind::Debian)?.render();
+    let mut older = configuration(&lab, &HOSTS, USUAL, Kind::Debian)?;
+    older.cluster.remove("advertise_to_clients");
+    let text = older.render();
     terraform.configure(&(text.clone() + &imports(&lab, &HOSTS, Kind::Debian, false)?))?;
     terraform.apply()?;
     terraform.converge(&text)?;
@@ -90,8 +93,16 @@ fn a_kept_cluster_that_was_adopted_is_followed() -> Result<()> {
 
     let writer = Writer::start(&lab, &HOSTS)?;
     let before = started(&lab, &HOSTS)?;
-    let said = terraform.apply()?;
+    let said = terraform.coded("apply", &[])?;
+    let said = said.warned(
+        "data-of-other-installation",
+        &[DROP_IN, "no restart", "delete the old service's unit file"],
+    )?;
     terraform.nothing_to_do()?;
+    for host in HOSTS {
+        old_unit_stays_off(&lab, host)?;
+        on(&lab, host, "systemctl disable etcd")?;
+    }
     ensure!(started(&lab, &HOSTS)? == before, "a member was restarted: {said}");
 
     terraform.converge(&text.replace("\"20000\"", "\"30000\""))?;
@@ -105,5 +116,26 @@ fn a_kept_cluster_that_was_adopted_is_followed() -> Result<()> {
             "{host} has the old option"
         );
     }
-    terraform.destroy().map(drop)
+
+    // Each of the two ways ends the warning.
+    let moved = text.replace(
+        "server = each.key",
+        "server = each.key\n  data_dir = each.key == \"c1\" ? \"/var/lib/etcd-members/main\" : null",
+    );
+    terraform.run(&["taint", "etcd_member.this[\"c1\"]"])?.ok()?;
+    terraform.converge(&moved)?;
+    for host in ["a1", "b1"] {
+        on(
+            &lab,
+            host,
+            "rm /etc/systemd/system/etcd.service; systemctl daemon-reload",
+        )?;
+    }
+    let plan = terraform.coded("plan", &[])?.ok()?;
+    ensure!(!plan.warnings.contains("data-of-other-installation"), "{plan}");
+
+    // The default directory is within the old installation's, where a successor could not be created.
+    terraform.coded("apply", &["-replace=etcd_member.this[\"b1\"]"])?.ok()?;
+    terraform.destroy()?;
+    old_unit_stays_off(&lab, "c1")
 }

@@ -2,9 +2,11 @@
 
 mod adopted_options;
 pub(crate) mod adoption;
+mod installers;
 mod kept_adoption;
 mod lost_keys;
 pub(crate) mod plain;
 pub(crate) mod plain_faults;
 mod query;
+mod undo;
 pub(crate) mod upgrades;

@@ -254,7 +254,9 @@ pub(crate) fn configuration(lab: &Lab, hosts: &[&str], version: &str, kind: Kind
     let configuration = Configuration::new(lab, hosts, version)?.member("config", "{ \"snapshot-count\" = \"20000\" }");
     let keys = "{ main = { peer_private_key = file(\"peer.key\"), client_private_key = file(\"client.key\") } }";
     Ok(match kind {
-        Kind::Debian => configuration.cluster("tls", "{ enabled = false }"),
+        Kind::Debian => configuration
+            .cluster("tls", "{ enabled = false }")
+            .cluster("advertise_to_clients", "\"names\""),
         Kind::Own => configuration
             .cluster(
                 "tls",
@@ -351,7 +353,10 @@ fn taken_over(name: &str, version: &str, kind: Kind, by_id: bool, extent: Extent
     );
     for host in HOSTS {
         let open = lab
-            .exec(host, "find /var/lib/etcd -maxdepth 1 -type d -perm /007")?
+            .exec(
+                host,
+                "find /var/lib/etcd /var/lib/etcd-members/main -maxdepth 1 -type d -perm /007",
+            )?
             .ok()?;
         ensure!(open.is_empty(), "{host}: other users have a way to the data: {open}");
     }

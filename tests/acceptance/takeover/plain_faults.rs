@@ -54,6 +54,8 @@ fn what_can_t_be_taken_over_is_refused_and_left_alone() -> Result<()> {
     refused(&terraform, &other, &["Server a1: there is no service none.service."])?;
     let ours = whole.replace("etcd.service", "etcd-main");
     refused(&terraform, &ours, &["would also be called etcd-main.service"])?;
+    let found = whole.replace("advertise_to_clients = \"names\"", "");
+    refused(&terraform, &found, &["Code: advertised-public-without-tls"])?;
     // Where the service could not see it.
     let hidden = whole.replace(&format!("\"/opt/etcd/{VERSION}\""), "\"/root/etcd\"");
     refused(

@@ -1,5 +1,6 @@
 //! Installation, examples, modules, and the programs that use a cluster.
 
+mod advertised;
 mod examples;
 mod functions;
 mod installed_files;
@@ -7,6 +8,6 @@ mod installing;
 pub(crate) mod kubernetes;
 mod mocks;
 mod modules;
-mod patroni;
+pub(crate) mod patroni;
 mod production;
 mod test_runs;

@@ -13,7 +13,7 @@ use crate::prefix;
 const MEMBERS: [&str; 3] = ["a1", "b1", "c1"];
 const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
 
-fn sql(lab: &Lab, host: &str, query: &str) -> Result<String> {
+pub(crate) fn sql(lab: &Lab, host: &str, query: &str) -> Result<String> {
     Ok(on(
         lab,
         host,
@@ -23,7 +23,7 @@ fn sql(lab: &Lab, host: &str, query: &str) -> Result<String> {
     .to_owned())
 }
 
-fn until(lab: &Lab, host: &str, query: &str, answer: &str) -> Result<()> {
+pub(crate) fn until(lab: &Lab, host: &str, query: &str, answer: &str) -> Result<()> {
     eventually(query, || Ok(sql(lab, host, query)? == answer)).with_context(|| journal(lab, host))
 }
 
@@ -32,7 +32,7 @@ fn journal(lab: &Lab, host: &str) -> String {
 }
 
 /// Applies, and returns the number of rows that were inserted meanwhile. No insert may fail.
-fn writes_during_apply(lab: &Lab, terraform: &Terraform<'_>, primary: &str) -> Result<u32> {
+pub(crate) fn writes_during_apply(lab: &Lab, terraform: &Terraform<'_>, primary: &str) -> Result<u32> {
     let (mut apply, mut written) = (terraform.start(&["apply", "-auto-approve"])?, 0);
     while !apply.ended()? {
         sql(lab, primary, "insert into written values (1)").with_context(|| journal(lab, primary))?;
@@ -56,11 +56,16 @@ fn start(lab: &Lab, terraform: &Terraform<'_>, host: &str, logs_in: bool) -> Res
     for (path, text) in terraform.output("files")?.as_object().context("no files")? {
         lab.write_file(host, path, text.as_str().context("no text")?.as_bytes())?;
     }
-    let address = lab.public_address(host)?.context("no public address")?;
     let mut etcd3 = terraform.output("etcd3")?[lab.spec().site_of(host)?].clone();
     if logs_in {
         (etcd3["username"], etcd3["password"]) = ("patroni".into(), "its-password".into());
     }
+    run(lab, host, &etcd3)
+}
+
+/// Starts the installed Patroni with these settings for etcd.
+pub(crate) fn run(lab: &Lab, host: &str, etcd3: &serde_json::Value) -> Result<()> {
+    let address = lab.public_address(host)?.context("no public address")?;
     let configuration = json!({
         "scope": "db",
         "name": host,

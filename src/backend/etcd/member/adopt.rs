@@ -8,6 +8,7 @@ use super::errors::BringUpError;
 use super::install::Plan;
 use super::membership_changes::own_entry;
 use super::observe::Seen;
+use super::old_service::DropIn;
 use crate::backend::etcd::member::PREPARE;
 use crate::core::membership::member::{Adoption, MemberRefusal, Service};
 use crate::core::topology::{Address, Dialled};
@@ -26,6 +27,7 @@ const RENAMING: &str = "changing the peer URL to the member's name";
 /// How long the other servers may take to dial the member by its name.
 const DIALLING: u64 = 5;
 const ADOPT: Fragment = Fragment::steps(include_str!("adopt.sh"), &[MOUNTS, PRIVILEGE]);
+const HAND_OVER: Fragment = Fragment::steps(include_str!("hand_over.sh"), &[MOUNTS, PRIVILEGE]);
 
 impl BringUp<'_> {
     /// How far the adoption of this member has come; `None` for a member of this provider's own, and for one that was adopted.
@@ -57,6 +59,7 @@ impl BringUp<'_> {
     /// Brings the files into place, stops the foreign service, and starts the member's own with the same data, in one script.
     pub(super) async fn adopt(&self, host: &Host, survey: Option<&Survey>, seen: &Seen) -> Result<Seen, BringUpError> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
+        let seen = &self.with_program(host, seen).await?;
         let mut script = Script::new("adopting the member from its previous service")
             .timeout(self.remaining())
             .set("user", self.layout.user())
@@ -76,8 +79,12 @@ impl BringUp<'_> {
             script = self.asking_etcd(script, &plan, seen)?;
             script = self.with_files(script, &plan, &service, &data);
         }
+        script = script.include(ADOPT);
+        if let Some(drop_in) = DropIn::of(self.member) {
+            script = drop_in.put(script);
+        }
         script = self
-            .keeping_names(script.include(ADOPT))
+            .keeping_names(script.include(HAND_OVER))
             .set("pending", self.layout.restart_pending().as_str())
             .set("verb", "start")
             .include(START);
@@ -88,7 +95,10 @@ impl BringUp<'_> {
         for file in &plan.files {
             script = file.put(script, self.layout);
         }
-        let note = format!("service={service}\ndata={data}");
+        let note = format!(
+            "service={service}\ndata={data}\nadopted-data={}",
+            self.layout.data_dir()
+        );
         let token = format!("{}/token", self.layout.etc_dir());
         script
             .write_file(&root_file(self.layout.adopted_from().to_string(), &note))
@@ -114,7 +124,8 @@ impl BringUp<'_> {
                 id(self.member.id())
             )));
         }
-        let sight = foreign::look(host, &self.member.cluster.name, service).await?;
+        let wanted = Some(self.layout.data_dir().as_str());
+        let sight = foreign::look(host, &self.member.cluster.name, service, wanted).await?;
         let server = self.member.cluster.server(&self.member.server)?;
         let (_, version) = sight
             .member(service, server)
@@ -125,14 +136,8 @@ impl BringUp<'_> {
                 self.version
             )));
         }
-        let place = sight.data_dir(self.layout.cluster()).map_err(refuse)?;
-        if place != self.layout.data_dir().as_str() {
-            return Err(refuse(format!(
-                "the import chose {} as the member's data_dir, but now it would be {place}. Import the member again",
-                self.layout.data_dir()
-            )));
-        }
-        Ok(sight.data.unwrap_or_default())
+        sight.data.place(self.layout.cluster(), wanted).map_err(refuse)?;
+        Ok(sight.data.path.unwrap_or_default())
     }
 
     /// Makes the member's name its peer URL, when every other server can connect to it by that. Returns whether it was another one.
@@ -307,7 +312,10 @@ mod tests {
         if !etcd_lab::needs::root() || !etcd_lab::needs::program("busybox") {
             return;
         }
-        let (adopt, not_adopted) = (include_str!("adopt.sh"), "find \"$data\" ! -user daemon");
+        let (adopt, not_adopted) = (
+            concat!(include_str!("adopt.sh"), include_str!("hand_over.sh")),
+            "find \"$data\" ! -user daemon",
+        );
         let script = [
             ANSWERS,
             DISK,

@@ -1,4 +1,4 @@
-# Adopts the member from its previous service. All files are in place. The member is down from here until its start. Safe to repeat.
+# Prepares the hand-over of the member from its previous service, which still runs if this fails. All files are in place. Safe to repeat.
 # Given: former, unit, user, data, note, adopting. Needs host/privilege.sh and host/mounts.sh.
 #
 # Folders on the way may belong to the previous user, who can replace them. So each step enters its folder and checks it first.
@@ -41,28 +41,3 @@ if [ -n "$moves" ]; then
     exit 4
   fi
 fi
-# Whichever of the two is started at a boot from now on: never both.
-service_disable "$former"
-service_enable "$unit" 2>/dev/null
-service_do stop "$former"
-if [ -n "$moves" ]; then
-  case $data in
-    # The folder that held the data becomes root's, and the data goes into one in it.
-    "$from"/*) (its_own "$from"; chown "0:$user" .; chmod 0710 .); owner=0 ;;
-  esac
-  only_roots "${data%/*}"
-  [ -d "$data" ] || mkdir "$data"
-  (its_own "$from"; mv -T ./member "$data/member")
-  chown "$user:$user" "$data"
-fi
-(its_own "$data"; close_folders . "$user:$user"; chown -hR "$user:$user" .; chmod 0700 .)
-# The way there may have been for the previous user alone: it is opened for the new one, and for no other.
-above=$(dirname "$data")
-while [ "$above" != / ]; do
-  case $(stat -c '%A %G' "$above") in
-    *[xt]\ * | d?????x*\ "$user") ;;
-    *) (its_own "$above"; chgrp "$user" .; chmod g+x .) ;;
-  esac
-  above=$(dirname "$above")
-done
-sync_names "$from/member" "$data/member"

@@ -2,6 +2,7 @@
 
 use super::difference::{Difference, Drift, Kind};
 use super::observe::Seen;
+use super::old_service::DropIn;
 use super::service_files::service_files;
 use super::{Decoded, binary, revoked, scheduled, textfile, wanted};
 use crate::core::membership::member::{Data, Service};
@@ -68,6 +69,9 @@ pub(crate) fn drift(decoded: &Decoded, seen: &Seen, awaits_adoption: bool) -> Dr
         if let Some(kind) = file.difference(seen) {
             found.note(&file.path, kind);
         }
+    }
+    if let Some((drop_in, kind)) = DropIn::lacking(&decoded.member, seen) {
+        found.note(drop_in.path(), kind);
     }
     if let Ok(Some(list)) = revoked::wanted(&decoded.member, &decoded.layout)
         && let Some(kind) = list.difference(seen)

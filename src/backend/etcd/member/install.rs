@@ -8,6 +8,7 @@ use super::bring_up::BringUp;
 use super::errors::BringUpError;
 use super::file::WantedFile;
 use super::observe::{self, Look, Seen};
+use super::old_service::DropIn;
 use super::service_files::service_files;
 use super::wanted::{self, Certificates, certificates, configurations};
 use super::{revoked, scheduled, textfile};
@@ -140,6 +141,7 @@ impl BringUp<'_> {
             && seen.enabled
             && !seen.lacks_command
             && retries
+            && DropIn::lacking(member, seen).is_none()
             && textfile::in_place(textfile.as_ref(), layout, seen)
             && files.iter().all(|file| file.is_there(seen))
             && scheduled::in_place(scheduled.as_ref(), layout, seen);
@@ -193,6 +195,19 @@ impl BringUp<'_> {
         Ok(self.observe(host).await?)
     }
 
+    /// Brings etcd's programs if they are not there, and returns what is there then.
+    pub(super) async fn with_program(&self, host: &Host, seen: &Seen) -> Result<Seen, BringUpError> {
+        let bring = self.program.is_to_be_brought(self.version, seen);
+        if bring {
+            binary::provide(host, self.member, self.version, seen, &self.program, self.remaining()).await?;
+        }
+        // The unit names the executable, whose place may only be known now; and what is there now is what a process is compared with.
+        match seen.binary.is_none() || bring {
+            true => Ok(self.observe(host).await?),
+            false => Ok(seen.clone()),
+        }
+    }
+
     /// Brings everything into place and starts etcd, in one script; returns what is there then.
     pub(super) async fn install(
         &self,
@@ -209,15 +224,10 @@ impl BringUp<'_> {
                 self.earlier_snapshot.get_or_init(|| file);
             }
         }
-        let bring = !as_it_is && self.program.is_to_be_brought(self.version, seen);
-        if bring {
-            binary::provide(host, self.member, self.version, seen, &self.program, self.remaining()).await?;
-        }
-        // The unit names the executable, whose place may only be known now; and what is there now is what a process is compared with.
-        let seen = if seen.binary.is_none() || bring {
-            &self.observe(host).await?
-        } else {
-            seen
+        let seen = &match as_it_is {
+            true if seen.binary.is_none() => self.observe(host).await?,
+            true => seen.clone(),
+            false => self.with_program(host, seen).await?,
         };
         let unchanged = plan.installed || as_it_is;
         let plan = if unchanged { None } else { Some(self.plan(seen)?) };
@@ -270,6 +280,9 @@ impl BringUp<'_> {
         let is_there = |file: &&WantedFile| asks && self.layout.is_of_trust(&file.path);
         for file in plan.iter().flat_map(|plan| &plan.files).filter(|file| !is_there(file)) {
             script = file.put(script, self.layout);
+        }
+        if let Some((drop_in, _)) = DropIn::lacking(self.member, seen) {
+            script = drop_in.put(script);
         }
         if self.member.tcp_retries2 != seen.tcp_retries2 {
             script = script

@@ -19,6 +19,7 @@ pub(crate) mod model;
 pub(crate) mod moved;
 pub(crate) mod observe;
 mod old_entries;
+pub(crate) mod old_service;
 pub(crate) mod outcome;
 pub(crate) mod own_data;
 mod perform;

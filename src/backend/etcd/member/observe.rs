@@ -7,18 +7,21 @@ use super::model::MemberModel;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::member::{Data, Ids, Service, is_damaged_token};
 use crate::etcd::config::CONFIG_VALUE;
+use crate::etcd::installation::{OtherInstallation, drop_in_file};
 use crate::etcd::layout::{Layout, other_binaries_dir};
 use crate::etcd::release::Sha256Sum;
 use crate::etcd::restoring::{MADE_FOR, Order};
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_LOG, TELL_HEAD};
-use crate::etcd::{command, program, restoring, scheduled};
+use crate::etcd::{command, program, restoring, scheduled, yaml};
 use crate::fleet::members::certificates;
 use crate::fleet::members::etcd_client::Lent;
 use crate::fleet::members::leaving::was_left_running;
 use crate::fleet::scripts::{AWAIT_START, LEND, PERMIT, TOKEN};
 use crate::fleet::servers::ports;
-use crate::host::{Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, ServiceState, missing_mount, tmpfiles};
+use crate::host::{
+    Fragment, Host, Output, PACKAGED, PLACES, PRIVILEGE, RunError, Script, ServiceState, missing_mount, tmpfiles,
+};
 
 /// After several restarts, a process may end once more until it is so many seconds old.
 const YOUNG: f64 = 60.0;
@@ -27,6 +30,7 @@ const OBSERVE: Fragment = Fragment::steps(
     &[
         missing_mount::SCRIPT,
         tmpfiles::SCRIPT,
+        PACKAGED,
         PLACES,
         PRIVILEGE,
         command::SCRIPT,
@@ -77,6 +81,9 @@ pub(crate) struct Seen {
     pub scheduled: SeenScheduled,
     /// Whether it was to be adopted from its foreign service, and that has not come to its end yet.
     pub adopting: bool,
+    /// Whether a member on this server was adopted, this one or an earlier one.
+    pub was_adopted: bool,
+    pub installation: OtherInstallation,
     /// The state of its foreign service, if one of that name exists.
     pub foreign_service: Option<ForeignService>,
     /// Whether it was stopped when no other member of its cluster was left, with its data in place.
@@ -180,6 +187,12 @@ impl Seen {
         Some(url.trim().trim_matches('"'))
     }
 
+    /// The data directory in its configuration file.
+    pub(crate) fn configured_data_dir(&self) -> Option<String> {
+        let options = yaml::options(self.configuration.as_deref()?).ok()?;
+        Some(options.get("data-dir")?.as_str()?.to_owned())
+    }
+
     /// Whether nothing of the member is there.
     pub(crate) fn is_nothing(&self) -> bool {
         let taken_over = self.token.is_some() || !self.foreign_runs();
@@ -261,6 +274,9 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
     let hex_port = dialled.map(|server| format!("{:04X}", server.peer_port));
     let is_given = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
     let version = Version::parse(&member.version).ok().filter(|_| !is_given);
+    let former = member.cluster.adopted_from.as_deref();
+    let mut files = look.files.to_vec();
+    files.extend(former.map(|service| drop_in_file(service, &member.cluster.name)));
     for_snapshots(script, member, layout, look)
         .set(
             "other_place",
@@ -275,12 +291,12 @@ pub(crate) fn append(script: Script, member: &MemberModel, layout: &Layout, look
         .set("user", layout.user())
         .set("head", wal::HEAD.to_string())
         .set("read_log", if look.data_id { "yes" } else { "" })
-        .set("former", member.cluster.adopted_from.as_deref().unwrap_or_default())
+        .set("former", former.unwrap_or_default())
         .set("ports", ports)
         .set("hex_port", hex_port.unwrap_or_default())
         .set("binary", look.binary)
         .set("sum_can_wait", if look.sum_can_wait { "yes" } else { "" })
-        .set("files", look.files.join(" "))
+        .set("files", files.join(" "))
         .set("with_key", if look.key { "yes" } else { "no" })
         .include(LEND)
         .include(OBSERVE)
@@ -390,6 +406,11 @@ pub(crate) fn seen(output: &Output) -> Seen {
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
         scheduled: SeenScheduled::of(output),
         adopting: output.value("adopting").is_some(),
+        was_adopted: output.value("former-data").is_some(),
+        installation: OtherInstallation {
+            package: output.value("package").is_some(),
+            data_dir: text("former-data").filter(|folder| former.is_loaded() && !folder.is_empty()),
+        },
         foreign_service: former.is_loaded().then(|| ForeignService {
             runs: former.process().is_some(),
         }),

@@ -14,7 +14,9 @@ if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi
 if [ -e "$etc/adopting" ]; then tell adopting yes; fi
 if [ -n "$former" ]; then
   service_values LoadState,MainPID "$former" 2>/dev/null | tell_pairs former.
+  if [ -f "$etc/adopted-from" ]; then tell former-data "$(file_setting data "$etc/adopted-from")"; fi
 fi
+if has_package_of_etcd; then tell package yes; fi
 if [ -f "/etc/sysctl.d/60-etcd-$cluster.conf" ]; then
   tell tcp-retries2 "$(cat /proc/sys/net/ipv4/tcp_retries2)"
 fi

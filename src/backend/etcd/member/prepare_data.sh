@@ -3,7 +3,7 @@ if [ ! -d "${data%/*}/" ]; then (umask 022; mkdir -p "${data%/*}/"); fi
 if [ ! -d "$data" ]; then
   # Debian's package leaves this folder to its own user, and closed to all others.
   if [ "${data%/*}" = /var/lib/etcd ] && [ "$(stat -c %u /var/lib/etcd)" != 0 ]; then
-    echo "/var/lib/etcd belongs to $(stat -c %U /var/lib/etcd). If another etcd uses it, set data_dir to another place. If not, run \`chown root:root /var/lib/etcd && chmod 755 /var/lib/etcd\`. Then apply again" >&2
+    echo "/var/lib/etcd belongs to $(stat -c %U /var/lib/etcd). If another etcd uses it, set data_dir to another place, such as /var/lib/etcd-members/${data##*/}. If not, run \`chown root:root /var/lib/etcd && chmod 755 /var/lib/etcd\`. Then apply again" >&2
     exit 4
   fi
   only_roots "${data%/*}"

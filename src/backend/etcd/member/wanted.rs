@@ -109,7 +109,13 @@ fn standing(
             .map(|address| url(topology, address, server.client_port))
             .collect(),
         initial_advertise_peer_urls: vec![topology.peer_url(name)?],
-        advertise_client_urls: vec![topology.client_url(name)?],
+        advertise_client_urls: vec![
+            member
+                .cluster
+                .advertise_to_clients
+                .unwrap_or_default()
+                .url(topology, server),
+        ],
         initial_cluster: topology.view(name)?.initial_cluster,
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: member.cluster.token().to_owned(),

@@ -79,8 +79,20 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
         trust = trust::look(connections, name, &models, &seen).await?;
         cluster.set(CLUSTER.certificate_authorities(), trust.authorities.clone());
     }
-    let answers = ask(connections, name, &cluster, trust.borrowed.take()).await?;
-    let members = listed(&answers).await.map_err(cluster_error)?;
+    let ignores_common_names = seen.values().any(|one| tls && !one.foreign_member.client_cert_auth);
+    let no_user = || {
+        hindered(
+            Code::AdoptionAccessControl,
+            name,
+            if ignores_common_names {
+                BY_PASSWORD
+            } else {
+                AUTHENTICATION
+            },
+        )
+    };
+    let answers = ask(connections, name, &cluster, trust.borrowed.take(), no_user).await?;
+    let members = listed(name, &answers, no_user).await?;
     let statuses = answers
         .iter()
         .map(|(server, answer)| (server.clone(), answer.status.clone()));
@@ -104,12 +116,12 @@ pub(super) async fn look(connections: &Connections, given: &Given, service: &str
             let answer = answers.get(&server).map(|answer| &answer.status);
             let mut member = found_member(name, &server, one, answer, &members)?;
             let domain = cluster.known(CLUSTER.domain()).unwrap_or_default();
-            member.lost_names = trust.lost_names(&models[&server], domain);
+            member.lost_names = trust.lost_names(&server, &models, domain);
             Ok((server, member))
         })
         .collect();
     let members = found.map_err(cluster_error)?;
-    Ok(Found { cluster, members })
+    Ok(Found::new(cluster, members))
 }
 
 async fn on_servers(
@@ -119,7 +131,7 @@ async fn on_servers(
     service: &str,
 ) -> Result<BTreeMap<String, Seen>, Diagnostics> {
     let looked = on_each(connections, models, READ, false, |_, host| async move {
-        let sight = foreign::look(&host, name, service).await?;
+        let sight = foreign::look(&host, name, service, None).await?;
         Ok((ShownKeys::with_machine(&host).await?, sight))
     })
     .await;
@@ -189,6 +201,7 @@ async fn ask(
     name: &str,
     cluster: &Value,
     borrowed: Option<(String, Secret)>,
+    no_user: impl Fn() -> Diagnostics,
 ) -> Result<BTreeMap<String, Answer>, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let topology = model::topology(cluster, &Path::root(), &mut diagnostics);
@@ -228,9 +241,7 @@ async fn ask(
     for (server, outcome) in model.servers.keys().zip(join_all(asked).await) {
         match outcome {
             Ok((server, answer)) => drop(answers.insert(server, answer)),
-            Err(EtcdClientError::Api(error)) if error.needs_user() => {
-                return Err(hindered(Code::AdoptionAccessControl, name, AUTHENTICATION));
-            }
+            Err(EtcdClientError::Api(error)) if error.needs_user() => return Err(no_user()),
             Err(error) => {
                 let problem = format!(
                     "The member on server {server} does not answer: {error}. All members have to be healthy. Repair that member, and import \
@@ -247,9 +258,16 @@ async fn ask(
 }
 
 /// The member list, confirmed by a quorum.
-async fn listed(answers: &BTreeMap<String, Answer>) -> Result<Vec<Member>, String> {
+async fn listed(
+    name: &str,
+    answers: &BTreeMap<String, Answer>,
+    no_user: impl Fn() -> Diagnostics,
+) -> Result<Vec<Member>, Diagnostics> {
+    let unfit = |problem: &str| hindered(Code::AdoptionClusterUnfit, name, problem);
     let Some(answer) = answers.values().find(|answer| !answer.status.is_learner) else {
-        return Err("The cluster has no voting member among these servers. List the servers of all members in `servers` of the import.".to_owned());
+        return Err(unfit(
+            "The cluster has no voting member among these servers. List the servers of all members in `servers` of the import.",
+        ));
     };
     let asked = match answer.api.confirm_quorum(READ).await {
         Ok(()) => answer.api.members(READ).await,
@@ -257,15 +275,24 @@ async fn listed(answers: &BTreeMap<String, Answer>) -> Result<Vec<Member>, Strin
     };
     asked.map_err(|error| {
         if error.needs_user() {
-            AUTHENTICATION.to_owned()
+            no_user()
         } else {
-            format!("The cluster has no quorum, or does not return its member list: {error}. Repair the cluster, and import again.")
+            unfit(&format!("The cluster has no quorum, or does not return its member list: {error}. Repair the cluster, and import again."))
         }
     })
 }
 
 const AUTHENTICATION: &str = "The cluster has authentication (RBAC) enabled (etcdctl auth enable), and the provider has no certificate for the user \
     root. Set the private key of the cluster's client CA in the provider (certificate_authorities), so that the provider can issue that certificate.";
+
+/// The order matters: with `client-cert-auth`, the gateway refuses every certificate that has a common name.
+const BY_PASSWORD: &str = "The cluster has authentication (RBAC) enabled, and its members run without client-cert-auth, so only passwords log in. The \
+    provider logs in as root with a certificate, which needs that option. Nothing was changed. Take these steps in this order:\n\n\
+    1. Give each client of etcd's HTTP gateway, such as Patroni, a certificate without a common name. It keeps its password. With client-cert-auth, \
+    the gateway refuses a certificate that has a common name.\n\
+    2. Check who else has a certificate of this CA. With client-cert-auth, a certificate logs in as the user of its common name, without a password.\n\
+    3. Turn client-cert-auth on for clients, and restart the members one after the other.\n\
+    4. Set the private key of the client CA in the provider (certificate_authorities), and import again.";
 
 /// The obstacles to adopting the members one at a time.
 fn problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
@@ -323,7 +350,7 @@ fn found_member(
     members: &[Member],
 ) -> Result<FoundMember, String> {
     let name = ClusterName::parse(cluster).map_err(|error| error.to_string())?;
-    let data_dir = one.sight.data_dir(&name);
+    let data_dir = one.sight.data.imported(&name);
     let data_dir = data_dir.map_err(|why| format!("Server {server}: {why}."))?;
     let listed = members
         .iter()
@@ -334,6 +361,7 @@ fn found_member(
         version: Some(one.version.to_string()),
         data_dir: Some(data_dir),
         config: one.foreign_member.config,
+        dropped_options: one.foreign_member.dropped,
         member_id: status.map(|status| format!("{:x}", status.member_id)),
         cluster_id: status.map(|status| format!("{:x}", status.cluster_id)),
         peer_url: listed.map(|member| member.peer_urls.join(",")),

@@ -115,18 +115,24 @@ fn authority(text: &str) -> Option<(String, String)> {
 
 impl Trust {
     /// The names in the member's old certificate for clients that the new one will lack.
-    pub(super) fn lost_names(&self, server: &ServerModel, domain: &str) -> Vec<String> {
-        let Some(info) = self.shown.get(&server.name).and_then(|text| parse(text).ok()) else {
+    pub(super) fn lost_names(
+        &self,
+        server: &str,
+        servers: &BTreeMap<String, ServerModel>,
+        domain: &str,
+    ) -> Vec<String> {
+        let Some(info) = self.shown.get(server).and_then(|text| parse(text).ok()) else {
             return Vec::new();
         };
-        let stay = [
+        let mut stay = vec![
             "localhost".to_owned(),
             "127.0.0.1".to_owned(),
             "::1".to_owned(),
-            server.private_address.clone(),
-            server.public_address.clone().unwrap_or_default(),
-            format!("{}.{domain}", server.name),
+            format!("{server}.{domain}"),
         ];
+        // Installers put all addresses into one certificate. A client that dials another server's address gets that server's certificate.
+        stay.extend(servers.values().map(|one| one.private_address.clone()));
+        stay.extend(servers.values().filter_map(|one| one.public_address.clone()));
         let addresses = info.ip_addresses.iter().map(ToString::to_string);
         let mut names: Vec<String> = info.dns_names.iter().cloned().chain(addresses).collect();
         names.retain(|name| !stay.contains(name));

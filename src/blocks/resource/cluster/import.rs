@@ -1,10 +1,10 @@
 //! Import of a cluster that this provider made and that no state knows of any more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
 use super::{ClusterResource, plan};
-use crate::blocks::import::{FoundMember, find, given, refused};
+use crate::blocks::import::{Found, FoundMember, find, given, refused};
 use crate::config::model::cluster as model;
 use crate::config::model::founding::FOUNDED;
 use crate::config::schema::cluster::CLUSTER;
@@ -41,7 +41,7 @@ impl ClusterResource {
     async fn found(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
         let given = given::cluster(request, "etcd_cluster")?;
         let found = find(&self.connections, &given).await?;
-        let mut diagnostics: Diagnostics = lost_names(&found.members).into_iter().collect();
+        let mut diagnostics = of_adoption(&found);
         let mut state = found.cluster;
         let topology = model::topology(&state, &Path::root(), &mut diagnostics);
         let Some(topology) = topology else {
@@ -63,11 +63,23 @@ impl ClusterResource {
     }
 }
 
-/// A warning for clients that know members by names which no certificate of this provider's has.
-fn lost_names(members: &BTreeMap<String, FoundMember>) -> Option<Diagnostic> {
-    let with = members.iter().filter(|(_, member)| !member.lost_names.is_empty());
-    let list: Vec<String> = with
-        .map(|(server, member)| format!("{server}: {}", member.lost_names.join(", ")))
-        .collect();
-    (!list.is_empty()).then(|| Warning::NamesLost { list }.into())
+/// Warns of what the members of a cluster that was made by other means do not keep.
+fn of_adoption(found: &Found) -> Diagnostics {
+    let names = of_all(&found.members, |member| &member.lost_names);
+    let options = of_all(&found.members, |member| &member.dropped_options);
+    let urls = found.members.values().filter_map(|member| member.client_url.as_deref());
+    let warnings = [
+        (!names.is_empty()).then_some(Warning::NamesLost { names }),
+        (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
+        found
+            .advertises_otherwise
+            .then(|| Warning::AdvertisedKindChanges { urls: urls.collect() }),
+    ];
+    warnings.into_iter().flatten().map(Diagnostic::from).collect()
+}
+
+/// Sorted, and each once.
+fn of_all(members: &BTreeMap<String, FoundMember>, list: fn(&FoundMember) -> &Vec<String>) -> Vec<&str> {
+    let all: BTreeSet<&str> = members.values().flat_map(list).map(String::as_str).collect();
+    all.into_iter().collect()
 }

@@ -1,6 +1,7 @@
 //! `etcd_cluster`: the settings that the servers of a cluster share. Writes every server's view into its hosts file and, when it is new, leaves a
 //! founding permit on each.
 
+mod advertising;
 mod authorities;
 mod checks;
 mod diagnostics;

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
-use super::{authorities, failure_domains, measured, recovering};
+use super::{advertising, authorities, failure_domains, measured, recovering};
 use crate::config::model::cluster as model;
 use crate::config::model::founding::{FOUNDED, PREPARED, STRANDED};
 use crate::config::model::renamed::renames;
@@ -95,6 +95,11 @@ pub fn refine(prior: &Value, mut planned: Value, config: &Value, founded: Option
     if planned.known(CLUSTER.tls().enabled()) == Some(false) {
         diagnostics.push(Warning::WithoutTls.into());
     }
+    diagnostics.append(
+        advertising::refine(prior, &mut planned, config, topology.as_ref())
+            .into_iter()
+            .collect(),
+    );
     authorities::refine(prior, &mut planned, &mut diagnostics);
     founding(prior, &mut planned, founded, &mut diagnostics);
     measured::refine(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);

@@ -30,8 +30,8 @@ impl ClusterResource {
             let Ok(host) = self.connections.connect(server, READ, false).await else {
                 return false;
             };
-            let sight = foreign::look(&host, &cluster.name, service).await;
-            sight.is_ok_and(|sight| sight.data.is_none())
+            let sight = foreign::look(&host, &cluster.name, service, None).await;
+            sight.is_ok_and(|sight| !sight.awaits_adoption())
         };
         let answers = futures::future::join_all(cluster.servers.values().map(has_no_member)).await;
         answers.contains(&false)

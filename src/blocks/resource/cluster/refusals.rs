@@ -20,6 +20,10 @@ pub(crate) enum ClusterRefusal<'a> {
     },
     ClusterRestoreChanged,
     ClusterTokenReused,
+    /// `is_found`: the import found that kind, and the configuration does not set it.
+    AdvertisedPublicWithoutTls {
+        is_found: bool,
+    },
     CertificateInUse {
         cluster: &'a str,
         server: &'a str,
@@ -88,6 +92,19 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     bootstrap, or the plan could not check all servers. Nothing was changed. Set `restore` back to its previous value, and apply. To \
                     start over with a different snapshot, run `terraform destroy` first, which moves that data aside.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
+            }
+            ClusterRefusal::AdvertisedPublicWithoutTls { is_found } => {
+                let now = match is_found {
+                    true => "The members advertise their public addresses to clients now. ",
+                    false => "",
+                };
+                let detail = format!(
+                    "{now}Without TLS, the provider has members listen for clients only at their private address. Nothing was changed. Give your \
+                     clients the private addresses, and set `advertise_to_clients = \"private_addresses\"` in the etcd_cluster. If the servers are \
+                     in several networks, set `\"names\"`, and give clients that follow the member list the lines of `endpoints.hosts_by_network`."
+                );
+                Diagnostic::error("Members without TLS can't advertise public addresses", detail)
+                    .at(CLUSTER.advertise_to_clients())
             }
             ClusterRefusal::ClusterTokenReused => {
                 let detail = "The plan replaces a cluster whose data is lost, but the configuration still sets the same `token`. With the `token` of \

@@ -76,7 +76,17 @@ pub(crate) enum Warning<'a> {
     },
     #[strum(serialize = "certificate-names-dropped")]
     NamesLost {
-        list: Vec<String>,
+        names: Vec<&'a str>,
+    },
+    AdoptionOptionsDropped {
+        options: Vec<&'a str>,
+    },
+    /// The URLs that the members advertise now.
+    AdvertisedKindChanges {
+        urls: Vec<&'a str>,
+    },
+    AdvertisedPrivateAcrossNetworks {
+        servers: Vec<&'a str>,
     },
 }
 
@@ -239,14 +249,37 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The private keys of the CAs of {cluster} are not known");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.certificate_authorities())
             }
-            Warning::NamesLost { list } => {
+            Warning::NamesLost { names } => {
                 let detail = format!(
-                    "The certificates that the members present to clients are valid for these names, but the new certificates will not be: {}. If \
-                     clients connect by such a name, reconfigure them first to use the member's private address, public address or new name. If no \
-                     client uses these names, no action is needed.",
-                    list.join("; ")
+                    "The certificates that the members present to clients have names that the new certificates get only from `tls.extra_names`. \
+                     Unless no client uses these names, have this line in `tls` of the etcd_cluster before you apply:\n\n  extra_names = {names:?}"
                 );
-                Diagnostic::warning(code, "New certificates lack some names of members", detail)
+                Diagnostic::warning(code, "New certificates may lack some names of members", detail)
+            }
+            Warning::AdoptionOptionsDropped { options } => {
+                let detail = format!(
+                    "The running etcd ignores these options, or the provider sets them anyway: {}. They are not imported, and no action is needed.",
+                    options.join(", ")
+                );
+                Diagnostic::warning(code, "Some options of the members have no effect", detail)
+            }
+            Warning::AdvertisedKindChanges { urls } => {
+                let detail = format!(
+                    "The members advertise {} to clients. After the adoption they advertise their private addresses, unless `advertise_to_clients` \
+                     of the etcd_cluster says otherwise. Check that clients which follow the member list, such as Patroni, reach those addresses.",
+                    urls.join(", ")
+                );
+                Diagnostic::warning(code, "The members will advertise other client URLs", detail)
+            }
+            Warning::AdvertisedPrivateAcrossNetworks { servers } => {
+                let detail = format!(
+                    "The members on {} advertise their private addresses, and the cluster has several networks. In another network, such an address \
+                     leads nowhere, or to a different machine or member without an error. Set `advertise_to_clients` to \"names\" or \
+                     \"public_addresses\", or have clients not follow the member list.",
+                    servers.join(", ")
+                );
+                Diagnostic::warning(code, "Private addresses mislead clients in other networks", detail)
+                    .at(CLUSTER.advertise_to_clients())
             }
         }
     }

@@ -90,6 +90,11 @@ pub(super) fn is_to_be_adopted(state: &Value) -> bool {
     has(state, &[Kind::NotAdopted, Kind::AdoptionBegun])
 }
 
+/// The same, if nothing of that has begun. Its data directory can still be chosen then.
+pub(super) fn awaits_hand_over(state: &Value) -> bool {
+    has(state, &[Kind::NotAdopted])
+}
+
 /// Whether an apply that ends the drift of `state` issues certificates.
 pub(super) fn issues_certificates(state: &Value) -> bool {
     has(

@@ -1,5 +1,7 @@
 //! `etcd_member`: the etcd that runs on one server.
 
+mod adoption;
+mod ciphers;
 mod combined;
 mod complaints;
 mod diagnostics;
@@ -81,6 +83,7 @@ impl MemberResource {
 
     async fn bring_up(&self, mut request: ApplyRequest, within: Duration) -> ApplyResponse {
         snapshots::refine(&request.config, &mut request.planned);
+        plan::fill_data_dir(&mut request.planned);
         let deadline = Instant::now() + within;
         let prior = request.prior.clone();
         let claim = match Claim::new(prior.is_null(), &request.private) {
@@ -327,7 +330,8 @@ impl Resource for MemberResource {
         model::validate(config)
     }
 
-    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+    async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
+        let of_adoption = Box::pin(self.plan_adoption(&request.prior, &mut request.planned, &request.config)).await;
         let (mut planned, mut diagnostics) = plan::refine(&request.prior, request.planned);
         // Members that are to be there have their cluster stay.
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
@@ -338,9 +342,11 @@ impl Resource for MemberResource {
             diagnostics.append(combined::check(&self.connections, &request.prior, &planned));
             let download = Box::pin(download::check(&self.connections, &request.prior, &planned));
             diagnostics.append(download.await.into_iter().collect());
-            diagnostics.append(self.plan_room(&request.prior, &planned).await);
+            diagnostics.append(self.plan_room(&request.prior, &planned, &request.config).await);
             diagnostics.append(Box::pin(self.plan_join(&request.prior, &planned, &request.config)).await);
         }
+        diagnostics.append(of_adoption);
+        diagnostics.append(ciphers::check(&planned).into_iter().collect());
         diagnostics.append(plan::wrong_keys(&planned, &request.config));
         snapshots::refine(&request.config, &mut planned);
         if PrivateState::read(&request.private).has(Note::Unverified) {
@@ -351,9 +357,10 @@ impl Resource for MemberResource {
         restarts::refine(&request.prior, &mut planned, &request.config);
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
+        let moves = plan::changes_data_dir(&request.prior, &planned);
         PlanResponse {
             planned,
-            requires_replace: Vec::new(),
+            requires_replace: moves.then(|| MEMBER.data_dir().to_path()).into_iter().collect(),
             private,
             diagnostics,
         }

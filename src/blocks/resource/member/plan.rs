@@ -35,8 +35,9 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
         let id = format!("{cluster}/{server}");
         planned.set(MEMBER.id(), id);
     }
-    if let (Some(cluster), true) = (&cluster_name, planned.get(MEMBER.data_dir()).is_unknown()) {
-        planned.set(MEMBER.data_dir(), default_data_dir(cluster));
+    // In an adopted cluster it depends on the server.
+    if planned.get(MEMBER.cluster().adopted_from()).is_null() {
+        fill_data_dir(&mut planned);
     }
     if let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) {
         planned.set(MEMBER.running_version(), version.to_string());
@@ -100,6 +101,21 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     (planned, diagnostics)
 }
 
+/// Gives a member the default data directory, if nothing has chosen another one.
+pub(super) fn fill_data_dir(planned: &mut Value) {
+    if let (Some(cluster), true) = (
+        planned.known(MEMBER.cluster().name()),
+        planned.get(MEMBER.data_dir()).is_unknown(),
+    ) {
+        planned.set(MEMBER.data_dir(), default_data_dir(cluster));
+    }
+}
+
+/// Whether the member gets another data directory, other than by the rename of its adoption.
+pub(super) fn changes_data_dir(prior: &Value, planned: &Value) -> bool {
+    prior.get(MEMBER.data_dir()) != planned.get(MEMBER.data_dir()) && !drift::awaits_hand_over(prior)
+}
+
 fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
     let Some(server) = planned.known(MEMBER.server()) else {
         return;
@@ -125,8 +141,12 @@ fn views(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics
         topology.view(&name).ok().map(|view| view.initial_cluster),
     );
     // Timing is unknown until new servers are measured. The user's values may be unknown too.
-    let measured =
-        [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()].map(|name| planned.get(MEMBER.cluster()).get(name));
+    let measured = [
+        CLUSTER.heartbeat_interval().any(),
+        CLUSTER.election_timeout().any(),
+        CLUSTER.advertise_to_clients().any(),
+    ]
+    .map(|name| planned.get(MEMBER.cluster()).get(name));
     let written = [
         MEMBER.version().any(),
         MEMBER.config().any(),
@@ -294,7 +314,7 @@ fn refuse(prior: &Value, planned: &Value, diagnostics: &mut Diagnostics) {
     }
     diagnostics.append(another_server::refuse("etcd_member", prior, planned));
     if let (Some(before), Some(after)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
-        && before != after
+        && changes_data_dir(prior, planned)
     {
         diagnostics.push(MemberBlockRefusal::MemberDataDirChanged { before, after }.into());
     }

@@ -25,10 +25,10 @@ pub(super) fn quota(block: &Value) -> Option<u64> {
 
 impl MemberResource {
     /// Refuses a quota that the data does not fit into, and a version that can't read the snapshot to restore.
-    pub(super) async fn plan_room(&self, prior: &Value, planned: &Value) -> Diagnostics {
+    pub(super) async fn plan_room(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
         let refusals = match prior.is_null() {
             true => self.for_snapshot(planned),
-            false => self.lowered(prior, planned).await.into_iter().collect(),
+            false => self.lowered(prior, planned, config).await.into_iter().collect(),
         };
         match refusals.is_empty() || is_told_to_destroy() {
             true => Diagnostics::new(),
@@ -55,10 +55,15 @@ impl MemberResource {
         too_old.into_iter().chain(too_small).collect()
     }
 
-    async fn lowered(&self, prior: &Value, planned: &Value) -> Option<MemberBlockRefusal<'static>> {
+    async fn lowered(&self, prior: &Value, planned: &Value, config: &Value) -> Option<MemberBlockRefusal<'static>> {
         let quota = quota(planned).filter(|after| quota(prior).is_some_and(|before| *after < before))?;
         let Decoded { member, topology, .. } = &decoded(prior).ok()?;
-        let etcd_client = borrow(&self.connections, &member.cluster, topology, READ).await.ok()?;
+        // Before an adoption, no server has a certificate to lend.
+        let authorities = member.cluster.certificate_authorities.as_ref();
+        let etcd_client = match authorities.and_then(|all| self.keys(config, member).for_this_run(all).ok()) {
+            Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
+            None => borrow(&self.connections, &member.cluster, topology, READ).await.ok()?,
+        };
         let size = match etcd_client.ask(&member.server, ANSWER).await {
             Ok((_, status)) => status.db_size?,
             Err(_) => member.survey(&etcd_client, topology).await?.largest_database()?,

@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use super::complaints::{Complaints, Settled};
 use super::state::rfc3339;
 use super::warnings::Warning;
-use super::{ANSWER, Decoded, MemberResource, READ, decoded, drift, state};
+use super::{ANSWER, Decoded, MemberResource, READ, adoption, decoded, drift, state};
 use crate::ambient::clock;
 use crate::backend::etcd::member::drift::drift;
 use crate::backend::etcd::member::observe::{self, Look, Seen};
@@ -41,12 +41,12 @@ fn ended(seen: &Seen) -> BTreeMap<&'static str, OffsetDateTime> {
 }
 
 impl MemberResource {
-    pub(super) async fn refresh(&self, mut state: Value, private: &[u8]) -> (Value, Diagnostics) {
+    pub(super) async fn refresh(&self, mut state: Value, private_bytes: &[u8]) -> (Value, Diagnostics) {
         let decoded = match decoded(&state) {
             Ok(decoded) => decoded,
             Err(diagnostics) => return (state, diagnostics),
         };
-        let private = PrivateState::read(private);
+        let private = PrivateState::read(private_bytes);
         let server = &decoded.member.server;
         let unknown = |error: &dyn std::fmt::Display| {
             let error = error.to_string();
@@ -93,6 +93,17 @@ impl MemberResource {
             Ok(seen) => seen,
             Err(error) => return (state, unknown(&error).into()),
         };
+        // An apply that did not end has begun the hand-over, and the state lacks the directory that its plan chose.
+        if drift::awaits_hand_over(&state)
+            && (seen.adopting || seen.token.is_some())
+            && let Some(chosen) = seen
+                .configured_data_dir()
+                .filter(|chosen| chosen != decoded.layout.data_dir().as_str())
+        {
+            state.set(MEMBER.data_dir(), chosen);
+            state.set(MEMBER.drift(), BTreeMap::new());
+            return Box::pin(self.refresh(state, private_bytes)).await;
+        }
         // A create would found the cluster again with that permit.
         let is_set_back =
             private.has(Note::HadQuorum) && seen.permit.as_deref() == Some(decoded.member.cluster.token());
@@ -104,7 +115,15 @@ impl MemberResource {
         }
         let other = is_superseded(private.object.as_ref(), seen.object.as_ref());
         let reset = seen.reset_at_boot.clone();
+        let installation = seen.installation.clone();
         let (mut state, mut diagnostics) = self.seen_state(state, &decoded, &host, seen, asked).await;
+        if !drift::is_to_be_adopted(&state) {
+            diagnostics.append(
+                adoption::of_installation(&installation, &state, true)
+                    .into_iter()
+                    .collect(),
+            );
+        }
         if let Some(reset) = reset {
             diagnostics.push(Warning::FolderResetAtBoot { server, reset }.into());
         }

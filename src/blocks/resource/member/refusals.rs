@@ -1,5 +1,7 @@
 //! The refusals that a member's plan and its delete make. `docs/guides/codes.md` says what each means.
 
+use std::net::SocketAddr;
+
 use crate::config::schema::member::MEMBER;
 use crate::etcd::version::{Version, VersionRefusal};
 use crate::plugin::diagnostics::Diagnostic;
@@ -14,6 +16,27 @@ pub(crate) enum MemberBlockRefusal<'a> {
     AdoptionWithUpgrade {
         before: Version,
         after: Version,
+    },
+    AdoptionDataUnplaced {
+        server: &'a str,
+        why: String,
+    },
+    AdoptionFolderUnfit {
+        server: &'a str,
+        commands: Vec<String>,
+    },
+    /// `lines` are those of `config`, each after a line break.
+    AdoptionOptionsLost {
+        server: &'a str,
+        lines: String,
+    },
+    AdoptionOpensPeerPort {
+        server: &'a str,
+        listener: SocketAddr,
+        public: String,
+    },
+    CipherSuitesUnusable {
+        line: String,
     },
     VersionRevocationUnknown,
     VersionOlderThanSnapshot {
@@ -64,6 +87,46 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     before.minor()
                 );
                 Diagnostic::error("Cannot adopt and upgrade in the same apply", detail).at(MEMBER.version())
+            }
+            MemberBlockRefusal::AdoptionDataUnplaced { server, why } => {
+                let detail = format!("On server {server}, {why}. Nothing was changed.");
+                Diagnostic::error("The data of the member can't be adopted", detail).at(MEMBER.data_dir())
+            }
+            MemberBlockRefusal::AdoptionFolderUnfit { server, commands } => {
+                let detail = format!(
+                    "The provider keeps the member's files below /etc/etcd. So only root may be able to change that directory, and the member's new \
+                     user has to pass through it. Nothing was changed. Run these commands as root on server {server}, and plan again. The old service \
+                     keeps its access and needs no restart, and no other user can read its files:\n\n  {}",
+                    commands.join("\n  ")
+                );
+                Diagnostic::error("/etc/etcd belongs to the old installation", detail).at(MEMBER.server())
+            }
+            MemberBlockRefusal::AdoptionOptionsLost { server, lines } => {
+                let detail = format!(
+                    "The etcd on server {server} runs with options, and the etcd_member has no `config`. After the adoption the member would run \
+                     without them. Nothing was changed. Add this to the etcd_member, or set `config = {{}}` to drop them:\n\n  config = {{{lines}\n  }}"
+                );
+                Diagnostic::error("The adoption would lose options of the member", detail).at(MEMBER.config())
+            }
+            MemberBlockRefusal::AdoptionOpensPeerPort {
+                server,
+                listener,
+                public,
+            } => {
+                let detail = format!(
+                    "The member on server {server} has no TLS, and listens for peers only in its own network. With a `public_address` it would listen \
+                     at {listener}, where everybody could read and change its data. Servers in one network need no public address. Nothing was \
+                     changed. In the etcd_server and in all import blocks, replace `public_address` by this, and plan again:\n\n  ssh = {{ host = \
+                     {public:?} }}"
+                );
+                Diagnostic::error("The adoption would open the peer port", detail).at(MEMBER.server())
+            }
+            MemberBlockRefusal::CipherSuitesUnusable { line } => {
+                let detail = format!(
+                    "`cipher-suites` has only suites for RSA keys, but the provider's certificates have ECDSA keys. This member does not speak TLS \
+                     1.3, so nobody could connect to it. Nothing was changed. Put this line into `config`:\n\n  {line}"
+                );
+                Diagnostic::error("No cipher suite fits the member's certificates", detail).at(MEMBER.config())
             }
             MemberBlockRefusal::VersionOlderThanSnapshot { version, needs } => {
                 let detail = format!(

@@ -197,7 +197,9 @@ fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     make_authorities(&terraform.work())?;
     make(&lab, &["a1"], CHOSEN, Kind::Debian, &terraform.work())?;
-    let text = configuration(&lab, &["a1"], CHOSEN, Kind::Debian)?.member("on_destroy", "\"delete_data\"");
+    let text = configuration(&lab, &["a1"], CHOSEN, Kind::Debian)?
+        .member("on_destroy", "\"delete_data\"")
+        .member("data_dir", "\"/var/lib/etcd/default\"");
     terraform.configure(&(text.render() + &imports(&lab, &["a1"], Kind::Debian, true)?))?;
     terraform.apply()?;
     let swap = "set -e; owner=$(stat -c %U /var/lib/etcd); mkdir -p /srv/others; echo kept >/srv/others/file; \

@@ -1,0 +1,36 @@
+//! The attribute `advertise_to_clients`.
+
+use super::refusals::ClusterRefusal;
+use super::warnings::Warning;
+use crate::config::schema::cluster::CLUSTER;
+use crate::core::topology::{Advertised, Scheme, Topology};
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::{Value, from_value};
+
+/// Without a value in the configuration, an adopted cluster keeps its own, and any other cluster has none.
+pub(super) fn refine(
+    prior: &Value,
+    planned: &mut Value,
+    config: &Value,
+    topology: Option<&Topology>,
+) -> Option<Diagnostic> {
+    let field = CLUSTER.advertise_to_clients();
+    if config.get(field).is_null() {
+        let is_adopted = !prior.get(CLUSTER.adopted_from()).is_null();
+        planned.set(
+            field,
+            if is_adopted {
+                prior.get(field).clone()
+            } else {
+                Value::Null
+            },
+        );
+    }
+    let (kind, topology): (Advertised, _) = (from_value(planned.get(field)).ok()?, topology?);
+    if kind == Advertised::PublicAddresses && topology.scheme() == Scheme::Http {
+        let is_found = config.get(field).is_null();
+        return Some(ClusterRefusal::AdvertisedPublicWithoutTls { is_found }.into());
+    }
+    let servers = kind.misleading(topology);
+    (!servers.is_empty()).then(|| Warning::AdvertisedPrivateAcrossNetworks { servers }.into())
+}

@@ -1,0 +1,239 @@
+//! The plan of a member of an adopted cluster. An import sees no configuration, so the plan looks at the old service once more.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::refusals::MemberBlockRefusal;
+use super::warnings::Warning;
+use super::{MemberResource, READ, drift};
+use crate::backend::etcd::member::model::{METRICS_OPTION, default_data_dir};
+use crate::backend::etcd::member::old_service::data_dir_of_successor;
+use crate::config::model::cluster::topology_in;
+use crate::config::model::server::ServerModel;
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::member::MEMBER;
+use crate::core::topology::{ClusterName, Server, Topology};
+use crate::etcd::foreign::{Endpoint, ForeignMember};
+use crate::etcd::installation::OtherInstallation;
+use crate::etcd::layout::PACKAGE_DATA;
+use crate::fleet::command::is_told_to_destroy;
+use crate::fleet::members::foreign::{self, Sight};
+use crate::host::Host;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::{Value, from_value};
+
+impl MemberResource {
+    /// Chooses the data directory, and says what the hand-over would lose or open. If the server is not known or not reached, Terraform's second plan
+    /// does that. If the old service can't be adopted now, the apply says why.
+    pub(super) async fn plan_adoption(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
+        let (cluster, wanted) = (planned.get(MEMBER.cluster()).clone(), config.get(MEMBER.data_dir()));
+        let is_new = prior.is_null() && wanted.is_null();
+        let Some((name, service)) = cluster.known(CLUSTER.name()).zip(cluster.known(CLUSTER.adopted_from())) else {
+            return Diagnostics::new();
+        };
+        if !(is_new || drift::awaits_hand_over(prior)) || is_told_to_destroy() {
+            return Diagnostics::new();
+        }
+        // Both plans have to choose the same directory, so the first one asks the imported server if the planned one is not known yet.
+        let Some((server, host)) = self.connect_to_first_known([planned, prior]).await else {
+            return Diagnostics::new();
+        };
+        if is_new {
+            if let Ok(place) = data_dir_of_successor(&host, name).await {
+                planned.set(MEMBER.data_dir(), place.unwrap_or_else(|| default_data_dir(name)));
+            }
+            return Diagnostics::new();
+        }
+        let Ok(sight) = foreign::look(&host, name, service, wanted.as_str()).await else {
+            return Diagnostics::new();
+        };
+        match (&sight.chosen, sight.member(service, &server), ClusterName::parse(name)) {
+            (Some(chosen), ..) if wanted.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
+            (None, Ok((old, _)), Ok(name)) => return hand_over(&server.name, &name, sight, &old, planned, wanted),
+            _ => {}
+        }
+        Diagnostics::new()
+    }
+
+    async fn connect_to_first_known(&self, blocks: [&Value; 2]) -> Option<(ServerModel, Host)> {
+        let server: ServerModel = blocks.into_iter().find_map(|block| {
+            let server = block
+                .get(MEMBER.cluster().servers())
+                .entry(block.known(MEMBER.server())?);
+            from_value(server).ok().filter(|_| server.is_wholly_known())
+        })?;
+        let host = self.connections.connect(&server, READ, false).await.ok()?;
+        Some((server, host))
+    }
+}
+
+/// Plans a hand-over that has not begun. `wanted` is the configuration's `data_dir`.
+fn hand_over(
+    server: &str,
+    cluster: &ClusterName,
+    sight: Sight,
+    old: &ForeignMember,
+    planned: &mut Value,
+    wanted: &Value,
+) -> Diagnostics {
+    let mut findings: Vec<Diagnostic> = Vec::new();
+    match sight.data.place(cluster, wanted.as_str()) {
+        Err(why) => findings.push(MemberBlockRefusal::AdoptionDataUnplaced { server, why }.into()),
+        Ok(place) if wanted.is_null() => planned.set(MEMBER.data_dir(), place),
+        Ok(_) => {}
+    }
+    let commands = sight.etc.as_ref().and_then(|etc| etc.commands(cluster.as_str()));
+    findings.extend(commands.map(|commands| MemberBlockRefusal::AdoptionFolderUnfit { server, commands }.into()));
+    findings.extend(of_options(server, &old.config, planned));
+    let now = topology_in(planned, MEMBER.cluster(), &mut Diagnostics::new());
+    findings.extend(now.and_then(|now| of_listeners(old, &now, now.find(server).ok()?.1)));
+    let installation = OtherInstallation {
+        package: sight.package,
+        data_dir: sight.data.path,
+    };
+    findings.extend(of_installation(&installation, planned, false));
+    findings.into_iter().collect()
+}
+
+/// The old options that `config` lacks. Without `config`, the user has not decided about them yet.
+fn of_options(server: &str, old: &BTreeMap<String, String>, planned: &Value) -> Option<Diagnostic> {
+    let config = planned.get(MEMBER.config());
+    let is_kept =
+        |key: &str| !config.entry(key).is_null() || (key == METRICS_OPTION && !planned.get(MEMBER.metrics()).is_null());
+    let line = |(key, value): (&String, &String)| format!("\n    {} = {}", quoted(key), quoted(value));
+    let lines: String = old.iter().filter(|(key, _)| !is_kept(key)).map(line).collect();
+    match config {
+        _ if lines.is_empty() => None,
+        Value::Unknown => None,
+        Value::Null => Some(MemberBlockRefusal::AdoptionOptionsLost { server, lines }.into()),
+        _ => Some(Warning::AdoptionOptionsLeftOut { server, lines }.into()),
+    }
+}
+
+/// A string of Terraform's language.
+fn quoted(text: &str) -> String {
+    serde_json::Value::from(text)
+        .to_string()
+        .replace("${", "$${")
+        .replace("%{", "%%{")
+}
+
+/// Without TLS, everybody who reaches a port has all data. So no member may come to listen at more addresses without a word.
+fn of_listeners(old: &ForeignMember, topology: &Topology, server: &Server) -> Option<Diagnostic> {
+    let listened = |urls: &[Endpoint], at: Option<IpAddr>| {
+        urls.iter()
+            .filter_map(Endpoint::address)
+            .any(|old| old.is_unspecified() || Some(old) == at)
+    };
+    let (peers, name) = (server.peer_listener(), server.name.as_str());
+    let everywhere = peers.ip().is_unspecified();
+    let peers_open = !listened(
+        &old.listen_peer,
+        if everywhere {
+            server.public_ip()
+        } else {
+            Some(peers.ip())
+        },
+    );
+    let clients_open = !listened(&old.listen_client, Some(server.private_address));
+    if old.tls || !(peers_open || clients_open) {
+        return None;
+    }
+    if peers_open && everywhere && !topology.has_several_networks() {
+        let public = server.public_address.as_ref()?.to_string();
+        return Some(
+            MemberBlockRefusal::AdoptionOpensPeerPort {
+                server: name,
+                listener: peers,
+                public,
+            }
+            .into(),
+        );
+    }
+    let clients = (server.private_address, server.client_port).into();
+    let listeners = [peers_open.then_some(peers), clients_open.then_some(clients)];
+    let listeners = listeners.into_iter().flatten().collect();
+    Some(
+        Warning::AdoptionOpensPorts {
+            server: name,
+            listeners,
+        }
+        .into(),
+    )
+}
+
+/// Warns of what another installation of etcd can do to the data and the binary of a member. `is_there`: the data is in `data_dir` already.
+pub(super) fn of_installation(installation: &OtherInstallation, block: &Value, is_there: bool) -> Vec<Diagnostic> {
+    let server = block.known(MEMBER.server()).unwrap_or_default();
+    let cluster = block.known(MEMBER.cluster().name()).unwrap_or_default();
+    let folder = block
+        .known(MEMBER.data_dir())
+        .and_then(|data_dir| installation.owning(data_dir));
+    let of_data = folder.map(|folder| Warning::DataOfOtherInstallation {
+        server,
+        cluster,
+        folder,
+        is_package: installation.package && folder == PACKAGE_DATA,
+        is_there,
+    });
+    let path = block.known(MEMBER.binary().host_path());
+    let of_binary = path
+        .filter(|path| installation.has_binary(path))
+        .map(|_| Warning::BinaryOfPackage { server });
+    of_data.into_iter().chain(of_binary).map(Diagnostic::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::topology::{Domain, NetworkName, Scheme, ServerName};
+    use crate::etcd::version::Version;
+
+    #[test]
+    fn lost_options_are_refused_unless_config_is_set() {
+        let old = BTreeMap::from([("quota-backend-bytes".to_owned(), "${8}".to_owned())]);
+        let said = |config: Value| of_options("a1", &old, &Value::object([("config", config)]));
+        let refused = said(Value::Null).unwrap();
+        assert_eq!(refused.code, Some("adoption-options-lost"));
+        assert!(
+            refused.detail.contains(r#""quota-backend-bytes" = "$${8}""#),
+            "{refused:?}"
+        );
+        assert_eq!(
+            said(Value::Map(BTreeMap::new())).unwrap().code,
+            Some("adoption-options-left-out")
+        );
+        assert!(said(Value::object([("quota-backend-bytes", "9".into())])).is_none());
+        assert!(said(Value::Unknown).is_none());
+    }
+
+    #[test]
+    fn a_port_without_tls_does_not_open_in_silence() {
+        let code = |listens: &str, networks: [&str; 2], has_public: bool| {
+            let server = |name: &str, network: &str, last: u8| Server {
+                name: ServerName::parse(name).unwrap(),
+                network: NetworkName::parse(network).unwrap(),
+                private_address: [10, 0, 0, last].into(),
+                public_address: has_public.then(|| format!("203.0.113.{last}").parse().unwrap()),
+                egress_addresses: Vec::new(),
+                outbound_only: false,
+                ssh_link: false,
+                peer_port: 2380,
+                client_port: 2379,
+            };
+            let servers = vec![server("a1", networks[0], 11), server("a2", networks[1], 12)];
+            let name = ClusterName::parse("main").unwrap();
+            let topology =
+                Topology::new(name.clone(), Domain::of_cluster(&name), Scheme::Http, servers.clone()).unwrap();
+            let urls = [("listen-peer-urls", 2380), ("listen-client-urls", 2379)];
+            let options = urls.map(|(key, port)| (key.to_owned(), format!("http://{listens}:{port}")));
+            let old = ForeignMember::of(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
+            of_listeners(&old, &topology, &servers[0]).and_then(|found| found.code)
+        };
+        assert_eq!(code("10.0.0.11", ["a", "a"], true), Some("adoption-opens-peer-port"));
+        assert_eq!(code("10.0.0.11", ["a", "b"], true), Some("adoption-opens-ports"));
+        assert_eq!(code("127.0.0.1", ["a", "a"], false), Some("adoption-opens-ports"));
+        assert_eq!(code("10.0.0.11", ["a", "a"], false), None);
+        assert_eq!(code("0.0.0.0", ["a", "a"], true), None);
+    }
+}

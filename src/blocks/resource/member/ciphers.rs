@@ -1,0 +1,50 @@
+//! `cipher-suites` against the members' certificates. These have ECDSA keys, and with TLS 1.2 the suite has to name the kind of key.
+
+use super::refusals::MemberBlockRefusal;
+use super::warnings::Warning;
+use crate::config::schema::member::MEMBER;
+use crate::etcd::version::Version;
+use crate::fleet::command::is_told_to_destroy;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+/// A refusal if the member speaks no later TLS than 1.2, and else a warning for its clients.
+pub(super) fn check(planned: &Value) -> Option<Diagnostic> {
+    let options = planned.get(MEMBER.config());
+    let suites = options.entry("cipher-suites").as_str()?;
+    let has_tls = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
+    if !has_tls || !suites.contains("_RSA_") || suites.contains("_ECDSA_") || is_told_to_destroy() {
+        return None;
+    }
+    let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
+    let lacks_1_3 = matches!(version.triple(), (3, 4, ..25) | (3, 5, ..8));
+    let line = format!(
+        "\"cipher-suites\" = \"{suites},TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384\""
+    );
+    Some(
+        match lacks_1_3 || options.entry("tls-max-version").as_str() == Some("TLS1.2") {
+            true => MemberBlockRefusal::CipherSuitesUnusable { line }.into(),
+            false => Warning::CipherSuitesOnlyRsa { line }.into(),
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suites_without_ecdsa_are_named_in_the_plan() {
+        let code = |suites: &str, version: &str| {
+            let config = Value::object([("cipher-suites", suites.into())]);
+            check(&Value::object([("config", config), ("version", version.into())])).and_then(|found| found.code)
+        };
+        let rsa = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+        assert_eq!(code(rsa, "3.6.16"), Some("cipher-suites-only-rsa"));
+        assert_eq!(code(rsa, "3.4.23"), Some("cipher-suites-unusable"));
+        assert_eq!(
+            code(&format!("{rsa},TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"), "3.4.23"),
+            None
+        );
+    }
+}

@@ -1,0 +1,70 @@
+//! Another installation of etcd on a member's server, such as a package or a playbook's, and what it can still do to the member. PURE.
+
+use std::path::Path;
+
+use super::layout::PACKAGE_DATA;
+use crate::host::unit::{blocking, unit_path};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OtherInstallation {
+    /// Whether a package of the system has etcd.
+    pub package: bool,
+    /// The data directory of the service that the member was adopted from, while that service exists.
+    pub data_dir: Option<String>,
+}
+
+impl OtherInstallation {
+    /// The directory of the installation that this data directory is in.
+    #[must_use]
+    pub fn owning(&self, data_dir: &str) -> Option<&str> {
+        let mut folders = self
+            .package
+            .then_some(PACKAGE_DATA)
+            .into_iter()
+            .chain(self.data_dir.as_deref());
+        folders.find(|folder| Path::new(data_dir).starts_with(folder))
+    }
+
+    /// Whether `binary.host_path` names the package's etcd.
+    #[must_use]
+    pub fn has_binary(&self, host_path: &str) -> bool {
+        let folder = host_path.trim_end_matches('/').trim_end_matches("/etcd");
+        self.package && ["/usr/bin", "/bin"].contains(&folder)
+    }
+}
+
+/// The drop-in that keeps the service from starting which a member was adopted from. It is in none of the cluster's folders, and depends on none.
+#[must_use]
+pub fn drop_in_file(service: &str, cluster: &str) -> String {
+    format!("{}.d/adopted-by-{cluster}.conf", unit_path(service))
+}
+
+#[must_use]
+pub fn drop_in(service: &str, cluster: &str) -> String {
+    let comment = format!(
+        "# terraform-provider-etcd has adopted the member of this service into the cluster {cluster}, and has taken its data.\n\
+         # If this service started, it would bootstrap an empty cluster with the old addresses and certificates, and clients would write to it.\n\
+         # This file stays when the member is removed or destroyed. To lift it, delete it: see \"Undo an adoption\" in the provider's manual."
+    );
+    blocking(&drop_in_file(service, cluster), &comment)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_and_binary_belong_to_an_installation_that_is_there() {
+        let data_dir = Some("/data/etcd".to_owned());
+        let both = OtherInstallation {
+            package: true,
+            data_dir,
+        };
+        assert_eq!(both.owning("/var/lib/etcd/main"), Some("/var/lib/etcd"));
+        assert_eq!(both.owning("/data/etcd"), Some("/data/etcd"));
+        assert_eq!(both.owning("/var/lib/etcd-members/main"), None);
+        assert!(both.has_binary("/usr/bin/") && both.has_binary("/usr/bin/etcd") && !both.has_binary("/usr/local/bin"));
+        let none = OtherInstallation::default();
+        assert!(none.owning("/var/lib/etcd/main").is_none() && !none.has_binary("/usr/bin"));
+    }
+}
