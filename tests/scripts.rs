@@ -339,7 +339,6 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     let others = [
         "etcd/release/fetch.sh",
         "host/hosts_file/edit.sh",
-        "backend/etcd/member/adopt.sh",
         "backend/etcd/member/hand_over.sh",
     ];
     only_in("root works in the data directory", &others, |line| {

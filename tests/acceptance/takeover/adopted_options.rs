@@ -53,7 +53,9 @@ fn an_adopted_member_keeps_the_defaults_of_its_flags() -> Result<()> {
         )?;
         let before = reported(&lab, "etcd")?;
         let options = "{ snapshot-count = 20000, auto-compaction-retention = 8 }";
-        let adopted = configuration(&lab, &["a1"], version, Kind::Debian)?.member("config", options);
+        let adopted = configuration(&lab, &["a1"], version, Kind::Debian)?
+            .member("config", options)
+            .member("data_dir", "\"/var/lib/etcd/default\"");
         terraform.converge(&(adopted.render() + &imports(&lab, &["a1"], Kind::Debian, false)?))?;
         let mut changed = reported(&lab, "etcd-main")?;
         changed.retain(|key, value| before.get(key) != Some(value));

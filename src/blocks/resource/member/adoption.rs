@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_without_tls_does_not_open_in_silence() {
+    fn a_port_that_opens_without_tls_is_named() {
         let code = |listens: &str, networks: [&str; 2], has_public: bool| {
             let server = |name: &str, network: &str, last: u8| Server {
                 name: ServerName::parse(name).unwrap(),

@@ -8,10 +8,13 @@ use crate::fleet::command::is_told_to_destroy;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
+const SUITES: &str = "cipher-suites";
+const MAX_VERSION: &str = "tls-max-version";
+
 /// A refusal if the member speaks no later TLS than 1.2, and else a warning for its clients.
 pub(super) fn check(planned: &Value) -> Option<Diagnostic> {
     let options = planned.get(MEMBER.config());
-    let suites = options.entry("cipher-suites").as_str()?;
+    let suites = options.entry(SUITES).as_str()?;
     let has_tls = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
     if !has_tls || !suites.contains("_RSA_") || suites.contains("_ECDSA_") || is_told_to_destroy() {
         return None;
@@ -22,7 +25,7 @@ pub(super) fn check(planned: &Value) -> Option<Diagnostic> {
         "\"cipher-suites\" = \"{suites},TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384\""
     );
     Some(
-        match lacks_1_3 || options.entry("tls-max-version").as_str() == Some("TLS1.2") {
+        match lacks_1_3 || options.entry(MAX_VERSION).as_str() == Some("TLS1.2") {
             true => MemberBlockRefusal::CipherSuitesUnusable { line }.into(),
             false => Warning::CipherSuitesOnlyRsa { line }.into(),
         },

@@ -124,7 +124,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::CipherSuitesUnusable { line } => {
                 let detail = format!(
                     "`cipher-suites` has only suites for RSA keys, but the provider's certificates have ECDSA keys. This member does not speak TLS \
-                     1.3, so nobody could connect to it. Nothing was changed. Put this line into `config`:\n\n  {line}"
+                     1.3, so every connection to it would fail. Nothing was changed. Put this line into `config`:\n\n  {line}"
                 );
                 Diagnostic::error("No cipher suite fits the member's certificates", detail).at(MEMBER.config())
             }
