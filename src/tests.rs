@@ -41,6 +41,7 @@ const CODES: &[&[&str]] = &[
     blocks::resource::k3s_cluster::warnings::Warning::VARIANTS,
     blocks::resource::k3s_server::refusals::K3sServerRefusal::VARIANTS,
     blocks::resource::k3s_server::warnings::Warning::VARIANTS,
+    blocks::resource::member::adoption::warnings::Warning::VARIANTS,
     blocks::resource::member::refusals::MemberBlockRefusal::VARIANTS,
     blocks::resource::member::warnings::Warning::VARIANTS,
     blocks::resource::server::refusals::ServerRefusal::VARIANTS,

@@ -32,6 +32,8 @@ pub struct ForeignMember {
     pub dropped: Vec<String>,
     /// Whether etcd takes the common name of a client's certificate for its user.
     pub client_cert_auth: bool,
+    /// The files with its lists of revoked certificates.
+    pub revocation_lists: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -160,6 +162,8 @@ const TAKEN: &[&str] = &[
     "peer-trusted-ca-file",
     "peer-skip-client-san-verification",
     "experimental-peer-skip-client-san-verification",
+    "client-crl-file",
+    "peer-crl-file",
     "strict-reconfig-check",
     "self-signed-cert-validity",
     "discovery-fallback",
@@ -245,6 +249,10 @@ impl ForeignMember {
             config,
             dropped,
             client_cert_auth: option("client-cert-auth", "false") == "true",
+            revocation_lists: ["client-crl-file", "peer-crl-file"]
+                .iter()
+                .filter_map(|key| options.get(*key).cloned())
+                .collect(),
         })
     }
 }

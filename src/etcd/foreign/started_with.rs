@@ -45,6 +45,13 @@ impl StartedWith {
         Ok(options)
     }
 
+    /// Whether an argument, a variable or the configuration file has this text.
+    #[must_use]
+    pub fn mentions(&self, text: &str) -> bool {
+        let mut all = self.arguments.iter().chain(&self.environment).chain(&self.file);
+        all.any(|one| one.contains(text))
+    }
+
     /// The options that this version obeys, with the defaults of a configuration file that an adoption would change. Then the names of those that it
     /// ignores.
     ///
@@ -215,6 +222,7 @@ mod tests {
             file: None,
         };
         let values: Vec<String> = process.options().unwrap().into_values().collect();
+        assert!(process.mentions("PEER_CLIENT") && process.mentions("max-wals") && !process.mentions("/etc/"));
         assert_eq!(values, ["8", "0", "True", "true", "false", "8589934592", "16"]);
     }
 

@@ -15,7 +15,7 @@ use crate::etcd::foreign::{ForeignMember, Obstacle, StartedWith};
 use crate::etcd::program;
 use crate::etcd::version::Version;
 use crate::fleet::scripts::PROCESS_FILE;
-use crate::host::{Fragment, Host, Output, PACKAGED, RunError, Script, ServiceState, by_hand};
+use crate::host::{Fragment, Host, Output, PACKAGED, RunError, Script, ServiceState, by_hand, said};
 
 const FOREIGN: Fragment = Fragment::steps(
     include_str!("foreign.sh"),
@@ -45,6 +45,10 @@ pub struct Sight {
     /// Whether a package of the system has etcd.
     pub package: bool,
     pub etc: Option<EtcFolder>,
+    /// The settings of the service that do more than run etcd, such as `ExecStopPost`.
+    pub extras: Vec<String>,
+    /// The provider's folder for the cluster, if the service uses files in it.
+    shared_folder: Option<String>,
     /// Units that are active, and would be stopped with the service or start it again.
     pub tied: Vec<String>,
     /// Whether the service of this provider's runs it.
@@ -62,6 +66,8 @@ pub async fn look(host: &Host, cluster: &str, service: &str, wanted: Option<&str
         .set("former", service)
         .include(FOREIGN);
     let mut sight = sight(&host.run_checked(&script).await?);
+    let folder = format!("/etc/etcd/{cluster}/");
+    sight.shared_folder = (sight.chosen.is_none() && sight.started_with.mentions(&folder)).then_some(folder);
     let (Ok(options), Some(_)) = (sight.started_with.options(), &sight.executable) else {
         return Ok(sight);
     };
@@ -101,6 +107,8 @@ fn sight(output: &Output) -> Sight {
         chosen: text("chosen"),
         package: output.value("package").is_some(),
         etc: output.value("etc").and_then(EtcFolder::parse),
+        extras: output.values("extra").map(said::one_line).collect(),
+        shared_folder: None,
         tied: output.values("tied").map(str::to_owned).collect(),
         ours: output.value("ours").is_some(),
     }
@@ -179,6 +187,12 @@ impl Sight {
                 by_hand::show(service)
             ));
         }
+        obstacles.extend(self.shared_folder.iter().map(|folder| {
+            format!(
+                "{service} uses files in {folder}, which the provider would overwrite and later delete. Give the cluster a different name in \
+                 Terraform, both in the import and in the etcd_cluster. The running etcd needs no change"
+            )
+        }));
         if obstacles.is_empty() {
             Ok((foreign_member, version))
         } else {
@@ -285,6 +299,17 @@ mod tests {
             ..sight()
         };
         assert!(said(&tied, &server()).contains("systemd would stop kube-apiserver.service with it"));
+        let shared_folder = Some("/etc/etcd/main/".to_owned());
+        assert!(
+            said(
+                &Sight {
+                    shared_folder,
+                    ..sight()
+                },
+                &server()
+            )
+            .contains("Give the cluster a different name")
+        );
         let elsewhere = ServerModel {
             client_port: 4001,
             private_address: "10.0.0.12".into(),

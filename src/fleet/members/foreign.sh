@@ -7,6 +7,8 @@ if [ -e "$etc/adopting" ] || [ -e "$etc/token" ]; then read_data_dir "$etc"; tel
 service_values LoadState,Id "$former" 2>/dev/null | tell_pairs former.
 if has_package_of_etcd; then tell package yes; fi
 if [ -d /etc/etcd ]; then tell etc "$(stat -L -c '%u %g %a' /etc/etcd)"; fi
+# What the service does beside running etcd. Only the names: a command may have a secret.
+service_values ExecStartPre,ExecStartPost,ExecStop,ExecStopPost,IPAddressAllow,IPAddressDeny "$former" 2>/dev/null | sed -n 's/=..*//p' | sort -u | tell_lines extra
 # These units are stopped with it, or would start it again.
 for unit in $(service_value RequiredBy,BoundBy,ConsistsOf,TriggeredBy "$former"); do
   if service_runs "$unit"; then tell_each tied "$unit"; fi
@@ -23,9 +25,5 @@ if [ "${main:-0}" != 0 ]; then
   tell environment "$(tr '\0' '\n' <"/proc/$main/environ" | sed -n '/^ETCD_/p' | head -c 200000)"
   file=$(tr '\0' '\n' <"/proc/$main/cmdline" | sed -n -e 's/^--*config-file=//p' -e '/^--*config-file$/{n;p;}' | tail -n 1)
   if [ -z "$file" ]; then file=$(tr '\0' '\n' <"/proc/$main/environ" | sed -n 's/^ETCD_CONFIG_FILE=//p' | tail -n 1); fi
-  case $file in
-    '') ;;
-    /*) tell_process_file file "$file" ;;
-    *) tell_process_file file "$(readlink "/proc/$main/cwd")/$file" ;;
-  esac
+  tell_process_file file "$file"
 fi

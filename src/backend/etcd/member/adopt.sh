@@ -7,8 +7,10 @@ owner=$(stat -c %u "$from")
 # The previous service says where its data is. If it is not root's, it could name the data of others. An earlier try may have given the data to $user.
 runs_as=$(service_value User "$former")
 if [ -n "$runs_as" ] && [ "$runs_as" != root ] && [ -d "$from/member" ]; then
+  # A dynamic user may have no name, and is gone with its process.
+  its_id=$(stat -c %u "/proc/$(service_value MainPID "$former")" 2>/dev/null || id -u "$runs_as" 2>/dev/null || echo "$owner")
   case $(stat -c %u "$from/member") in
-    "$(id -u "$runs_as")" | "$(id -u "$user")") ;;
+    "$its_id" | "$(id -u "$user")") ;;
     *) echo "$from/member does not belong to $runs_as, who runs $former. Nothing was changed" >&2; exit 4 ;;
   esac
 fi

@@ -171,7 +171,7 @@ fn url(topology: &Topology, address: IpAddr, port: u16) -> String {
 }
 
 /// Where a member listens for clients: as for peers, and for itself. Without TLS never on a public address.
-fn client_listeners(server: &Server, tls: bool) -> Vec<IpAddr> {
+pub(crate) fn client_listeners(server: &Server, tls: bool) -> Vec<IpAddr> {
     if server.public_address.is_some() && tls {
         vec![server.any_address()]
     } else {

@@ -1,16 +1,18 @@
 //! The plan of a member of an adopted cluster. An import sees no configuration, so the plan looks at the old service once more.
 
+pub(crate) mod warnings;
+
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::refusals::MemberBlockRefusal;
-use super::warnings::Warning;
 use super::{MemberResource, READ, drift};
 use crate::backend::etcd::member::model::{METRICS_OPTION, default_data_dir};
 use crate::backend::etcd::member::old_service::data_dir_of_successor;
+use crate::backend::etcd::member::wanted::client_listeners;
 use crate::config::model::cluster::topology_in;
 use crate::config::model::server::ServerModel;
-use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::cluster::{CLUSTER, TLS};
 use crate::config::schema::member::MEMBER;
 use crate::core::topology::{ClusterName, Server, Topology};
 use crate::etcd::foreign::{Endpoint, ForeignMember};
@@ -21,6 +23,7 @@ use crate::fleet::members::foreign::{self, Sight};
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
+use warnings::Warning;
 
 impl MemberResource {
     /// Chooses the data directory, and says what the hand-over would lose or open. If the server is not known or not reached, Terraform's second plan
@@ -85,8 +88,21 @@ fn hand_over(
     let commands = sight.etc.as_ref().and_then(|etc| etc.commands(cluster.as_str()));
     findings.extend(commands.map(|commands| MemberBlockRefusal::AdoptionFolderUnfit { server, commands }.into()));
     findings.extend(of_options(server, &old.config, planned));
+    findings.extend(of_revocations(server, old, planned));
+    if !sight.extras.is_empty() {
+        findings.push(
+            Warning::AdoptionDropsUnitSettings {
+                server,
+                settings: &sight.extras,
+            }
+            .into(),
+        );
+    }
     let now = topology_in(planned, MEMBER.cluster(), &mut Diagnostics::new());
-    findings.extend(now.and_then(|now| of_listeners(old, &now, now.find(server).ok()?.1)));
+    if let Some((now, (_, own))) = now.as_ref().and_then(|now| Some((now, now.find(server).ok()?))) {
+        findings.extend(of_listeners(old, now, own));
+        findings.extend(of_closed_listeners(old, own));
+    }
     let installation = OtherInstallation {
         package: sight.package,
         data_dir: sight.data.path,
@@ -162,6 +178,38 @@ fn of_listeners(old: &ForeignMember, topology: &Topology, server: &Server) -> Op
     )
 }
 
+/// The addresses at which clients reach the old service, and will not reach the member.
+fn of_closed_listeners(old: &ForeignMember, server: &Server) -> Option<Diagnostic> {
+    let new = client_listeners(server, old.tls);
+    let stays = |url: &&Endpoint| {
+        let address = url.address().unwrap_or(server.loopback());
+        url.port == server.client_port && new.iter().any(|new| new.is_unspecified() || *new == address)
+    };
+    let socket = |url: &Endpoint| SocketAddr::new(url.address().unwrap_or(server.loopback()), url.port);
+    let closed: Vec<SocketAddr> = old.listen_client.iter().filter(|url| !stays(url)).map(socket).collect();
+    let remaining = new
+        .iter()
+        .map(|address| (*address, server.client_port).into())
+        .collect();
+    let server = server.name.as_str();
+    (!closed.is_empty()).then(|| {
+        Warning::AdoptionClosesListeners {
+            server,
+            closed,
+            remaining,
+        }
+        .into()
+    })
+}
+
+/// The old lists stay in force until the hand-over, and `tls.revoked` from then on.
+fn of_revocations(server: &str, old: &ForeignMember, planned: &Value) -> Option<Diagnostic> {
+    let tls = planned.get(MEMBER.cluster().tls());
+    let is_decided = tls.is_unknown() || !tls.get(TLS.revoked()).is_null();
+    let files = &old.revocation_lists;
+    (!files.is_empty() && !is_decided).then(|| MemberBlockRefusal::AdoptionRevocationsLost { server, files }.into())
+}
+
 /// Warns of what another installation of etcd can do to the data and the binary of a member. `is_there`: the data is in `data_dir` already.
 pub(super) fn of_installation(installation: &OtherInstallation, block: &Value, is_there: bool) -> Vec<Diagnostic> {
     let server = block.known(MEMBER.server()).unwrap_or_default();
@@ -205,6 +253,16 @@ mod tests {
         );
         assert!(said(Value::object([("quota-backend-bytes", "9".into())])).is_none());
         assert!(said(Value::Unknown).is_none());
+    }
+
+    #[test]
+    fn revoked_certificates_are_not_accepted_again() {
+        let options = [("client-crl-file".to_owned(), "/etc/crl.der".to_owned())];
+        let old = ForeignMember::of(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
+        let said =
+            |tls: Value| of_revocations("a1", &old, &Value::object([("cluster", Value::object([("tls", tls)]))]));
+        assert_eq!(said(Value::Null).unwrap().code, Some("adoption-revocations-lost"));
+        assert!(said(Value::object([("revoked", Value::List(vec!["0a".into()]))])).is_none());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! `etcd_member`: the etcd that runs on one server.
 
-mod adoption;
+pub(crate) mod adoption;
 mod ciphers;
 mod combined;
 mod complaints;

@@ -35,6 +35,10 @@ pub(crate) enum MemberBlockRefusal<'a> {
         listener: SocketAddr,
         public: String,
     },
+    AdoptionRevocationsLost {
+        server: &'a str,
+        files: &'a [String],
+    },
     CipherSuitesUnusable {
         line: String,
     },
@@ -120,6 +124,15 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                      {public:?} }}"
                 );
                 Diagnostic::error("The adoption would open the peer port", detail).at(MEMBER.server())
+            }
+            MemberBlockRefusal::AdoptionRevocationsLost { server, files } => {
+                let detail = format!(
+                    "The etcd on server {server} rejects the certificates that are revoked in {}. After the adoption the member would accept them \
+                     again. Nothing was changed. Print their serial numbers there with `openssl crl -inform DER -noout -text -in FILE`, and list them \
+                     in `tls.revoked` of the etcd_cluster. If there are none, set `revoked = []`.",
+                    files.join(" and ")
+                );
+                Diagnostic::error("The adoption would end the revocation of certificates", detail).at(MEMBER.cluster())
             }
             MemberBlockRefusal::CipherSuitesUnusable { line } => {
                 let detail = format!(

@@ -228,3 +228,28 @@ fn the_plan_sees_what_the_import_could_not() -> Result<()> {
     user.terraform.destroy()?;
     old_unit_stays_off(&lab, "a1")
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_unit_with_a_dynamic_user_and_relative_paths_is_adopted() -> Result<()> {
+    let lab = lab_of_one("by-hand")?;
+    let mut user = User::with(&lab, &ETCDADM, &ONE)?;
+    let settings = "[Service]\nDynamicUser=yes\nUser=dynamic\nStateDirectory=etcd\nWorkingDirectory=/etc/etcd/pki\nExecStopPost=/bin/true\n";
+    on(
+        &lab,
+        "a1",
+        "systemctl stop etcd; mkdir /etc/systemd/system/etcd.service.d",
+    )?;
+    lab.write_file("a1", "/etc/systemd/system/etcd.service.d/own.conf", settings.as_bytes())?;
+    let edit = "s,=/etc/etcd/pki/,=,; /LISTEN_CLIENT/s,$,\\,https://127.0.1.1:4001,";
+    on(
+        &lab,
+        "a1",
+        &format!("sed -i '{edit}' /etc/etcd/etcd.env; systemctl daemon-reload; systemctl start etcd"),
+    )?;
+    user.plan()?
+        .warned("adoption-drops-unit-settings", &["has ExecStopPost, and"])?
+        .warned("adoption-closes-listeners", &["for clients at 127.0.1.1:4001."])?;
+    user.adopt()?;
+    user.terraform.nothing_to_do()
+}

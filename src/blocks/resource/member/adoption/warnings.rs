@@ -1,0 +1,135 @@
+//! The warnings of an adoption, and of another installation on a member's server. `docs/guides/codes.md` says what each means.
+
+use std::net::SocketAddr;
+
+use crate::config::schema::member::MEMBER;
+use crate::etcd::layout::data_dir_apart;
+use crate::plugin::diagnostics::Diagnostic;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum Warning<'a> {
+    /// `lines` are those of `config`, each after a line break.
+    AdoptionOptionsLeftOut {
+        server: &'a str,
+        lines: String,
+    },
+    AdoptionOpensPorts {
+        server: &'a str,
+        listeners: Vec<SocketAddr>,
+    },
+    /// `is_there`: the member runs with that data directory, and is not about to be adopted.
+    DataOfOtherInstallation {
+        server: &'a str,
+        cluster: &'a str,
+        folder: &'a str,
+        is_package: bool,
+        is_there: bool,
+    },
+    BinaryOfPackage {
+        server: &'a str,
+    },
+    AdoptionClosesListeners {
+        server: &'a str,
+        closed: Vec<SocketAddr>,
+        remaining: Vec<SocketAddr>,
+    },
+    AdoptionDropsUnitSettings {
+        server: &'a str,
+        settings: &'a [String],
+    },
+}
+
+impl From<Warning<'_>> for Diagnostic {
+    fn from(warning: Warning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
+            Warning::AdoptionOptionsLeftOut { server, lines } => {
+                let detail = format!(
+                    "The etcd on server {server} runs with these options, and `config` lacks them. To keep them, add them before you apply:\n{lines}"
+                );
+                Diagnostic::warning(code, "The adoption drops options of the member", detail).at(MEMBER.config())
+            }
+            Warning::AdoptionOpensPorts { server, listeners } => {
+                let detail = format!(
+                    "After the adoption, the member on server {server} also listens at {}, without TLS. Everybody who reaches such a port can read \
+                     and change all data. Before you apply, have a firewall close the ports to all but the cluster's servers and clients.",
+                    listed(&listeners)
+                );
+                Diagnostic::warning(code, "The adoption opens ports of the member", detail).at(MEMBER.server())
+            }
+            Warning::DataOfOtherInstallation {
+                server,
+                cluster,
+                folder,
+                is_package,
+                is_there,
+            } => {
+                let (danger, other_way) = match is_package {
+                    true => (
+                        "An upgrade of the system's etcd package can lock the member out of it, and a purge deletes it. Until the data has \
+                              moved, hold the package back, and don't purge it",
+                        "",
+                    ),
+                    false => (
+                        "Another run of the old installer can lock the member out of it, or delete it",
+                        " Or retire that installer after the adoption, delete the old service's unit file, and reload systemd.",
+                    ),
+                };
+                let way = match is_there {
+                    true => format!(
+                        "Set `data_dir` of one member at a time to a directory outside of it, such as {:?}, and run `terraform taint` for that member \
+                         and `terraform apply`. An only member needs a second server first.",
+                        data_dir_apart(cluster)
+                    ),
+                    false => "Leave `data_dir` out, so that the adoption renames the data. If a mount point keeps the data there, the plans after \
+                              the adoption say how to move it.".to_owned(),
+                };
+                let detail =
+                    format!("On server {server}, the member's data is within {folder}. {danger}. {way}{other_way}");
+                Diagnostic::warning(
+                    code,
+                    "A member's data is in a directory of another installation",
+                    detail,
+                )
+                .at(MEMBER.data_dir())
+            }
+            Warning::BinaryOfPackage { server } => {
+                let detail = format!(
+                    "On server {server}, `binary.host_path` names the etcd of the system's package. An upgrade of the package replaces it with \
+                     another version, and after a removal the member can't start. Leave `binary` out for the official release, or set it to a copy \
+                     that no package owns. Then apply."
+                );
+                Diagnostic::warning(code, "A package can replace or remove a member's binary", detail)
+                    .at(MEMBER.binary())
+            }
+            Warning::AdoptionClosesListeners {
+                server,
+                closed,
+                remaining,
+            } => {
+                let detail = format!(
+                    "The etcd on server {server} listens for clients at {}. After the adoption the member listens only at {}. Before you apply, \
+                     change the clients that use any other address or port.",
+                    listed(&closed),
+                    listed(&remaining)
+                );
+                Diagnostic::warning(code, "The adoption closes addresses for clients", detail).at(MEMBER.server())
+            }
+            Warning::AdoptionDropsUnitSettings { server, settings } => {
+                let detail = format!(
+                    "The old service on server {server} has {}, and the member's new service will not. Its stop commands run once more, in the \
+                     hand-over. If these settings do something that has to last, such as firewall rules for etcd's ports, move that into a unit of \
+                     its own before you apply.",
+                    settings.join(", ")
+                );
+                Diagnostic::warning(code, "The old service does more than run etcd", detail).at(MEMBER.server())
+            }
+        }
+    }
+}
+
+fn listed(listeners: &[SocketAddr]) -> String {
+    let listeners: Vec<String> = listeners.iter().map(ToString::to_string).collect();
+    listeners.join(" and ")
+}
