@@ -11,6 +11,7 @@ struct Command {
     destroys: bool,
     skips_refresh: bool,
     plans_once: bool,
+    replaces_k3s_server: bool,
 }
 
 /// `None` if the system does not tell.
@@ -28,8 +29,9 @@ impl Command {
         let own = name.and_then(|name| variable(&format!("TF_CLI_ARGS_{name}")));
         let added = [variable("TF_CLI_ARGS"), own];
         let added = added.iter().flatten().flat_map(|text| text.split_whitespace());
-        let options: Vec<&str> = added
-            .chain(words())
+        let all: Vec<&str> = added.chain(words()).collect();
+        let options: Vec<&str> = all
+            .iter()
             .filter_map(|word| word.strip_prefix("--").or_else(|| word.strip_prefix('-')))
             .collect();
         // As in Go's `flag`, the last one counts.
@@ -44,6 +46,8 @@ impl Command {
             destroys,
             skips_refresh: switch("refresh") == Some(false),
             plans_once: matches!(name, Some("plan" | "apply")) && !destroys,
+            replaces_k3s_server: switch("replace").is_some()
+                && all.iter().any(|word| word.contains("etcd_k3s_server.")),
         }
     }
 }
@@ -56,6 +60,11 @@ pub fn is_told_not_to_refresh() -> Option<bool> {
 /// Whether the command destroys. Terraform plans the configuration first, and a refusal there would stop the destroy.
 pub fn is_told_to_destroy() -> bool {
     COMMAND.is_some_and(|command| command.destroys)
+}
+
+/// Whether the command has `-replace` for a k3s server. A block does not know its address, so it can't tell whether it is that one.
+pub(crate) fn replaces_k3s_server() -> bool {
+    COMMAND.is_some_and(|command| command.replaces_k3s_server)
 }
 
 /// Whether Terraform plans each block once in a process. `terraform test` may keep one process for all its runs.

@@ -74,6 +74,35 @@ unmount_pods() {
     esac
   done
 }
+# put_k3s_aside STAMP: renames what k3s has made for its cluster, and answers `kept`. All else stays in place: volumes, images, manifests, and whatever
+# the user has put there. The database goes last, so that a run that was cut off is repeated.
+put_k3s_aside() (
+  top=/var/lib/rancher/k3s stamp=$1 asides=
+  cd "$top"
+  disks=$(mounts at "$top" "$top/agent" "$top/agent/containerd" "$top/data" "$top/server" "$top/server/db") || exit 4
+  is_disk() { [ -L "$1" ] || { [ -n "$disks" ] && [ -n "$(mounts at "$1")" ]; }; }
+  set --
+  for own in data agent/containerd agent/*.crt agent/*.key agent/*.kubeconfig agent/etc/*-load-balancer.json server/node-token server/agent-token \
+    server/etc server/tls server/cred server/db.removed-* server/token server/db; do
+    if [ -d "$own" ] && is_disk "$top/$own"; then set -- "$@" "$own"/*; else set -- "$@" "$own"; fi
+  done
+  for own in "$@"; do
+    case ${own##*/} in lost+found | k3s.removed-*) continue ;; esac
+    if [ ! -e "$own" ] && [ ! -L "$own" ]; then continue; fi
+    # A rename stays on its disk, so a disk of its own gets a folder of its own.
+    above=$top/$own aside=$top.removed-$stamp place=$top.removed-$stamp/$own
+    while [ "$above" != "$top" ]; do
+      above=${above%/*}
+      if is_disk "$above"; then aside=$above/k3s.removed-$stamp place=$top/$own; place=$aside${place#"$above"}; break; fi
+    done
+    mkdir -p "${place%/*}"
+    mv -T "$top/$own" "$place"
+    sync_names "$top/$own" "$place"
+    case " $asides " in *" $aside "*) ;; *) asides="$asides $aside" ;; esac
+  done
+  rmdir agent/etc agent server "$top" 2>/dev/null || true
+  if [ -n "$asides" ]; then tell kept "${asides# }"; fi
+)
 # remove_k3s CLUSTER STAMP MODE: takes k3s off the server: unit, configuration, what was installed, interfaces and mounts of its pods. Its data
 # is renamed (MODE keep_data) or deleted (delete_data). Answers `kept`. Safe to repeat. Where a volume is mounted still below what is to be deleted it
 # answers `mounted`, and the script ends: k3s is stopped then, and all its files are there.
@@ -107,21 +136,7 @@ remove_k3s() {
   remove_files /etc/cni/net.d/10-flannel.conflist
   # shellcheck disable=SC2086
   delete_trees $doomed
-  if [ "$3" != delete_data ] && [ -d /var/lib/rancher/k3s ]; then
-    at=$(mounts at /var/lib/rancher/k3s) || exit 4
-    if [ -z "$at" ]; then
-      mv -T /var/lib/rancher/k3s "/var/lib/rancher/k3s.removed-$2"
-      tell kept "/var/lib/rancher/k3s.removed-$2"
-    # A disk of its own can't be renamed: what is on it is put into a folder there.
-    elif [ -n "$(find /var/lib/rancher/k3s/. ! -name . -prune ! -name lost+found ! -name 'k3s.removed-*')" ]; then
-      mkdir "/var/lib/rancher/k3s/k3s.removed-$2"
-      for kept in agent data server storage; do
-        if [ -e "/var/lib/rancher/k3s/$kept" ]; then mv -T "/var/lib/rancher/k3s/$kept" "/var/lib/rancher/k3s/k3s.removed-$2/$kept"; fi
-      done
-      tell kept "/var/lib/rancher/k3s/k3s.removed-$2"
-    fi
-  fi
+  if [ "$3" != delete_data ] && [ -d /var/lib/rancher/k3s ]; then put_k3s_aside "$2"; fi
   rmdir /var/lib/rancher 2>/dev/null || true
-  sync_names "/var/lib/rancher/k3s/k3s.removed-$2/."
   remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/binary" "$etc/guard" "$etc/external" "$etc/trusts" "$etc/former-token" "$etc/restart-pending" "$etc/resting" "$etc/object"
 }

@@ -102,8 +102,8 @@ attributes! {
         /// Options of `k3s server` by their names, without dashes in front, such as `{ "disable" = jsonencode(["traefik"]) }`. Lists are written
         /// with `jsonencode`.
         pub config: Option<BTreeMap<String, String>>,
-        /// What happens to `/var/lib/rancher/k3s` when this resource is destroyed: `keep_data` (the default) renames it, and `delete_data` deletes it
-        /// and `/var/lib/kubelet`.
+        /// What happens when this resource is destroyed or replaced: `keep_data` (the default) renames the database and the credentials of k3s, and leaves
+        /// local volumes in place. `delete_data` deletes `/var/lib/rancher/k3s` with the local volumes, and `/var/lib/kubelet`.
         pub on_destroy: Option<String> [default("keep_data"), check(on_destroy)],
         /// The cluster's token. Needed if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive],

@@ -25,7 +25,26 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     terraform.configure(&three.render())?;
     terraform.apply()?;
     ctl(&lab, "b1", "put kept yes")?;
+    let volumes_are_in_place = || {
+        let read = |host: &&str| on(&lab, host, "cat /var/lib/rancher/k3s/storage/volume/file").map(drop);
+        HOSTS.iter().try_for_each(read)
+    };
+    for host in HOSTS {
+        on(
+            &lab,
+            host,
+            "cd /var/lib/rancher/k3s; mkdir -p storage/volume; echo precious >storage/volume/file",
+        )?;
+    }
     terraform.destroy()?;
+    volumes_are_in_place()?;
+    let aside_on = |host: &str| on(&lab, host, "ls -d /var/lib/rancher/k3s.removed-* | head -n 1");
+    // As earlier providers have left a server.
+    on(
+        &lab,
+        "a2",
+        &format!("mv /var/lib/rancher/k3s/storage {}", aside_on("a2")?),
+    )?;
 
     let said = terraform.apply()?.split_whitespace().collect::<Vec<_>>().join(" ");
     has(
@@ -36,14 +55,14 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
         ],
     )?;
     // The oldest that lies there is the one before it was founded empty.
-    let aside = on(&lab, "b1", "ls -d /var/lib/rancher/k3s.removed-* | head -n 1")?;
-    let mut back = Section::of_page(PAGE, "Recover data that was moved aside")?;
-    let mut next = |language: &str| -> Result<String> {
-        let block = back.next(language)?;
-        Ok(block.replace("/var/lib/rancher/k3s.removed-20260101T000000Z", aside.trim()))
+    let on_with_aside = |host: &str, block: &str| {
+        let block = block.replace("/var/lib/rancher/k3s.removed-20260101T000000Z", &aside_on(host)?);
+        on(&lab, host, &format!("set -e\n{block}"))
     };
-    ensure!(on(&lab, "b1", &next("shell")?)?.contains(".wal"));
-    let token = on(&lab, "b1", &next("shell")?)?;
+    let mut back = Section::of_page(PAGE, "Recover data that was moved aside")?;
+    let mut next = |language: &str| back.next(language);
+    ensure!(on_with_aside("b1", &next("shell")?)?.contains(".wal"));
+    let token = on_with_aside("b1", &next("shell")?)?;
     terraform.destroy()?;
     ensure!(next("terraform")?.contains("token = var.k3s_token"));
     let again = three.cluster("token", quoted(token.trim()));
@@ -53,7 +72,11 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     for host in HOSTS {
         on(&lab, host, &format!("set -e\n{empty_away}"))?;
     }
-    on(&lab, "b1", &next("shell")?)?;
+    on_with_aside("b1", &next("shell")?)?;
+    let volumes_back = next("shell")?;
+    for host in HOSTS {
+        on_with_aside(host, &volumes_back)?;
+    }
     back.ends()?;
     go_on_from(&lab, "b1")?;
     terraform.judge.forget_the_past();
@@ -61,6 +84,8 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     terraform.nothing_to_do()?;
     one_cluster(&lab, &HOSTS)?;
     ensure!(ctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
+
+    volumes_are_in_place()?;
 
     // Two of three are gone for good.
     lab.power_off("a2")?;

@@ -69,3 +69,47 @@ fn a_volume_in_use_outlives_the_data_of_its_server() -> Result<()> {
     ensure!(left == "lost+found", "{left}");
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_replaced_server_keeps_what_the_user_and_the_pods_put_there() -> Result<()> {
+    const REPLACE: &str = "-replace=etcd_k3s_server.this[\"a2\"]";
+    const FILES: &str = "storage/volume/file agent/images/own.tar server/manifests/own.yaml server/audit.yaml";
+    let lab = lab("k3s-replaced", &["a1", "a2"])?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let on_a2 = |script: &str| {
+        lab.exec("a2", &format!("set -e; cd /var/lib/rancher/k3s; {script}"))?
+            .ok()
+    };
+    let both = K3s::new(&lab, &["a1", "a2"])?;
+    terraform.configure(&both.render())?;
+    terraform.apply()?;
+    for way in [REPLACE, "-destroy"] {
+        terraform
+            .coded("plan", &[way])?
+            .warned("k3s-volumes-deleted", &["keep_data"])?;
+    }
+
+    let tainted = "etcd_k3s_server.this[\"a2\"]";
+    terraform.run(&["taint", tainted])?.ok()?;
+    terraform
+        .coded("plan", &[])?
+        .warned("k3s-volumes-deleted", &["server a2 has"])?;
+    terraform.run(&["untaint", tainted])?.ok()?;
+
+    terraform.converge(&both.server("on_destroy", quoted("keep_data")).render())?;
+    on_a2(&format!(
+        "for file in {FILES}; do mkdir -p $(dirname $file); echo precious >$file; done"
+    ))?;
+    let replaced = terraform.coded("apply", &[REPLACE])?.ok()?;
+    ensure!(!replaced.warnings.contains("k3s-volumes-deleted"), "{replaced}");
+    on_a2(&format!(
+        "cat {FILES}; ls ../k3s.removed-*/server/db/etcd/member ../k3s.removed-*/server/token"
+    ))?;
+
+    // The database has a disk of its own.
+    on_a2("mount --bind server/db server/db")?;
+    terraform.coded("apply", &[REPLACE])?.ok()?;
+    on_a2(&format!("cat {FILES}; ls server/db/k3s.removed-*/etcd/member"))?;
+    becomes_one_cluster(&lab, &["a1", "a2"])
+}

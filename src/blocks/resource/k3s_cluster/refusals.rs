@@ -58,7 +58,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
             K3sClusterRefusal::ServerStillHoldsData { name } => {
                 let detail = format!(
                     "k3s on server {name} did not leave the cluster, and may hold the last copy of the cluster's data. Put its etcd_k3s_server back, \
-                     apply, and remove it after other servers have joined. If you don't need the data, move /var/lib/rancher/k3s away on that \
+                     apply, and remove it after other servers have joined. If you don't need the data, move /var/lib/rancher/k3s/server away on that \
                      server.{TAINTED}"
                 );
                 let summary = format!("Server {name} still holds data of the cluster");

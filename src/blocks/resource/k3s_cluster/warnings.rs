@@ -106,7 +106,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::DataKept { name, path } => {
                 let detail = format!(
-                    "The data of k3s is in {path} on the server. The server has left the cluster, and no action is needed. When you no \
+                    "The database of k3s is in {path} on the server, and local volumes stay in place. The server has left the cluster, and no action is needed. When you no \
                     longer need that data, delete it on {name} to free the disk space."
                 );
                 Diagnostic::warning(code, format!("Data was kept on server {name}"), detail)

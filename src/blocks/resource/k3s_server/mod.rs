@@ -10,6 +10,7 @@ pub(crate) mod refusals;
 mod schema;
 mod shared_options;
 mod state;
+mod volumes;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -383,6 +384,7 @@ impl Resource for K3sServerResource {
             let new_token = agents::token_differs(&request.prior, config);
             diagnostics.append(plan::of_restart(&request.prior, &now, new_token).into_iter().collect());
         }
+        diagnostics.append(volumes::of_plan(&self.connections, &request.prior, &planned));
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
         PlanResponse {
@@ -394,8 +396,9 @@ impl Resource for K3sServerResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let (private, twice) = MEMBERS.goes(&self.connections, prior, &private).await;
-        (private.write(), twice)
+        let (private, mut diagnostics) = MEMBERS.goes(&self.connections, prior, &private).await;
+        diagnostics.append(volumes::of_delete(prior));
+        (private.write(), diagnostics)
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
@@ -403,6 +406,7 @@ impl Resource for K3sServerResource {
             self.connections.session(id).plans.note_refresh();
         }
         let (state, diagnostics) = self.refresh(request.state, &request.private).await;
+        volumes::note(&self.connections, &state);
         ReadResponse {
             state,
             private: request.private,

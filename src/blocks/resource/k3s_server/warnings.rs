@@ -35,6 +35,10 @@ pub(crate) enum Warning<'a> {
         advice: String,
     },
     TokenRotated,
+    #[strum(serialize = "k3s-volumes-deleted")]
+    VolumesDeleted {
+        server: &'a str,
+    },
     #[strum(serialize = "k3s-restarts")]
     Restarts {
         server: &'a str,
@@ -71,6 +75,14 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            Warning::VolumesDeleted { server } => {
+                let detail = format!(
+                    "The k3s on server {server} has `on_destroy = \"delete_data\"`. If this plan destroys or replaces it, the local volumes in \
+                     {DATA}/storage are deleted. To keep them, first set `on_destroy = \"keep_data\"`, and apply only that change."
+                );
+                Diagnostic::warning(code, "A destroyed or replaced server loses its local volumes", detail)
+                    .at(K3S_SERVER.on_destroy())
+            }
             Warning::NoWayBack { cluster, before, after } => {
                 let detail = format!(
                     "k3s {before} may not start on data that {after} has written, so this provider refuses a downgrade. Take a snapshot of the \
