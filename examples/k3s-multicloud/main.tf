@@ -37,7 +37,6 @@ resource "etcd_k3s_server" "this" {
   cluster  = etcd_k3s_cluster.main
   server   = each.key
   version  = var.k3s_version
-  install  = { upload = var.k3s }
 }
 
 output "kubeconfig" {

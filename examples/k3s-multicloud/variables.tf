@@ -1,11 +1,5 @@
-variable "k3s" {
-  description = "The k3s binary beside this configuration, built for the servers' CPU architecture."
-  type        = string
-  default     = "./k3s"
-}
-
 variable "k3s_version" {
-  description = "The version that the k3s binary prints with --version."
+  description = "The release of k3s that the servers download."
   type        = string
   default     = "v1.36.3+k3s1"
 }

@@ -2,8 +2,12 @@
 
 use crate::host::by_hand;
 
+/// `etcdctl` as a client of the etcd in the k3s on the same server. k3s does not bring that program.
+const K3S_ETCDCTL: &str = "etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/var/lib/rancher/k3s/server/tls/etcd/server-ca.crt \
+    --cert=/var/lib/rancher/k3s/server/tls/etcd/client.crt --key=/var/lib/rancher/k3s/server/tls/etcd/client.key";
+
 /// The program that runs the members.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A service for each member.
     Etcd,
@@ -84,6 +88,22 @@ impl Kind {
             Self::K3s => {
                 "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"k3s across networks\"."
             }
+        }
+    }
+
+    /// The command of root on a server.
+    pub(crate) fn etcdctl(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcdctl-<cluster>",
+            Self::K3s => K3S_ETCDCTL,
+        }
+    }
+
+    /// What disarms the alarm CORRUPT.
+    pub(crate) fn disarm(self) -> String {
+        match self {
+            Self::Etcd => "the action etcd_disarm_alarms with corrupt = true".to_owned(),
+            Self::K3s => format!("install etcdctl on a server, and run as root: {K3S_ETCDCTL} alarm disarm"),
         }
     }
 

@@ -33,9 +33,6 @@ resource "etcd_k3s_server" "this" {
   server   = each.key
   version  = "v1.36.3+k3s1"
 
-  # The binary is already on the servers, as on machines without internet access. Otherwise use `upload`, or `url` with `sha256`.
-  install = { host_path = "/usr/local/bin/k3s" }
-
   config = {
     "disable"               = jsonencode(["traefik"])
     "write-kubeconfig-mode" = "0600"

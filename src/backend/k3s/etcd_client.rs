@@ -26,28 +26,36 @@ const QUESTION: Duration = Duration::from_secs(5);
 
 /// The certificate with which k3s on this server talks to etcd. `None` where it has none.
 pub async fn certificate(host: &Host) -> Option<TlsMaterial> {
+    Some(lent(host).await?.0)
+}
+
+/// The same, and whether k3s runs there.
+async fn lent(host: &Host) -> Option<(TlsMaterial, bool)> {
     let script = Script::new("reading k3s' certificate for etcd")
+        .line("if service_runs k3s.service; then tell runs yes; fi")
         .set("folder", format!("{DATA}/server/tls/etcd"))
         .line("for file in server-ca.crt client.crt client.key; do tell_file \"$file\" \"$folder/$file\"; done");
     let output = host.run_checked(&script).await.ok()?;
     let text = |file| output.text(file).map(str::to_owned);
-    Some(TlsMaterial {
+    let tls = TlsMaterial {
         ca_pem: text("server-ca.crt")?,
         cert_pem: text("client.crt")?,
         key_pem: Secret::new(text("client.key")?),
-    })
+    };
+    Some((tls, output.value("runs").is_some()))
 }
 
-/// The same from whichever of these servers has one that has not ended, the first of them by preference.
+/// A certificate that has not ended, from `prefer` or another server. One where k3s runs comes first: after a restore, the stopped ones may have other CAs.
 pub async fn borrowed(connections: &Connections, cluster: &K3sClusterModel, prefer: &str) -> Option<TlsMaterial> {
     let mut servers: Vec<(&String, &ServerModel)> = cluster.servers.iter().collect();
     servers.sort_by_key(|(name, _)| *name != prefer);
     let asked = servers.into_iter().map(|(_, server)| async move {
         let host = connections.connect(server, QUESTION * 3, false).await.ok()?;
         let now = clock::now();
-        { certificate(&host).await }.filter(|tls| !have_ended(&tls.cert_pem, now))
+        lent(&host).await.filter(|(tls, _)| !have_ended(&tls.cert_pem, now))
     });
-    join_all(asked).await.into_iter().flatten().next()
+    let lent = join_all(asked).await.into_iter().flatten();
+    Some(lent.min_by_key(|(_, runs)| !runs)?.0)
 }
 
 /// The etcd metrics of each of these servers that answers.

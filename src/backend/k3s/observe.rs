@@ -8,6 +8,7 @@ use crate::core::membership::k3s::{Data, Holding, Seen};
 use crate::core::membership::whereabouts::Machine;
 use crate::core::topology::{ClusterName, translation};
 use crate::etcd::wal::HAS_LOG;
+use crate::etcd::yaml;
 use crate::fleet::members::leaving::was_left_running;
 use crate::fleet::scripts::TOKEN;
 use crate::fleet::servers::each::Each;
@@ -45,7 +46,17 @@ pub struct Observation {
     pub stopped: Vec<String>,
     /// Whether its keys for links are to be replaced.
     pub keys_due: bool,
+    /// Whether its firewall drops its own packets to its member address.
+    pub address_blocked: bool,
     pub machine: Machine,
+}
+
+impl Observation {
+    /// One of the options that this provider wrote.
+    pub fn option(&self, name: &str) -> Option<String> {
+        let options = yaml::options(self.options.as_deref()?).ok()?;
+        Some(options.get(name)?.as_str()?.to_owned())
+    }
 }
 
 pub fn script(cluster: &K3sClusterModel) -> Script {
@@ -106,6 +117,7 @@ pub fn observation(output: &Output, cluster: &K3sClusterModel) -> Observation {
         left_running: output.value("object").is_some_and(was_left_running),
         stopped: output.values("stopped").map(said::name).collect(),
         keys_due: output.value("link-keys-due").is_some(),
+        address_blocked: false,
         machine: whereabouts::machine(output, |name| Some(said::name(name))),
     }
 }

@@ -127,7 +127,7 @@ remove_k3s() {
   if is_installed_k3s "$(readlink /usr/local/bin/k3s)"; then remove_files /usr/local/bin/k3s; fi
   for installed in /usr/local/lib/etcd-k3s/* /opt/terraform-etcd-k3s/*; do
     if [ ! -L "$installed" ] && is_installed_k3s "$installed/k3s"; then
-      # With what is left of a transfer that was cut off.
+      # With the checksum of a release, and what is left of a transfer that was cut off.
       remove_files "$installed/k3s" "$installed"/k3s.??????
       rmdir "$installed" 2>/dev/null || true
     fi
@@ -138,5 +138,5 @@ remove_k3s() {
   delete_trees $doomed
   if [ "$3" != delete_data ] && [ -d /var/lib/rancher/k3s ]; then put_k3s_aside "$2"; fi
   rmdir /var/lib/rancher 2>/dev/null || true
-  remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/binary" "$etc/guard" "$etc/external" "$etc/trusts" "$etc/former-token" "$etc/restart-pending" "$etc/resting" "$etc/object"
+  remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/binary" "$etc/guard" "$etc/external" "$etc/trusts" "$etc/former-token" "$etc/restart-pending" "$etc/restarted-with" "$etc/resting" "$etc/object"
 }

@@ -36,16 +36,17 @@ fn translation_units(cluster: &str, service: &str) -> [String; 3] {
         sockets: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
         ..Sandbox::default()
     };
+    // SELinux denies a sandboxed service the change of domain that /bin/sh has, and logs that at each run.
     let up = Unit::service(&description, Started::Finished)
         .after(&[FIREWALLS])
         .before(service)
         .stays_active()
-        .run(format!("/bin/sh {etc}/translation up"))
-        .reload(format!("/bin/sh {etc}/translation up"))
+        .run(format!("/usr/bin/env sh {etc}/translation up"))
+        .reload(format!("/usr/bin/env sh {etc}/translation up"))
         .sandbox(&sandbox)
         .at_boot();
     let check = Unit::service(&description, Started::Finished)
-        .run(format!("/bin/sh {etc}/translation check"))
+        .run(format!("/usr/bin/env sh {etc}/translation check"))
         .quiet()
         .sandbox(&sandbox);
     let timer = Unit::timer(&description).repeats("5s", "5s").accuracy("1s");

@@ -225,7 +225,12 @@ pub(crate) fn of_k3s(nodes: &BTreeMap<String, Value>, remote_agents: Option<bool
     }
     flows.retain(|_, flow| {
         let [from, to] = [FLOW.from(), FLOW.to()].map(|end| flow.known(end).is_some_and(is_agent));
+        // Across networks, etcd uses the links of an `outbound_only` server. It has no pods that would dial a kubelet.
+        let source = flow.known(FLOW.from()).and_then(|name| nodes.get(name));
+        let is_linked =
+            source.is_some_and(is_outbound_only) && flow.get(FLOW.from_network()) != flow.get(FLOW.to_network());
         match flow.known(FLOW.purpose()) {
+            Some("client" | "peer" | "kubelet") if is_linked => false,
             Some("client" | "peer" | "link") => !from && !to,
             Some("kubernetes" | "pod-kubernetes") => !to,
             _ => true,

@@ -57,8 +57,8 @@ attributes! {
         /// The cluster's random ID.
         pub id: Option<String> [computed, use_state],
         deletion_protection: bool [like(CLUSTER.deletion_protection().attribute())],
-        /// The address of each server's etcd member, which is the same on every server. It does not change, since etcd has stored it. None with a
-        /// `datastore`.
+        /// The address of each server's etcd member, which is the same on every server. A member keeps its address, and a new machine with
+        /// a different private address gets a new one. None with a `datastore`.
         addresses: BTreeMap<String, String> [computed],
         /// A digest of the nftables rules that are active on each server. It changes when the rules change, and is empty if no rules are active. With a
         /// `datastore`, it is `unavailable` for a server without nftables.
@@ -93,15 +93,17 @@ attributes! {
         pub cluster: K3sClusterModel [required, nested(cluster_inputs())],
         /// The server that k3s runs on: a key of the cluster's `servers`.
         pub server: String [required, requires_replace],
-        /// The source of the k3s binary: one of `host_path`, `upload`, or `url` with `sha256`. A different binary causes a rolling restart, with the leader
-        /// last.
-        pub install: Install [required],
-        /// The version that `k3s --version` shows, such as `v1.36.3+k3s1`. A binary of a different version is refused. If the binary was replaced on the
-        /// server, the plan shows it.
+        /// Another source of the k3s binary than k3s' release on GitHub: one of `host_path`, `upload`, or `url` with `sha256`. A different binary causes a
+        /// rolling restart, with the leader last.
+        pub install: Option<Install>,
+        /// The version of k3s, such as `v1.36.3+k3s1`. Without `install` it is required, and the server downloads that release. With `install`, a binary
+        /// of a different version is refused.
         pub version: Option<String>,
         /// Options of `k3s server` by their names, without dashes in front, such as `{ "disable" = jsonencode(["traefik"]) }`. Lists are written
         /// with `jsonencode`.
         pub config: Option<BTreeMap<String, String>>,
+        /// Any values. A change causes a rolling restart, for example to have k3s read a file of yours again.
+        restart_triggers: BTreeMap<String, String>,
         /// What happens when this resource is destroyed or replaced: `keep_data` (the default) renames the database and the credentials of k3s, and leaves
         /// local volumes in place. `delete_data` deletes `/var/lib/rancher/k3s` with the local volumes, and `/var/lib/kubelet`.
         pub on_destroy: Option<String> [default("keep_data"), check(on_destroy)],
@@ -112,7 +114,7 @@ attributes! {
         /// The path of the k3s binary on the server.
         pub binary: Option<String> [computed, verbatim],
         /// The SHA-256 of the k3s binary that the last apply left on the server. If the binary is replaced by other means, a plan warns, and the next apply
-        /// restarts k3s. With `upload` and `url`, that apply first reinstalls the configured binary.
+        /// restarts k3s. Except with `host_path`, that apply first reinstalls the configured binary.
         pub binary_sha256: Option<String> [computed],
         /// The options of k3s, as they are on the server. The token is in a separate file.
         configuration: String [computed, verbatim],
@@ -123,7 +125,7 @@ attributes! {
         /// The URL of the Kubernetes API server for agents in the same network. It has the private address.
         private_url: String [computed],
         /// The state of the k3s service: `running`, `starting`, `stopped` or `failed`. `restart-pending`: k3s was started with a different binary, token,
-        /// CA or options. `learner`: its etcd member does not vote yet. `removed`: its etcd member was removed from the cluster by other means. `expired`:
+        /// CA or options, or its certificates expire within 60 days. `learner`: its etcd member does not vote yet. `removed`: its etcd member was removed from the cluster by other means. `expired`:
         /// certificates of its etcd member have expired. `copied`: it has the data of a different server. `taken-over`: a different Terraform resource owns
         /// it.
         service: String [computed],

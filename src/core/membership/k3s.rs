@@ -9,9 +9,11 @@ use std::fmt;
 use super::lost::K3S_IS_LOST;
 use super::{quorum, unmounted};
 
+pub mod addresses;
 pub mod flannel;
 pub mod needs;
 pub mod own_data;
+pub mod renewal;
 pub mod shared;
 pub mod step;
 pub mod tokens;

@@ -3,6 +3,7 @@
 
 mod decide;
 mod remove;
+mod retire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::clear::{Clear, Failure, Left};
 use super::ports::Admin;
 use super::session::Session;
 use crate::core::membership::founding::{self, Holding};
-use crate::core::membership::k3s;
+use crate::core::membership::k3s::{self, addresses::NotRetired};
 use crate::core::membership::preflight::{Findings, Verdict};
 use crate::core::membership::vacating::{self, Vacating};
 use crate::core::membership::whereabouts::{Machine, Misplaced, Server};
@@ -36,6 +37,10 @@ pub trait Backend: Clear + Admin<Error = String> {
     async fn answered_by_others(&self, look: &Self::Look, staying: &Each) -> BTreeMap<String, Vec<Misplaced>>;
     /// Tries the network between the servers, and the disks of those that are `fresh`.
     async fn preflight(&self, look: &Self::Look, fresh: &BTreeSet<String>) -> Findings;
+    /// Removes the previous member of a server of [`Change::renewed`]. The default is for backends that renew none.
+    async fn retire(&self, _survey: &Self::Survey, id: u64) -> Result<(), String> {
+        Err(format!("the member {id:x} has a name, and needs no other address"))
+    }
     /// Runs checks of the backend's own, last before the first write. Returns whether they pass. The backend keeps the reasons.
     async fn last_checks(&self) -> bool {
         true
@@ -129,6 +134,8 @@ pub struct Change {
     pub fresh: BTreeSet<String>,
     /// Those whose members are to listen for peers at another port.
     pub moved: BTreeSet<String>,
+    /// The new machines of a k3s cluster that get another member address than the previous ones had.
+    pub renewed: BTreeSet<String>,
 }
 
 /// A cluster as its state has it.
@@ -155,6 +162,9 @@ pub enum Obstacle {
     /// The cluster can't be founded.
     Founding(BTreeMap<String, Vec<founding::FoundingRefusal>>),
     Vacating(BTreeMap<String, vacating::VacatingRefusal>),
+    /// The previous members of [`Change::renewed`] are still listed.
+    #[strum(serialize = "previous-member-listed")]
+    NotRetired(NotRetired),
     /// The preflight refuses: see [`Established::verdict`] and [`Backend::last_checks`].
     #[strum(serialize = "preflight-failed")]
     Preflight,

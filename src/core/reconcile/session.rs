@@ -19,6 +19,7 @@ pub use joins::{Joining, Joins};
 pub use measurements::Measurements;
 pub use once::Once;
 pub use plans::{Plans, Restore};
+pub use restarts::Fetching;
 pub use restarts::{Restarting, Restarts};
 pub use setbacks::Setbacks;
 pub use sightings::Sightings;

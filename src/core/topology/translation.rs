@@ -272,6 +272,18 @@ impl Translation {
         (member != place.private).then_some(member)
     }
 
+    /// Each server whose member address is the private address of a neighbour, with that neighbour. It takes the neighbour's packets for its own.
+    #[must_use]
+    pub fn shadowed(&self) -> Vec<(&ServerName, &ServerName, Ipv4Addr)> {
+        let shadowed = self.servers.iter().filter_map(|(name, server)| {
+            let address = self.own_address(name)?;
+            let mut near = self.servers.values().filter(|other| other.network == server.network);
+            let neighbour = near.find(|other| v4(other.private_address) == Some(address))?;
+            Some((name, &neighbour.name, address))
+        });
+        shadowed.collect()
+    }
+
     /// The addresses that `viewer` reaches the members at, by their servers. Its own is its member's.
     #[must_use]
     pub fn targets(&self, viewer: &ServerName) -> BTreeMap<ServerName, Ipv4Addr> {

@@ -71,7 +71,7 @@ pub fn paragraphs(all: &[Closed]) -> String {
     let lines: Vec<String> = all.iter().take(LISTED).map(Closed::to_string).collect();
     let more = match all.len() - lines.len() {
         0 => String::new(),
-        more => format!("\n  and {more} more, which `data \"etcd_cluster_status\"` lists"),
+        more => format!("\n  and {more} more"),
     };
     format!(
         "\n\nThese connections between members are closed:\n  {}{more}\n\nAllow TCP to these addresses and ports in the firewalls. The members then \

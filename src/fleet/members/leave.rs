@@ -160,7 +160,9 @@ impl Admin for Performer<'_> {
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, StepError> {
-        take_lock(survey, limits.deadline).await.map_err(StepError::Turn)
+        take_lock(survey, limits.deadline, self.leaver.kind)
+            .await
+            .map_err(StepError::Turn)
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::survey::{QUESTION, Survey};
+use crate::config::kind::Kind;
 use crate::core::membership::upkeep::{UNKNOWN_MEMBER, differing};
 use crate::core::reconcile::session::Session;
 use crate::core::reconcile::turn::{self, Late};
@@ -29,19 +30,21 @@ pub enum TurnError {
     Lock(#[from] LockError),
     /// The data of members differ, and one of them would be disturbed that may have the right ones.
     #[error(
-        "the alarm CORRUPT is raised: the data of the members on {0} differs from the data of the other members. The majority probably has the right \
+        "the alarm CORRUPT is raised: the data of the members on {servers} differs from the data of the other members. The majority probably has the right \
          data, but that is not certain. So first save a copy of the database (member/snap/db) of the members that differ. Replace those members \
-         (terraform apply -replace). Then disarm the alarm (the action etcd_disarm_alarms). Until then the provider changes no other member"
+         (terraform apply -replace). Then disarm the alarm ({}). Until then the provider changes no other member",
+        .kind.disarm()
     )]
-    Corrupt(String),
+    Corrupt { servers: String, kind: Kind },
     /// The same, and etcd can't tell which member is right.
     #[error(
         "the alarm CORRUPT is raised, for no member in particular. The members hold different data, no majority agrees, and etcd can't tell which member \
-         is right. Find out which member has the right data (etcdctl-<cluster> endpoint hashkv, on each server). Then disarm the alarm (the action \
-         etcd_disarm_alarms with corrupt = true). Replace the other members one by one (terraform apply -replace). Until then the provider changes no \
-         member"
+         is right. Find out which member has the right data ({} endpoint hashkv, on each server). Then disarm the alarm ({}). Replace the \
+         other members one by one (terraform apply -replace). Until then the provider changes no member",
+        .0.etcdctl(),
+        .0.disarm()
     )]
-    Undecided,
+    Undecided(Kind),
     /// The provider is not configured.
     #[error(transparent)]
     Connections(#[from] ConnectionError),
@@ -90,11 +93,11 @@ impl turn::Lock for Lock {
 ///
 /// # Errors
 /// [`TurnError`], if the lock can't be taken, or members' data differ.
-pub async fn take_lock(survey: &Survey, deadline: Instant) -> Result<Lock, TurnError> {
+pub async fn take_lock(survey: &Survey, deadline: Instant, kind: Kind) -> Result<Lock, TurnError> {
     let key = format!("terraform-provider-etcd/{}/lock", survey.servers.cluster);
     let lock = Lock::take(&survey.voters, &survey.servers, &key, &HOLDER, deadline).await?;
     if lock.is_under_alarm()
-        && let Err(error) = may_disturb(survey).await
+        && let Err(error) = may_disturb(survey, kind).await
     {
         lock.release().await;
         return Err(error);
@@ -103,7 +106,7 @@ pub async fn take_lock(survey: &Survey, deadline: Instant) -> Result<Lock, TurnE
 }
 
 /// After a corruption alarm, it is unknown which data is right. So members without the alarm are not touched.
-async fn may_disturb(survey: &Survey) -> Result<(), TurnError> {
+async fn may_disturb(survey: &Survey, kind: Kind) -> Result<(), TurnError> {
     let alarms = survey.api.alarms(QUESTION).await.map_err(LockError::from)?;
     let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
     let corrupt: Vec<u64> = corrupt.map(|(id, _)| *id).collect();
@@ -113,10 +116,24 @@ async fn may_disturb(survey: &Survey) -> Result<(), TurnError> {
         return Ok(());
     }
     if differing.contains(&UNKNOWN_MEMBER) {
-        return Err(TurnError::Undecided);
+        return Err(TurnError::Undecided(kind));
     }
     let name = |id: &u64| survey.names.get(id).cloned().unwrap_or_else(|| format!("{id:x}"));
-    Err(TurnError::Corrupt(
-        differing.iter().map(name).collect::<Vec<_>>().join(", "),
-    ))
+    let servers = differing.iter().map(name).collect::<Vec<_>>().join(", ");
+    Err(TurnError::Corrupt { servers, kind })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_for_k3s_names_nothing_that_only_etcd_members_have() {
+        let (servers, kind) = ("b1".to_owned(), Kind::K3s);
+        for error in [TurnError::Corrupt { servers, kind }, TurnError::Undecided(kind)] {
+            let text = error.to_string();
+            assert!(text.contains("client.key alarm disarm"), "{text}");
+            assert!(!text.contains("action") && !text.contains("etcdctl-"), "{text}");
+        }
+    }
 }

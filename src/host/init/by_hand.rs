@@ -18,6 +18,10 @@ pub fn stop_member(service: &str) -> String {
     format!("{} || rc-service {service} stop", stop(service))
 }
 
+pub fn start(unit: &str) -> String {
+    format!("systemctl start {unit}")
+}
+
 /// Prints the log, with systemd or OpenRC. OpenRC's logs are in `/var/log` or `/var/lib` (`openrc/state.sh`).
 /// A wider pattern would match `/var/tmp`, where every user may write.
 pub fn log(unit: &str) -> String {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -58,9 +58,20 @@ impl Authorities {
         Ok(())
     }
 
-    /// The certificates of this server, made again at every start.
+    pub(crate) fn refuse_others_on_disk(&self) -> Result<()> {
+        ensure!(
+            Self::load().map_or(true, |own| own.server.certificate == self.server.certificate),
+            "level=fatal {SERVER}/tls/server-ca.crt newer than datastore and could cause a cluster outage"
+        );
+        Ok(())
+    }
+
+    /// The certificates of this server, made again at every start. A file `tls/keep` has it keep them.
     pub(crate) fn issue(&self, names: &[String]) -> Result<()> {
         use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        if fs::exists(format!("{SERVER}/tls/keep"))? {
+            return Ok(());
+        }
         self.etcd_server.issue(
             "etcd-server",
             names,

@@ -38,7 +38,7 @@ pub(crate) struct Etcd {
     address: String,
 }
 
-fn program(name: &str) -> Result<PathBuf> {
+pub(crate) fn program(name: &str) -> Result<PathBuf> {
     let mut versions: Vec<PathBuf> = { fs::read_dir("/opt/etcd")?.flatten() }
         .map(|entry| entry.path())
         .filter(|path| {

@@ -8,6 +8,7 @@
 mod certificates;
 mod credentials;
 mod etcd;
+mod snapshots;
 mod supervisor;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use etcd::{Etcd, Initial};
 use terraform_provider_etcd::etcd::yaml;
 
 const SERVER: &str = "/var/lib/rancher/k3s/server";
-/// The key with the token, after `k3s token rotate`.
+/// The key with the token that the datastore is encrypted with.
 const ROTATED: &str = "/stand-in/token";
 const VERSION: &str = "v1.36.3+stand-in";
 
@@ -75,10 +76,10 @@ impl Options {
     }
 
     fn token(&self) -> Result<String> {
-        if let Some(token) = self.one("token") {
-            return Ok(token.to_owned());
-        }
-        let file = self.one("token-file").context("there is no token")?;
+        // The file overrides `--token`.
+        let Some(file) = self.one("token-file") else {
+            return Ok(self.one("token").context("there is no token")?.to_owned());
+        };
         Ok(fs::read_to_string(file)
             .with_context(|| format!("reading {file}"))?
             .trim()
@@ -123,13 +124,20 @@ fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.first().map(String::as_str) {
         Some("--version") => {
-            // Another text in a file beside the program makes it another version.
-            let beside = std::env::current_exe()?.with_extension("version");
-            let version = fs::read_to_string(beside).unwrap_or_else(|_| VERSION.to_owned());
+            // A text in a file beside the program, or at its end, makes it another version.
+            let program = std::env::current_exe()?;
+            let bytes = fs::read(&program)?;
+            let last = bytes
+                .rsplit(|byte| *byte == b'\n')
+                .next()
+                .and_then(|line| line.strip_prefix(b"version:"));
+            let own = last.map_or(VERSION.into(), String::from_utf8_lossy);
+            let version = fs::read_to_string(program.with_extension("version")).unwrap_or_else(|_| own.into_owned());
             println!("k3s version {} (none)\ngo version none", version.trim());
             Ok(())
         }
-        Some("server") => serve(arguments.iter().any(|one| one == "--cluster-reset")),
+        Some("server") => serve(&arguments),
+        Some("etcd-snapshot") => snapshots::save(),
         Some("kubectl") if arguments.contains(&"get".to_owned()) => Ok(()),
         Some("kubectl") => {
             etcd::local(&["del", &format!("/stand-in/{}", arguments.get(2).context("no object")?)]).map(drop)
@@ -147,9 +155,15 @@ fn main() -> Result<()> {
     }
 }
 
-/// With `reset` it makes its data that of a cluster of one, and ends.
-fn serve(reset: bool) -> Result<()> {
-    let options = Options::read()?;
+/// With `--cluster-reset` it makes its data that of a cluster of one, and ends.
+fn serve(arguments: &[String]) -> Result<()> {
+    let mut options = Options::read()?;
+    for flag in arguments.iter().filter_map(|one| one.strip_prefix("--")) {
+        let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
+        options.0.insert(name.to_owned(), vec![value.to_owned()]);
+    }
+    let reset = options.one("cluster-reset").is_some();
+    let restored = snapshots::restore(&options)?;
     fs::create_dir_all(format!("{SERVER}/db"))?;
     if let Some(endpoint) = options.one("datastore-endpoint") {
         return with_datastore(&options, endpoint);
@@ -170,7 +184,7 @@ fn serve(reset: bool) -> Result<()> {
     let (authorities, join) = match options.one("server") {
         _ if reset => {
             initial = Initial::Forced;
-            (Authorities::load()?, None)
+            (Authorities::load().or_else(|_| Authorities::make())?, None)
         }
         _ if has_log => (Authorities::load()?, None),
         Some(url) => {
@@ -227,12 +241,14 @@ fn serve(reset: bool) -> Result<()> {
         if !ready && etcd.is_healthy() {
             ready = true;
             check_secrets(&options, &kept)?;
+            let authorities = snapshots::reconcile(&authorities, restored)?;
             credentials::reconcile_passwords(&options)?;
             fs::write(
                 format!("{SERVER}/token"),
                 format!("{}\n", authorities.token(password(&token))),
             )?;
             if reset {
+                authorities.store()?;
                 child.kill()?;
                 child.wait()?;
                 println!("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now.");
@@ -275,7 +291,10 @@ fn check_secrets(options: &Options, kept: &str) -> Result<()> {
         right.is_none_or(|right| password(right) == password(&given)),
         "level=fatal bootstrap data already found and encrypted with different token"
     );
-    if options.one("disable-agent") == Some("true") {
+    if rotated.trim().is_empty() {
+        etcd::local(&["put", ROTATED, password(&given)])?;
+    }
+    if options.one("disable-agent") == Some("true") || options.one("cluster-reset").is_some() {
         return Ok(());
     }
     let own = fs::read_to_string("/etc/rancher/node/password")
@@ -286,11 +305,11 @@ fn check_secrets(options: &Options, kept: &str) -> Result<()> {
         "/stand-in/secret/{}.node-password.k3s",
         options.one("node-name").unwrap_or_default()
     );
-    let known = get(&secret)?;
-    ensure!(
-        known.is_empty() || known.trim() == own.trim(),
-        "level=error Node password rejected"
-    );
+    // Its agent tries again, while etcd and the API server run.
+    while !["", own.trim()].contains(&get(&secret)?.trim()) {
+        eprintln!("level=error Node password rejected");
+        std::thread::sleep(Duration::from_secs(1));
+    }
     etcd::local(&["put", &secret, own.trim()]).map(drop)
 }
 

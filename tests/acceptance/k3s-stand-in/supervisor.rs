@@ -168,6 +168,7 @@ fn get_as(login: &str, url: &str, path: &str, token: &str) -> Result<String> {
 /// Fetches the authorities that a joining server needs to issue certificates itself.
 pub(crate) fn bootstrap(url: &str, token: &str) -> Result<Authorities> {
     let authorities: Authorities = serde_json::from_str(&get(url, "/v1-k3s/server-bootstrap", token)?)?;
+    authorities.refuse_others_on_disk()?;
     authorities.store()?;
     Ok(authorities)
 }

@@ -6,8 +6,8 @@ use crate::security::certificates::aged;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
-/// Ends the certificates of the etcd on a host. Connections that are there go on.
-fn end(lab: &Lab, host: &str) -> Result<()> {
+/// Leaves the certificates of the etcd on a host so many days. Connections that are there go on.
+fn end(lab: &Lab, host: &str, days: i32) -> Result<()> {
     for (file, authority) in [
         ("server-client", "server-ca"),
         ("client", "server-ca"),
@@ -15,7 +15,7 @@ fn end(lab: &Lab, host: &str) -> Result<()> {
     ] {
         let script = format!(
             "set -eu; cd /var/lib/rancher/k3s/server/tls/etcd; d=$(mktemp -d); cp {authority}.crt $d/ca.crt; cp {authority}.key $d/ca.key; {}",
-            aged(file, -1)
+            aged(file, days)
         );
         let said = lab.exec(host, &script)?.ok()?;
         ensure!(said.contains("will expire"), "{said}");
@@ -41,7 +41,7 @@ fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
         ("all, and no connections", &HOSTS[..], &other, true),
     ] {
         for host in hosts {
-            end(&lab, host)?;
+            end(&lab, host, -1)?;
         }
         if cut {
             for host in HOSTS {
@@ -78,4 +78,52 @@ fn one_apply_renews_certificates_that_have_ended() -> Result<()> {
     terraform.apply().context("all were stopped")?;
     terraform.nothing_to_do().context("all were stopped")?;
     one_cluster(&lab, &HOSTS).map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn certificates_near_their_end_and_triggers_give_rolling_restarts() -> Result<()> {
+    let lab = lab("k3s-renewal", &HOSTS)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let three = K3s::new(&lab, &HOSTS)?;
+    terraform.converge(&three.render())?;
+    let restarts_all = |apply: &dyn Fn() -> Result<()>| {
+        let before = processes(&lab, &HOSTS)?;
+        apply()?;
+        let after = processes(&lab, &HOSTS)?;
+        ensure!(
+            before.iter().zip(&after).all(|(old, new)| old != new),
+            "{before:?} {after:?}"
+        );
+        terraform.nothing_to_do()
+    };
+    for host in HOSTS {
+        end(&lab, host, 1)?;
+    }
+    lab.exec("a2", "touch /var/lib/rancher/k3s/server/tls/keep")?.ok()?;
+    restarts_all(&|| {
+        let applied = terraform.coded("apply", &[])?;
+        applied
+            .warned("k3s-certificates-expire", &["terraform apply"])
+            .map(drop)
+    })?;
+    let plan = terraform.coded("plan", &[])?;
+    let plan = plan.warned("k3s-certificates-not-renewed", &["on server a2", "restart_triggers"])?;
+    ensure!(!plan.warnings.contains("k3s-certificates-expire"), "{plan}");
+
+    lab.exec("a2", "rm /var/lib/rancher/k3s/server/tls/keep")?.ok()?;
+    let triggered = three.server("restart_triggers", "{ registries = \"1\" }");
+    terraform.write("main.tf", &triggered.render())?;
+    restarts_all(&|| terraform.apply().map(drop))?;
+    let plan = terraform.coded("plan", &[])?;
+    ensure!(plan.warnings.is_empty(), "{plan}");
+
+    // A renewal does not restart a server whose vote is needed.
+    lab.power_off("b1")?;
+    end(&lab, "a1", 1)?;
+    let before = processes(&lab, &HOSTS[..2])?;
+    let (text, code) = said(&terraform, &["apply", "-auto-approve"])?;
+    ensure!(code == 1 && text.contains("quorum loss"), "{text}");
+    ensure!(processes(&lab, &HOSTS[..2])? == before, "k3s was restarted");
+    Ok(())
 }

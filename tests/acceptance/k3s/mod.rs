@@ -16,6 +16,7 @@ use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::prefix;
 
+mod addresses;
 mod agents;
 mod certificates;
 mod datastore;
@@ -34,9 +35,11 @@ mod pods;
 mod power_cuts;
 mod program;
 mod refusals;
+mod releases;
 mod removed;
 mod servers;
 mod silence;
+mod snapshots;
 mod translation;
 mod volumes;
 

@@ -11,6 +11,7 @@ use super::observation::Observation;
 use super::preflight::Preflight;
 use super::restoring::Restoring;
 use super::servers::{observe_and_borrow, prepare};
+use crate::config::kind::Kind as Program;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::member_list::MemberList;
@@ -115,6 +116,7 @@ impl<'a> Establishing<'a> {
             recovers,
         });
         Change {
+            renewed: BTreeSet::new(),
             kind: Kind::Etcd,
             token: self.cluster.token().to_owned(),
             servers: whereabouts::servers(self.topology, |name| self.fresh.contains(name), |_| None),
@@ -227,7 +229,7 @@ impl Admin for Establishing<'_> {
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, String> {
-        let lock = take_lock(survey, limits.deadline).await;
+        let lock = take_lock(survey, limits.deadline, Program::Etcd).await;
         lock.map_err(|error| error.to_string())
     }
 }

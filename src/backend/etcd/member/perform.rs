@@ -186,7 +186,7 @@ impl Admin for Reached<'_, '_> {
             server: self.member.member.server.clone(),
             source,
         };
-        take_lock(survey, limits.deadline).await.map_err(refused)
+        take_lock(survey, limits.deadline, Kind::Etcd).await.map_err(refused)
     }
 
     async fn compare(&self, survey: &Survey) -> Option<Disagreement> {

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Decoded;
 use crate::backend::k3s::observe::Observation;
 use crate::core::membership::whereabouts::{Misplaced, Server};
-use crate::etcd::yaml;
 use crate::fleet::servers::answering::Answering;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::Each;
@@ -23,10 +22,6 @@ pub(super) async fn answered_by_others(
     let Some(authority_pem) = authority else {
         return BTreeMap::new();
     };
-    let node = |seen: &Observation| {
-        let options = yaml::options(seen.options.as_deref()?).ok()?;
-        Some(options.get("node-name")?.as_str()?.to_owned())
-    };
     let is_own = |name: &String| {
         let machine = places.get(name).and_then(|place| place.machine.as_ref());
         machine.is_some_and(|machine| machine.member.as_ref() == Some(name))
@@ -37,7 +32,7 @@ pub(super) async fn answered_by_others(
         topology: &decoded.topology,
         authority_pem,
         names: seen()
-            .filter_map(|(name, seen)| Some((node(seen)?, name.clone())))
+            .filter_map(|(name, seen)| Some((seen.option("node-name")?, name.clone())))
             .collect(),
         reached: seen()
             .map(|(name, seen)| (name.clone(), seen.holding.runs && is_own(name)))

@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use super::{Decoded, READ};
 use crate::backend::k3s::observe::{self, Observation};
 use crate::backend::k3s::{REMOVE, etcd_client};
-use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{Data, known};
 use crate::core::membership::whereabouts::{Machine, Server};
@@ -53,16 +52,12 @@ impl Before {
         found.map(|(name, _)| name.to_string())
     }
 
-    pub(crate) async fn survey(&self, connections: &Connections, etcd: &ClusterModel) -> Option<Survey> {
-        let Decoded {
-            cluster,
-            topology,
-            translation,
-            ..
-        } = &self.decoded;
-        let tls = etcd_client::borrowed(connections, cluster, "").await?;
-        let etcd_client = EtcdClient::new(connections, etcd, topology, Some(tls)).by_address(translation.as_ref()?);
-        survey_as(&etcd_client, "", None, topology).await
+    /// Identifies the members by the addresses in the state, and reaches the servers as `through` has them.
+    pub(crate) async fn survey(&self, connections: &Connections, through: &Decoded) -> Option<Survey> {
+        let tls = etcd_client::borrowed(connections, &through.cluster, "").await?;
+        let etcd_client = EtcdClient::new(connections, &through.etcd, &through.topology, Some(tls));
+        let etcd_client = etcd_client.by_address(self.decoded.translation.as_ref()?);
+        survey_as(&etcd_client, "", None, &through.topology).await
     }
 }
 

@@ -2,15 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use async_trait::async_trait;
+use tokio::time::Instant;
 
 use super::Decoded;
 use super::answering::answered_by_others;
 use super::clearing::{Before, Clearing, InUse, in_use, places};
 use super::prepare::{Parts, prepare};
+use crate::backend::k3s::etcd_client::end_stale_connections;
 use crate::backend::k3s::observe::{self, Observation};
+use crate::config::kind::Kind as Program;
 use crate::config::model::k3s::{DATA, K3sClusterModel};
 use crate::core::membership::founding::Holding;
 use crate::core::membership::k3s::Data;
@@ -21,9 +25,11 @@ use crate::core::reconcile::clear::{Clear, Cleared, Failure, Members};
 use crate::core::reconcile::establish::{self, Backend, Change, Kind, Observed, ObservedFleet, Permit};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::Admin;
+use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::links::Down;
-use crate::fleet::members::survey::Survey;
+use crate::fleet::members::list_changes::until_listed;
+use crate::fleet::members::survey::{QUESTION, Survey};
 use crate::fleet::members::turn::take_lock;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::each::{Each, on_each, with_causes};
@@ -34,6 +40,8 @@ pub(crate) struct Establishing<'a> {
     pub decoded: &'a Decoded,
     /// The servers at a new place. `None` if the cluster is new.
     pub moved: Option<BTreeSet<String>>,
+    /// See [`Change::renewed`].
+    pub renewed: BTreeSet<String>,
     pub refused: OnceLock<FailedCheck>,
     /// The last observation of each server that stays and was reached.
     pub seen: Mutex<BTreeMap<String, Observation>>,
@@ -42,6 +50,8 @@ pub(crate) struct Establishing<'a> {
 /// The reason why the last checks refuse a change.
 pub(crate) enum FailedCheck {
     InUse(InUse),
+    /// These servers can't reach the member addresses that they are to get.
+    Blocked(BTreeMap<String, Ipv4Addr>),
     LinksDown(Vec<Down>),
 }
 
@@ -68,6 +78,7 @@ impl Establishing<'_> {
             // k3s has no preflight of the network and the disks.
             fresh: BTreeSet::new(),
             moved: BTreeSet::new(),
+            renewed: self.renewed.clone(),
         }
     }
 
@@ -110,6 +121,20 @@ impl Establishing<'_> {
         }
     }
 
+    /// The links come last, since they are made to be checked.
+    async fn failed_check(&self) -> Option<FailedCheck> {
+        let (previous, within) = (self.before.map(|before| &before.decoded), self.previous.within);
+        if let Some(service) = in_use(self.connections(), &self.leaving(), within).await {
+            return Some(FailedCheck::InUse(service));
+        }
+        let blocked = self.decoded.blocked(self.connections(), previous, within).await;
+        if !blocked.is_empty() {
+            return Some(FailedCheck::Blocked(blocked));
+        }
+        let down = self.decoded.link(self.connections(), previous, within).await;
+        (!down.is_empty()).then_some(FailedCheck::LinksDown(down))
+    }
+
     async fn observe_all(&self, of: &K3sClusterModel) -> Each<Observation> {
         on_each(
             self.connections(),
@@ -144,7 +169,13 @@ impl Admin for Establishing<'_> {
 
     async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
         let Some(before) = self.before else { return Ok(None) };
-        Ok(before.survey(self.connections(), &before.decoded.etcd).await)
+        // A previous machine may still run, and must not count as the server's healthy member.
+        let through = if self.renewed.is_empty() {
+            &before.decoded
+        } else {
+            self.decoded
+        };
+        Ok(before.survey(self.connections(), through).await)
     }
 
     /// k3s lists its members by address, so a name in a peer URL identifies no server.
@@ -157,7 +188,7 @@ impl Admin for Establishing<'_> {
     }
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, String> {
-        let lock = take_lock(survey, limits.deadline).await;
+        let lock = take_lock(survey, limits.deadline, Program::K3s).await;
         lock.map_err(|error| error.to_string())
     }
 }
@@ -221,17 +252,20 @@ impl Backend for Establishing<'_> {
         Findings::default()
     }
 
+    async fn retire(&self, survey: &Survey, id: u64) -> Result<(), String> {
+        let (connections, deadline) = (self.connections(), Instant::now() + self.previous.within);
+        let stored = self.before.and_then(|before| before.decoded.translation.as_ref());
+        let close_stale = || end_stale_connections(connections, &self.decoded.cluster, stored, &survey.names);
+        close_stale().await;
+        let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
+        let remove = || survey.api.member_remove(id, QUESTION);
+        let outcome = until_listed(connections, deadline, &survey.voters, gone, remove, close_stale).await;
+        outcome.map_err(|unlisted| unlisted.of_removal())
+    }
+
     async fn last_checks(&self) -> bool {
-        let (previous, within) = (self.before.map(|before| &before.decoded), self.previous.within);
-        let failed = match in_use(self.connections(), &self.leaving(), within).await {
-            Some(service) => FailedCheck::InUse(service),
-            None => match self.decoded.link(self.connections(), previous, within).await {
-                down if down.is_empty() => return true,
-                down => FailedCheck::LinksDown(down),
-            },
-        };
-        self.refused.get_or_init(|| failed);
-        false
+        let failed = self.failed_check().await;
+        failed.map(|failed| self.refused.get_or_init(|| failed)).is_none()
     }
 
     async fn end_preflight(&self, _: &Look) {}

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Decoded;
+use super::{Decoded, addresses};
 use crate::backend::k3s::observe::{self, Observation};
 use crate::fleet::links::{self, Down, Linking, linked};
 use crate::fleet::scripts::STOPPED;
@@ -93,7 +93,12 @@ impl Decoded {
                 .include(STOPPED);
             script = links::observe_keys(script, &self.topology, all.traffic());
         }
-        let seen = observe::observation(&host.run_checked(&script).await?, &self.cluster);
+        if let Some(address) = self.extra_address(server) {
+            script = addresses::dial_itself(script.set("member", address.to_string()));
+        }
+        let output = host.run_checked(&script).await?;
+        let mut seen = observe::observation(&output, &self.cluster);
+        seen.address_blocked = addresses::is_blocked(&output);
         Ok(self.with_needs(server, seen))
     }
 }

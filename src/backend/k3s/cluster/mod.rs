@@ -1,5 +1,6 @@
 //! Observes and changes the servers of an `etcd_k3s_cluster`.
 
+mod addresses;
 mod answering;
 pub(crate) mod clearing;
 pub(crate) mod establishing;

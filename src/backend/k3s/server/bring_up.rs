@@ -6,8 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::errors::BringUpError;
-use super::install::{self, Installed, Program};
+use super::install::{self, Installed};
 use super::model::K3sServerModel;
+use super::program::Program;
 use crate::backend::k3s::etcd_client;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::API_PORT;
@@ -45,6 +46,17 @@ pub(crate) struct BringUp<'a> {
     pub previous: Option<&'a str>,
     /// Its program and the SHA-256 that this is to have: the configuration's, or what the last apply left.
     pub left: Option<(&'a str, &'a str)>,
+    pub restart: Restart,
+}
+
+/// What the plan says about a restart for which no file changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Restart {
+    None,
+    /// It shows one, which may be for the certificates.
+    Pending,
+    /// `restart_triggers` changes.
+    Triggered,
 }
 
 /// One that runs.
@@ -174,7 +186,7 @@ impl BringUp<'_> {
             },
             Obstacle::Halted(failed) => {
                 let why = format!(
-                    "the rolling restart stopped, because {failed} did not become healthy after its restart. Fix the error that is reported for \
+                    "the rolling restart stopped, because {failed} did not get its k3s binary, or did not become healthy after its restart. Fix the error that is reported for \
                         {failed}, and apply again"
                 );
                 not_now(why, Vec::new())

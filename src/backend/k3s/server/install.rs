@@ -5,39 +5,27 @@ use std::time::Duration;
 
 use time::OffsetDateTime;
 
-use super::errors::BringUpError;
 use super::flannel;
-use super::model::{AGENT_TOKEN, CONFIGURATION, Install, K3sServerModel, TOKEN, installed_at};
+use super::model::{AGENT_TOKEN, CONFIGURATION, K3sServerModel, TOKEN};
 use crate::ambient::clock;
 use crate::backend::k3s::{INSTALLED, PROBES, PROGRAM, TRUST, directory, unit};
 use crate::config::model::k3s::DATA;
 use crate::core::membership::incarnation::Incarnation;
 use crate::core::membership::k3s::flannel::Interfaces;
-use crate::etcd::certificates::ended;
+use crate::core::membership::k3s::renewal::{Expiring, expiring};
+use crate::etcd::certificates::{ended, parse};
 use crate::etcd::wal;
 use crate::etcd::wal::{HAS_LOG, TELL_HEAD};
-use crate::host::shell::quote;
-use crate::host::{
-    DOWNLOAD, FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState, Upload,
-};
+use crate::fleet::servers::each::stamp;
+use crate::host::{FileSpec, Fragment, Host, Output, PLACES, PRIVILEGE, RunError, Script, Secret, ServiceState};
 
-const PLACE_OF: Fragment = Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
+pub(super) const PLACE_OF: Fragment = Fragment::functions(include_str!("place.sh"), &[PLACES, INSTALLED]);
 const LOOK: Fragment = Fragment::steps(
     include_str!("look.sh"),
     &[PRIVILEGE, TELL_HEAD, PROBES, PROGRAM, PLACE_OF, TRUST],
 );
-const FETCH_SCRIPT: Fragment = Fragment::functions(include_str!("fetch.sh"), &[DOWNLOAD]);
+const OLD_AUTHORITIES: Fragment = Fragment::steps(include_str!("old_authorities.sh"), &[HAS_LOG]);
 const STOP_JOINING: Fragment = Fragment::steps(include_str!("stop_joining.sh"), &[HAS_LOG]);
-
-/// The program that a server is to run.
-#[derive(Clone)]
-pub(crate) struct Program {
-    pub path: String,
-    /// The version that it reports.
-    pub version: String,
-    /// Its SHA-256.
-    pub sum: Option<String>,
-}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Installed {
@@ -63,6 +51,7 @@ pub(crate) struct Installed {
     pub removed: bool,
     /// The purpose and expiry time of each expired certificate of its etcd.
     pub ended: BTreeMap<&'static str, OffsetDateTime>,
+    pub expiring: Option<Expiring>,
     /// Whether it has a write-ahead log of etcd.
     pub has_data: bool,
     /// The ID of the member whose data it has.
@@ -108,6 +97,11 @@ impl Installed {
         self.runs() && (self.pending || !self.ended.is_empty() || !self.is(server, configuration, binary))
     }
 
+    /// Whether a restart is due for its certificates.
+    pub(crate) fn is_to_renew(&self) -> bool {
+        self.runs() && self.expiring.is_some_and(|expiring| !expiring.restarted)
+    }
+
     /// Whether the program is another than the one with this SHA-256.
     pub(crate) fn has_another_program(&self, left: Option<&str>) -> bool {
         self.sum.is_some() && left.is_some() && self.sum.as_deref() != left
@@ -140,7 +134,12 @@ fn installed(output: &Output) -> Installed {
         ("k3s itself", output.text("certificate-client")),
     ];
     let service = ServiceState::of(output);
+    let of_kubernetes = [output.text("certificate-api"), output.text("certificate-admin")];
+    let all = certificates.iter().map(|(_, pem)| *pem).chain(of_kubernetes);
+    let ends = all.filter_map(|pem| Some(parse(pem?).ok()?.not_after.unix_timestamp()));
+    let restarted_with = output.value("restarted-with").and_then(|time| time.parse().ok());
     Installed {
+        expiring: expiring(ends, restarted_with, clock::now().unix_timestamp()),
         ended: ended(certificates, clock::now()),
         has_data: output.value("log-head").is_some(),
         data_id: output.value("log-head").and_then(wal::member_id_of_hex),
@@ -173,128 +172,12 @@ pub(crate) fn has_failed(output: &Output) -> bool {
     service.has_failed() || (!service.is_active() && service.restarts().is_some_and(|count| count >= 4))
 }
 
-/// The checksum of a local program.
-///
-/// # Errors
-/// If it can't be read.
-pub(super) fn local_sum(path: &str) -> std::io::Result<String> {
-    use sha2::{Digest as _, Sha256};
-    let mut hash = Sha256::new();
-    std::io::copy(&mut std::fs::File::open(path)?, &mut hash)?;
-    Ok(format!("{:x}", hash.finalize()))
-}
-
-/// Where the program is to be on the server, and its SHA-256 if the configuration tells it. `None` while a local file can't be read.
-pub(crate) fn wanted(install: &Install) -> Option<(String, Option<String>)> {
-    let given = install.sha256.as_ref().map(|sum| sum.to_ascii_lowercase());
-    if let Some(path) = &install.host_path {
-        return Some((path.clone(), given));
-    }
-    let sum = match &install.upload {
-        Some(local) => local_sum(local).ok()?,
-        None => given?,
-    };
-    Some((installed_at(&sum), Some(sum)))
-}
-
 /// Has the next apply restart k3s, whatever becomes of this one.
 pub(super) fn to_be_restarted(cluster: &str) -> Script {
     Script::new("noting that k3s has to be restarted")
         .set("etc", directory(cluster))
         .include(PRIVILEGE)
         .line("only_roots \"$etc\"; if [ -d \"$etc\" ]; then write_text \"$etc/restart-pending\" ''; fi")
-}
-
-/// Brings the program onto the server, and checks what it is.
-///
-/// # Errors
-/// If it can't be brought there, or is none.
-pub(super) async fn provide(host: &Host, server: &K3sServerModel, within: Duration) -> Result<Program, BringUpError> {
-    let install = &server.install;
-    let failed = |why: String| BringUpError::Binary {
-        server: server.server.clone(),
-        why,
-    };
-    let path = match install {
-        Install {
-            host_path: Some(path), ..
-        } => path.clone(),
-        Install {
-            upload: Some(local), ..
-        } => {
-            let sum = local_sum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
-            is_wanted(install, local, Some(&sum)).map_err(&failed)?;
-            let to = installed_at(&sum);
-            let upload = Upload {
-                from: local.into(),
-                to: make_place(host, &to).await?,
-                mode: 0o755,
-                sha256: sum,
-                look_first: true,
-            };
-            host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
-            to
-        }
-        Install {
-            url: Some(url),
-            sha256: Some(sum),
-            ..
-        } => {
-            let (sum, to) = (sum.to_ascii_lowercase(), installed_at(&sum.to_ascii_lowercase()));
-            let place = make_place(host, &to).await?;
-            let script = Script::new("fetching k3s")
-                .timeout(within)
-                .include(FETCH_SCRIPT)
-                .line(format!("fetch_k3s {} {} {}", quote(url), quote(&sum), quote(&place)));
-            host.run_checked(&script).await?;
-            to
-        }
-        _ => return Err(failed("`install` names no source for the k3s binary".to_owned())),
-    };
-    let Installed {
-        version: found,
-        loose,
-        sum,
-        ..
-    } = look(host, server, &path).await?;
-    if let Some(loose) = loose {
-        return Err(failed(format!(
-            "a user other than root can modify the binary at {path}, which runs as root ({loose}). Make the binary and its parent directories writable \
-             only by root (`chown root:root`, `chmod go-w`), or use a different location. Nothing was changed on this server"
-        )));
-    }
-    is_wanted(install, &path, sum.as_deref()).map_err(&failed)?;
-    match (found, &server.version) {
-        (None, _) => Err(failed(format!(
-            "there is no k3s binary at {path}. Correct `install`, and apply again"
-        ))),
-        (Some(found), Some(wanted)) if version_text(&found) != version_text(wanted) => Err(failed(format!(
-            "the binary at {path} is k3s {found}, but `version` is {wanted}. Set `version` to the binary's version, or provide a binary of the wanted \
-             version"
-        ))),
-        (Some(version), _) => Ok(Program { path, version, sum }),
-    }
-}
-
-/// Makes the folder for a program, and returns the program's path on this server.
-async fn make_place(host: &Host, usual: &str) -> Result<String, RunError> {
-    let script = Script::new("making the folder for k3s").set("usual", usual).include(PLACE_OF)
-        .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
-    Ok(match host.run_checked(&script).await?.value("place") == Some(usual) {
-        true => usual.to_owned(),
-        false => usual.replacen("/usr/local/lib/", "/opt/terraform-", 1),
-    })
-}
-
-/// Compares the SHA-256 of a program with the one that the configuration gives.
-fn is_wanted(install: &Install, path: &str, found: Option<&str>) -> Result<(), String> {
-    match (&install.sha256, found) {
-        (Some(wanted), Some(found)) if !wanted.eq_ignore_ascii_case(found) => Err(format!(
-            "{path} has the SHA-256 {found}, but `sha256` is {wanted}. Nothing was changed on this server. Check that the file is the build that you want. \
-             If it is, correct `sha256`, and apply again"
-        )),
-        _ => Ok(()),
-    }
 }
 
 /// A version as k3s writes it, with a "v" in front.
@@ -390,6 +273,13 @@ pub(super) fn start(
     if let Some(object) = object {
         script = script.write_file(&object);
     }
+    if let Some(expiring) = seen.expiring {
+        script = script.write_file(&FileSpec::of_root(
+            format!("{etc}/restarted-with"),
+            0o644,
+            format!("{}\n", expiring.at),
+        ));
+    }
     if !server.has_etcd() {
         script = script.write_file(&FileSpec::of_root(format!("{etc}/external"), 0o644, ""));
     }
@@ -415,6 +305,9 @@ pub(super) fn start(
         .line("case $binary in /usr/local/lib/etcd-k3s/*) if is_installed_k3s \"$binary\" && { [ ! -e /usr/local/bin/k3s ] || is_installed_k3s \"$(readlink /usr/local/bin/k3s)\"; }; then ln -sfn \"$binary\" /usr/local/bin/k3s; sync_names /usr/local/bin/k3s; fi ;; esac")
         .line("services_reload\nservice_reset k3s.service")
         .line("service_enable k3s.service\nservice_do stop k3s.service 2>/dev/null || true");
+    if let Permit::Join(_) = permit {
+        script = script.set("stamp", stamp()).include(OLD_AUTHORITIES);
+    }
     flannel::delete_outdated(script, configuration, seen.configuration.as_deref())
         .line("service_begin start k3s.service")
 }

@@ -12,8 +12,11 @@ if [ -f "$etc/binary" ]; then tell binary "$(as_planned "$etc/binary")"; fi
 tell_first_line object "$etc/object"
 if [ -s /etc/rancher/node/password ]; then tell node-password yes; fi
 if [ -f "$etc/restart-pending" ] || trusts_former "$etc"; then tell pending yes; fi
+server=/var/lib/rancher/k3s/server
+tell_file certificate-api "$server/tls/serving-kube-apiserver.crt"
+tell_file certificate-admin "$server/tls/client-admin.crt"
+tell_first_line restarted-with "$etc/restarted-with"
 if [ ! -f "$etc/external" ]; then
-  server=/var/lib/rancher/k3s/server
   if was_removed; then tell removed yes; fi
   tell_file certificate-peer "$server/tls/etcd/peer-server-client.crt"
   tell_file certificate-server "$server/tls/etcd/server-client.crt"

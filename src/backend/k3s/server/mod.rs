@@ -9,6 +9,8 @@ pub(crate) mod install;
 pub(crate) mod leave;
 pub(crate) mod model;
 mod perform;
+pub(crate) mod program;
+pub(crate) mod release;
 mod steps;
 
 /// The name of a k3s server in this process. It is the same for each of its objects.

@@ -192,8 +192,13 @@ pub(crate) fn configuration(
         }
     }
     options.insert("tls-san".to_owned(), names);
-    // k3s would advertise the public address to pods and agents, which are all in this network.
-    if place.public_ip().is_some() && !Shared::of(&options).is("flannel-external-ip", "true") {
+    let advertises_another = match place.public_ip() {
+        // k3s would advertise the public address to pods and agents, which are all in this network.
+        Some(_) => !Shared::of(&options).is("flannel-external-ip", "true"),
+        // It would advertise the member address, which no network routes.
+        None => !place.outbound_only && translation.is_some_and(|all| all.own_address(&name).is_some()),
+    };
+    if advertises_another {
         options.insert("advertise-address".to_owned(), vec![place.private_address.to_string()]);
     }
     let mut text = String::from("# Managed by Terraform.\n");

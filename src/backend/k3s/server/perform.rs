@@ -11,7 +11,8 @@ use tokio::sync::OnceCell;
 
 use super::bring_up::{BringUp, Up};
 use super::errors::BringUpError;
-use super::install::{self, Installed, Permit, Program};
+use super::install::{self, Installed, Permit};
+use super::program::{Program, provide};
 use crate::backend::k3s::{directory, etcd_client};
 use crate::config::kind::Kind;
 use crate::core::membership::consistency::Disagreement;
@@ -23,6 +24,7 @@ use crate::core::reconcile::bring_up::k3s::bring_up;
 use crate::core::reconcile::bring_up::{Backend, DesiredState, Pairs};
 use crate::core::reconcile::limits::Limits;
 use crate::core::reconcile::ports::{Admin, Fleet, RemoveMember};
+use crate::core::reconcile::session::Fetching;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers;
@@ -40,6 +42,7 @@ const AGAIN: Duration = Duration::from_millis(400);
 struct Reached<'a, 'b> {
     up: &'a BringUp<'b>,
     host: &'a Host,
+    fetching: Fetching,
     program: OnceCell<Program>,
     clock_checked: OnceCell<()>,
     last: Mutex<Last>,
@@ -63,8 +66,10 @@ impl BringUp<'_> {
     pub(crate) async fn run(&self) -> Result<Up, BringUpError> {
         let session = self.session();
         session.departures.announce_coming(&self.server.server);
+        let fetching = session.restarts.begin_fetching(&self.server.server);
         let host = self.own_host().await?;
         let backend = Reached {
+            fetching,
             up: self,
             host: &host,
             program: OnceCell::new(),
@@ -106,8 +111,20 @@ impl<'b> Reached<'_, 'b> {
     /// The first call brings the program to the server.
     async fn program(&self) -> Result<&Program, BringUpError> {
         self.program
-            .get_or_try_init(|| install::provide(self.host, self.up.server, self.up.remaining()))
+            .get_or_try_init(|| provide(self.host, self.up.server, self.up.remaining()))
             .await
+    }
+
+    /// The same. A server that runs another program then waits for the others of this run: no restart begins if one of them gets none.
+    async fn program_with_others(&self, seen: &Installed) -> Result<&Program, BringUpError> {
+        let program = self.program().await;
+        self.fetching.end(program.is_err() && seen.runs());
+        let program = program?;
+        let is_new = seen.runs() && seen.binary.as_ref() != Some(&program.path);
+        while is_new && self.fetching.others_fetch() && self.up.remaining() > AGAIN {
+            self.up.connections.pause(AGAIN).await?;
+        }
+        Ok(program)
     }
 
     async fn etcd_client(&self) -> Option<EtcdClient<'b>> {
@@ -158,7 +175,7 @@ impl Admin for Reached<'_, '_> {
 
     async fn lock(&self, survey: &Survey, limits: &Limits) -> Result<Lock, BringUpError> {
         let server = self.name().to_owned();
-        take_lock(survey, limits.deadline)
+        take_lock(survey, limits.deadline, Kind::K3s)
             .await
             .map_err(|source| BringUpError::Turn { server, source })
     }

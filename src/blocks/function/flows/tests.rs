@@ -192,3 +192,19 @@ fn a_server_whose_address_changes_comes_from_anywhere() {
     let to = flows.get("b1 peer from a1");
     assert_eq!(to.get("address").as_str(), Some("home.example.net"));
 }
+
+#[test]
+fn k3s_opens_no_port_of_etcd_to_an_outbound_only_server() {
+    let mut servers = three(Value::Null);
+    let mut b1 = servers.get("b1").clone();
+    b1.set("outbound_only", true);
+    b1.set("peer_port", 2390);
+    servers.set("b1", b1);
+    let flows = K3sFlows.call(&[servers]).unwrap();
+    let mut from_b1 = keys(&flows);
+    from_b1.retain(|key| key.starts_with("a1") && key.ends_with("from b1"));
+    assert_eq!(
+        from_b1,
+        ["a1 kubernetes from b1", "a1 link from b1", "a1 wireguard from b1"]
+    );
+}

@@ -33,7 +33,7 @@ pub(super) fn established(change: &Establishing<'_>, done: &Established<Restorin
     let cluster = &change.cluster.name;
     let mut diagnostics: Diagnostics = set_aside(Kind::Etcd, cluster, &done.aside).into_iter().collect();
     match &done.obstacle {
-        None | Some(Obstacle::Preflight) => {}
+        None | Some(Obstacle::Preflight | Obstacle::NotRetired(_)) => {}
         Some(Obstacle::Snapshot(why)) => diagnostics.push(unusable(why)),
         Some(Obstacle::Misplaced(wrong)) => diagnostics.push(match of_other_clusters(wrong) {
             Some(tokens) => left_by_previous_cluster(change.topology.cluster(), &tokens),

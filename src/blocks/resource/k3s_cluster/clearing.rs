@@ -11,7 +11,8 @@ use crate::backend::k3s::cluster::clearing::{Before, places};
 use crate::backend::k3s::observe::observe;
 use crate::backend::k3s::unit;
 use crate::blocks::ownership::founded::is_founded;
-use crate::config::model::k3s::{DATA, K3sClusterModel};
+use crate::config::kind::Kind;
+use crate::config::model::k3s::K3sClusterModel;
 use crate::config::model::renamed;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::vacating::VacatingRefusal;
@@ -81,12 +82,11 @@ pub(super) fn refusal(cluster: &K3sClusterModel, refused: &BTreeMap<String, Vaca
         _ => None,
     });
     if let Some((name, id)) = listed {
-        let tls = format!("{DATA}/server/tls/etcd");
+        let etcdctl = Kind::K3s.etcdctl();
         let other = cluster.servers.keys().next().map_or("another server", String::as_str);
         let _ = write!(
             detail,
-            "\nOr remove the member of {name} by hand. Run as root on {other}:\n  etcdctl --endpoints=https://127.0.0.1:2379 \
-             --cacert={tls}/server-ca.crt --cert={tls}/client.crt --key={tls}/client.key member remove {id:x}\nThen apply again. That apply stops \
+            "\nOr remove the member of {name} by hand. Run as root on {other}:\n  {etcdctl} member remove {id:x}\nThen apply again. That apply stops \
              what is left of k3s on {name}, and keeps its data there."
         );
     }

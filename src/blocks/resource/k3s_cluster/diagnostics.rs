@@ -13,19 +13,27 @@ use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::founding::FoundingRefusal;
 use crate::core::membership::k3s::K3sRefusal;
+use crate::core::membership::k3s::addresses::NotRetired;
 use crate::core::reconcile::establish::{Established, Obstacle};
 use crate::fleet::links::Down;
 use crate::fleet::servers::whereabouts;
+use crate::host::by_hand;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// The errors of a change that was refused before anything was written. `checks` is the last check that failed.
-pub(super) fn refusal(cluster: &K3sClusterModel, obstacle: &Obstacle, checks: Option<FailedCheck>) -> Diagnostics {
+pub(super) fn refusal(
+    cluster: &K3sClusterModel,
+    (obstacle, renewed): (&Obstacle, &BTreeSet<String>),
+    checks: Option<FailedCheck>,
+) -> Diagnostics {
     let errors: Diagnostics = match obstacle {
         Obstacle::Misplaced(wrong) => whereabouts::refusal(&cluster.name, wrong, &cluster.servers).into(),
         Obstacle::Founding(refusals) => refusals_of(cluster, refusals),
         Obstacle::Vacating(refused) => clearing::refusal(cluster, refused).into_iter().collect(),
+        Obstacle::NotRetired(why) => not_retired(renewed, why).into(),
         Obstacle::Preflight | Obstacle::Snapshot(_) => match checks {
             Some(FailedCheck::InUse(service)) => in_use(service).into(),
+            Some(FailedCheck::Blocked(servers)) => Diagnostic::from(K3sClusterRefusal::PoolBlocked { servers }).into(),
             Some(FailedCheck::LinksDown(down)) => links_down(&down).into_iter().collect(),
             None => Diagnostic::error("The change was refused", "Nothing was changed on any server.").into(),
         },
@@ -76,6 +84,24 @@ fn refusals_of(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<Foundi
             .coded(Some(code))
     });
     all.collect()
+}
+
+fn not_retired(renewed: &BTreeSet<String>, why: &NotRetired) -> Diagnostic {
+    let servers = Vec::from_iter(renewed.iter().cloned()).join(", ");
+    let next = match why {
+        NotRetired::NoQuorum | NotRetired::Quorum { .. } => format!(
+            "Bring the other servers back, run `{}` where k3s is stopped, and apply again. {}",
+            by_hand::start("k3s"),
+            Kind::K3s.lost_for_good()
+        ),
+        NotRetired::Answers(_) | NotRetired::Failed(_) => "Apply again.".to_owned(),
+    };
+    let detail = format!(
+        "These servers are new machines, which get other member addresses: {servers}. The members of their previous machines have to be removed first, \
+         but {}. No address was changed. {next}",
+        why.to_string().trim_end_matches('.')
+    );
+    Diagnostic::error("The members of previous machines can't be removed", detail).at(K3S_CLUSTER.servers())
 }
 
 pub(super) fn in_use(InUse { service, running }: InUse) -> Diagnostic {

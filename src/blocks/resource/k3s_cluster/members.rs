@@ -32,7 +32,7 @@ pub(super) async fn refuse_unknown(
     planned: &Decoded,
 ) -> Option<Diagnostic> {
     let urls = planned.translation.as_ref()?.peer_urls();
-    let survey = before.survey(connections, &before.decoded.etcd).await?;
+    let survey = before.survey(connections, &before.decoded).await?;
     let unknown = survey.members.iter().filter(|one| {
         !one.is_learner
             && one.has_started()

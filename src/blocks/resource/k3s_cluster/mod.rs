@@ -1,6 +1,7 @@
 //! `etcd_k3s_cluster`: the shared token and member addresses of a k3s cluster. It installs the address translation on every server. When it is new it
 //! leaves the permit to found it on one server.
 
+mod addresses;
 mod agent_token;
 mod clearing;
 mod diagnostics;
@@ -95,8 +96,16 @@ impl K3sClusterResource {
         let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
             return refused(diagnostics);
         };
-        fill(&mut planned, &decoded);
         let before = clearing::before(&prior);
+        let settled = match &before {
+            Some(before) => addresses::settle(&self.connections, (&before.decoded, decoded), &planned, within).await,
+            None => Ok((decoded, BTreeSet::new())),
+        };
+        let (decoded, renewed) = match settled {
+            Ok(settled) => settled,
+            Err(diagnostics) => return refused(diagnostics),
+        };
+        fill(&mut planned, &decoded);
         if let Some(before) = before
             .as_ref()
             .filter(|_| prior.get(K3S_CLUSTER.rules()) != planned.get(K3S_CLUSTER.rules()))
@@ -115,6 +124,7 @@ impl K3sClusterResource {
             before: before.as_ref(),
             decoded: &decoded,
             moved: fresh(&prior, &planned).filter(|_| !prior.is_null()),
+            renewed,
             refused: OnceLock::new(),
             seen: Mutex::default(),
         };
@@ -124,7 +134,7 @@ impl K3sClusterResource {
         if let Some(obstacle) = &done.obstacle {
             return refused(diagnostics::refusal(
                 &decoded.cluster,
-                obstacle,
+                (obstacle, &backend.renewed),
                 backend.refused.into_inner(),
             ));
         }
@@ -209,9 +219,7 @@ fn decoded(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Op
 
 /// Sets the attributes that are computed from the servers.
 fn fill(block: &mut Value, decoded: &Decoded) {
-    let members = decoded.translation.iter().flat_map(Translation::members);
-    let addresses = members.map(|(name, address)| (name.to_string(), Value::from(address.to_string())));
-    block.set(K3S_CLUSTER.addresses(), Value::Map(addresses.collect()));
+    block.set(K3S_CLUSTER.addresses(), addresses::of(decoded));
     block.set(K3S_CLUSTER.rules(), rules::wanted(decoded));
     block.set(K3S_CLUSTER.links(), links::value(&decoded.topology));
     let urls = { decoded.topology.servers().iter() }
@@ -298,6 +306,10 @@ impl Resource for K3sClusterResource {
         if let Some(decoded) = decoded(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
             fill(&mut planned, &decoded);
             planned.set(K3S_CLUSTER.rules(), rules::planned(&prior, &decoded));
+            let before = clearing::before(&prior);
+            if let Some(refusal) = before.and_then(|before| addresses::plan(&before.decoded, &decoded, &mut planned)) {
+                diagnostics.push(refusal);
+            }
             for warning in decoded.topology.failure_domains().warnings {
                 if let FailureDomainWarning::FewRelays { .. } = warning {
                     diagnostics.push(of_failure_domains(&warning).at(K3S_CLUSTER.servers()));

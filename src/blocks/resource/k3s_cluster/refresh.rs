@@ -38,6 +38,9 @@ impl K3sClusterResource {
         for (name, outcome) in &observed {
             match outcome {
                 Ok(seen) if decoded.translation.is_some() => {
+                    if let Some(address) = decoded.extra_address(name).filter(|_| seen.address_blocked) {
+                        diagnostics.push(Warning::AddressBlocked { name, address }.into());
+                    }
                     let drift = links::drift(name, &seen.stopped, seen.keys_due);
                     // Without rules in the state, the plan has an update.
                     let active = seen.rules.as_deref().filter(|_| drift.is_empty()).unwrap_or_default();

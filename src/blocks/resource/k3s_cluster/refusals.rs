@@ -1,5 +1,8 @@
 //! The refusals of a k3s cluster that no loop makes. `docs/guides/codes.md` says what each means.
 
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
 use crate::blocks::ownership::refounding::TAINTED;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::tokens::Mismatch;
@@ -17,6 +20,16 @@ pub(crate) enum K3sClusterRefusal<'a> {
     ServiceRunning {
         service: &'a str,
         running: Vec<String>,
+    },
+    #[strum(serialize = "k3s-address-taken")]
+    AddressTaken {
+        name: &'a str,
+        holder: &'a str,
+        address: Ipv4Addr,
+    },
+    #[strum(serialize = "k3s-pool-blocked")]
+    PoolBlocked {
+        servers: BTreeMap<String, Ipv4Addr>,
     },
     ServerStillInUse {
         name: &'a str,
@@ -44,6 +57,26 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                     by_hand::disable(service)
                 );
                 Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service())
+            }
+            K3sClusterRefusal::AddressTaken { name, holder, address } => {
+                let detail = format!(
+                    "Server {name} has the private address {address}. That is still the member address of server {holder} in the same network, so \
+                     {holder} could not reach {name}. Nothing was changed on any server. Give {name} a different private address, and apply again.\n\n\
+                     Or have {holder} join again, which gives it a new member address. Take {name} out of `servers`, with its etcd_k3s_server, and apply. \
+                     Drain {holder}, take it out in the same way, and apply. Its `on_destroy` applies. Then put both servers back, and apply."
+                );
+                let summary = format!("Server {name} has the member address of server {holder}");
+                Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))
+            }
+            K3sClusterRefusal::PoolBlocked { servers } => {
+                let lines = servers.iter().map(|(name, address)| format!("\n  {name}: {address}"));
+                let detail = format!(
+                    "These servers can't connect to the member addresses that they would get on their loopback interface:{}\n\nA firewall on the server \
+                     drops these packets. Tailscale does that for all of 100.64.0.0/10. No address was changed. Set another range that nothing in your \
+                     networks uses, and apply again:\n\n  pool = \"198.18.77.0/24\"",
+                    lines.collect::<String>()
+                );
+                Diagnostic::error("Servers can't reach the addresses of the pool", detail).at(K3S_CLUSTER.pool())
             }
             K3sClusterRefusal::ServerStillInUse { name } => {
                 let detail = format!(

@@ -1,5 +1,7 @@
 //! The warnings of a k3s cluster. `docs/guides/codes.md` says what each means.
 
+use std::net::Ipv4Addr;
+
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -20,6 +22,11 @@ pub(crate) enum Warning<'a> {
     },
     #[strum(serialize = "k3s-agent-token-removed")]
     AgentTokenRemoved,
+    #[strum(serialize = "k3s-address-blocked")]
+    AddressBlocked {
+        name: &'a str,
+        address: Ipv4Addr,
+    },
     ServerNotWritten {
         name: &'a str,
         why: &'a str,
@@ -80,6 +87,16 @@ impl From<Warning<'_>> for Diagnostic {
                               servers restart one at a time. After the apply, write `join_token` into the configuration of every agent, and restart \
                               the agent.";
                 Diagnostic::warning(code, "Agents need the server token", detail)
+            }
+            Warning::AddressBlocked { name, address } => {
+                let detail = format!(
+                    "A firewall on server {name} drops its own packets to {address}, which is the `node-ip` of its k3s. Tailscale does that for all of \
+                     100.64.0.0/10. Accept these packets before that rule. With iptables, this lasts until the firewall is started again:\n\n  \
+                     iptables -I INPUT -i lo -s {address} -j ACCEPT\n\nOr give the server a new member address: set `pool = \"198.18.77.0/24\"`, take \
+                     the server out of `servers` in one apply, and put it back in the next."
+                );
+                let summary = format!("Server {name} can't reach its own member address");
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry(name))
             }
             Warning::ServerNotWritten { name, why } => {
                 let summary = format!("Server {name} was not reached");

@@ -1,8 +1,10 @@
 //! The warnings of a k3s server's refresh.
 
+use time::OffsetDateTime;
+
 use super::warnings::Warning;
 use super::{ANSWER, Decoded, K3sServerResource};
-use crate::backend::k3s::etcd_client::certificate;
+use crate::backend::k3s::etcd_client::{borrowed, certificate};
 use crate::backend::k3s::server::damage::of_cluster;
 use crate::backend::k3s::server::flannel;
 use crate::backend::k3s::server::install::Installed;
@@ -40,7 +42,11 @@ impl K3sServerResource {
         let Some(all) = &decoded.translation else {
             return diagnostics;
         };
-        let Some(tls) = certificate(host).await else {
+        let tls = match seen.runs() {
+            true => certificate(host).await,
+            false => borrowed(&self.connections, &decoded.server.cluster, &decoded.server.server).await,
+        };
+        let Some(tls) = tls else {
             return diagnostics;
         };
         let etcd_client =
@@ -117,6 +123,19 @@ pub(super) fn of_flannel(decoded: &Decoded, seen: &Installed) -> (bool, Option<D
     )
 }
 
+/// A warning if certificates expire soon. Those of etcd that have expired have their own.
+pub(super) fn of_expiry(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
+    let expiring = seen.expiring.filter(|_| seen.runs() && seen.ended.is_empty())?;
+    let (server, date) = (
+        &decoded.server.server,
+        OffsetDateTime::from_unix_timestamp(expiring.at).ok()?.date(),
+    );
+    Some(match expiring.restarted && !seen.pending {
+        true => Warning::CertificatesNotRenewed { server, date }.into(),
+        false => Warning::CertificatesExpire { server, date }.into(),
+    })
+}
+
 /// A warning if another user can have root run something else than k3s.
 fn of_program(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
     let loose = seen.loose.as_ref()?;
@@ -127,7 +146,10 @@ fn of_program(decoded: &Decoded, seen: &Installed) -> Option<Diagnostic> {
 /// A warning that the program was replaced by other means.
 pub(super) fn of_other_program(server: &K3sServerModel) -> Diagnostic {
     let (name, binary) = (&server.server, server.binary.as_deref().unwrap_or("k3s"));
-    let from_host = server.install.host_path.is_some();
+    let from_host = server
+        .install
+        .as_ref()
+        .is_some_and(|install| install.host_path.is_some());
     Warning::ProgramReplaced {
         name,
         binary,

@@ -106,7 +106,9 @@ impl K3sServerResource {
             ));
             return keep(diagnostics);
         };
-        download_password::add(&mut decoded.server.install.url, config.get(K3S_SERVER.install()));
+        if let Some(install) = &mut decoded.server.install {
+            download_password::add(&mut install.url, config.get(K3S_SERVER.install()));
+        }
         let given = [
             config.get(K3S_SERVER.token_wo()),
             config.get(K3S_SERVER.cluster().token()),
@@ -136,6 +138,7 @@ impl K3sServerResource {
             claim: &claim,
             previous: prior.known(K3S_SERVER.running_version()),
             left: { planned.known(K3S_SERVER.binary()) }.zip(sum),
+            restart: plan::restart(&prior, &planned),
         };
         let thing = thing(decoded.server.cluster.id(), &decoded.server.server);
         let creating = prior
@@ -224,8 +227,13 @@ impl K3sServerResource {
             diagnostics.push(Warning::TokenRotated.into());
         }
         let (flannel_differs, of_flannel) = complaints::of_flannel(&decoded, &seen);
-        diagnostics.append(of_flannel.into_iter().collect());
-        if seen.pending || rotated || flannel_differs {
+        diagnostics.append(
+            [of_flannel, complaints::of_expiry(&decoded, &seen)]
+                .into_iter()
+                .flatten()
+                .collect(),
+        );
+        if seen.pending || rotated || flannel_differs || (seen.is_to_renew() && seen.ended.is_empty()) {
             ServiceState::RestartPending.set(&mut state);
         }
         if seen.removed {
@@ -249,7 +257,8 @@ fn decoded(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded> {
     let translation = match cluster_model::has_etcd(cluster)? {
         true => {
             let addresses = cluster.get(K3S_CLUSTER.addresses());
-            if !addresses.is_wholly_known() {
+            // Single addresses that are unknown get stand-ins here. `refine` leaves unknown what follows from them.
+            if addresses.is_unknown() {
                 return None;
             }
             Some(cluster_model::translation(
@@ -382,7 +391,9 @@ impl Resource for K3sServerResource {
                 );
             }
             let new_token = agents::token_differs(&request.prior, config);
-            diagnostics.append(plan::of_restart(&request.prior, &now, new_token).into_iter().collect());
+            let of_restart = plan::of_restart(&request.prior, &planned, &now, new_token);
+            let of_families = plan::of_families(before.as_ref(), &now);
+            diagnostics.append([of_restart, of_families].into_iter().flatten().collect());
         }
         diagnostics.append(volumes::of_plan(&self.connections, &request.prior, &planned));
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);

@@ -1,10 +1,13 @@
 //! The plan of a k3s server.
 
+use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
 use super::{Decoded, decoded};
-use crate::backend::k3s::server::{install, model};
+use crate::backend::k3s::server::bring_up::Restart;
+use crate::backend::k3s::server::{install, model, program};
 use crate::config::model::service_state::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
+use crate::config::schema::server::SERVER;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -19,7 +22,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
         None
     };
     let (binary, sum) = { decoded.as_ref() }
-        .and_then(|decoded| install::wanted(&decoded.server.install))
+        .and_then(|decoded| program::wanted(&decoded.server))
         .unzip();
     planned.set(K3S_SERVER.binary(), binary.map_or(Value::Unknown, Value::from));
     let text = |value: &Value| value.as_str().map(install::version_text);
@@ -48,6 +51,7 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
             version => text(&version).map_or(Value::Unknown, Value::from),
         },
     );
+    planned.set(K3S_SERVER.member_address(), member_address(prior, &planned));
     match decoded {
         Some(decoded) => {
             let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
@@ -56,20 +60,13 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
                 true => planned.set(K3S_SERVER.id(), Value::Unknown),
                 false => planned.set(K3S_SERVER.id(), format!("{cluster}/{server}")),
             }
-            let address = { decoded.translation.iter().flat_map(|all| all.members()) }
-                .find(|(name, _)| name.as_str() == server)
-                .map(|(_, address)| address.to_string());
-            planned.set(K3S_SERVER.member_address(), address);
-            match planned.get(K3S_SERVER.cluster().agent_token_id()).is_unknown() {
+            let address = planned.get(K3S_SERVER.member_address());
+            match address.is_unknown() || planned.get(K3S_SERVER.cluster().agent_token_id()).is_unknown() {
                 true => planned.set(K3S_SERVER.configuration(), Value::Unknown),
                 false => planned.set(K3S_SERVER.configuration(), decoded.configuration),
             }
             planned.set(K3S_SERVER.private_url(), decoded.private_url.as_str());
             planned.set(K3S_SERVER.url(), decoded.url.as_str());
-            // The address in it.
-            if prior.known(K3S_SERVER.url()) != Some(&decoded.url) {
-                planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
-            }
         }
         None => {
             for name in [K3S_SERVER.configuration(), K3S_SERVER.url(), K3S_SERVER.private_url()] {
@@ -82,14 +79,72 @@ pub(super) fn refine(prior: &Value, mut planned: Value) -> (Value, Diagnostics) 
     }
     // A cluster that is replaced has other authorities.
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
-    if planned.get(K3S_SERVER.kubeconfig()).is_null() || !same_cluster {
+    if planned.get(K3S_SERVER.kubeconfig()).is_null() || !same_cluster || api_address(prior) != api_address(&planned) {
         planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
     }
     (planned, diagnostics)
 }
 
+/// The value of this server's entry in the cluster's `servers`.
+fn own_server(block: &Value) -> &Value {
+    let name = block.known(K3S_SERVER.server()).unwrap_or_default();
+    block.get(K3S_SERVER.cluster().servers()).entry(name)
+}
+
+/// The address in `url` and `kubeconfig`.
+fn api_address(block: &Value) -> &Value {
+    match own_server(block).get(SERVER.public_address()) {
+        Value::Null => own_server(block).get(SERVER.private_address()),
+        public => public,
+    }
+}
+
+/// The cluster's plan has no addresses while those of other servers are unknown. A server that stays in its place keeps its own.
+fn member_address(prior: &Value, planned: &Value) -> Value {
+    let [before, after] = [prior, planned].map(|block| own_server(block).get(SERVER.private_address()));
+    let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
+    match (
+        planned.get(K3S_SERVER.cluster().addresses()),
+        planned.known(K3S_SERVER.server()),
+    ) {
+        _ if planned.get(K3S_SERVER.cluster()).is_unknown() => Value::Unknown,
+        (Value::Unknown, _) if !prior.is_null() && same_cluster && before == after => {
+            prior.get(K3S_SERVER.member_address()).clone()
+        }
+        (Value::Unknown, _) | (_, None) => Value::Unknown,
+        (addresses, Some(name)) => addresses.entry(name).clone(),
+    }
+}
+
+pub(super) fn restart(prior: &Value, planned: &Value) -> Restart {
+    let [before, after] =
+        [prior, planned].map(|block| block.known(K3S_SERVER.restart_triggers()).filter(|all| !all.is_empty()));
+    if !prior.is_null() && before != after {
+        Restart::Triggered
+    } else if ServiceState::RestartPending.is_in(prior) {
+        Restart::Pending
+    } else {
+        Restart::None
+    }
+}
+
+/// Refuses ranges of two address families, unless k3s has run with them.
+pub(super) fn of_families(before: Option<&Decoded>, now: &Decoded) -> Option<Diagnostic> {
+    let of = |decoded: &Decoded, option: &str| decoded.server.config.as_ref()?.get(option).cloned();
+    let option = ["cluster-cidr", "service-cidr"].into_iter().find(|option| {
+        let ranges = of(now, option).filter(|ranges| ranges.contains('.') && ranges.contains(':'));
+        ranges.is_some() && before.is_none_or(|before| of(before, option) != ranges)
+    })?;
+    Some(K3sServerRefusal::DualStack { option }.into())
+}
+
 /// Warns of a restart for options that the user has not written into `config`: they follow from the cluster.
-pub(super) fn of_restart(prior: &Value, now: &Decoded, has_new_agent_token: bool) -> Option<Diagnostic> {
+pub(super) fn of_restart(
+    prior: &Value,
+    planned: &Value,
+    now: &Decoded,
+    has_new_agent_token: bool,
+) -> Option<Diagnostic> {
     let mut options = model::changed_options(prior.known(K3S_SERVER.configuration())?, &now.configuration);
     let is_users = |option: &String| {
         let was = prior.get(K3S_SERVER.config()).entry(option).as_str();
@@ -100,7 +155,8 @@ pub(super) fn of_restart(prior: &Value, now: &Decoded, has_new_agent_token: bool
             .and_then(|config| config.get(option))
             .map(String::as_str)
     };
-    options.retain(|option| !is_users(option));
+    let is_open = |option: &String| option == "node-ip" && planned.get(K3S_SERVER.member_address()).is_unknown();
+    options.retain(|option| !is_users(option) && !is_open(option));
     let agent_token = "agent-token-file".to_owned();
     if has_new_agent_token && !options.contains(&agent_token) {
         options.push(agent_token);

@@ -8,6 +8,9 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub(crate) enum K3sServerRefusal<'a> {
+    DualStack {
+        option: &'a str,
+    },
     FixedOptionChanged {
         server: &'a str,
         one: &'a Difference,
@@ -23,6 +26,13 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
     fn from(refusal: K3sServerRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
+            K3sServerRefusal::DualStack { option } => {
+                let detail = format!(
+                    "`{option}` has an IPv4 and an IPv6 range. k3s would exit, because the `node-ip` that the provider sets has one address family. \
+                     Keep only the range of that family: IPv4, with embedded etcd."
+                );
+                Diagnostic::error("Dual-stack k3s is not supported", detail).at(K3S_SERVER.config().entry(option))
+            }
             K3sServerRefusal::FixedOptionChanged { server, one } => {
                 let detail = format!(
                     "On server {server}, {one}, the value that the cluster was created with. The addresses of pods and services, names and tokens \

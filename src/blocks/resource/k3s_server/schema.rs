@@ -1,6 +1,7 @@
 //! The schema of a k3s server, and the validation of its configuration.
 
 use crate::backend::k3s::server::model::OWNED;
+use crate::backend::k3s::server::release;
 use crate::config::model::reference::remember_cluster;
 use crate::config::schema::download_password;
 use crate::config::schema::k3s::{INSTALL, K3S_SERVER};
@@ -29,6 +30,12 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     if install.as_map().is_some() && ways != 1 {
         let detail = "Set one of `host_path`, `upload`, or `url` with `sha256`.";
         diagnostics.push(Diagnostic::error("`install` needs exactly one source", detail).at(at.clone()));
+    }
+    let version = config.get(K3S_SERVER.version());
+    if install.is_null() && !version.is_unknown() && !version.as_str().is_some_and(release::is_version) {
+        let detail = "Without `install`, the server downloads a release of k3s. Set `version` to its whole name, such as \"v1.36.3+k3s1\". The releases \
+            are listed at https://github.com/k3s-io/k3s/releases.";
+        diagnostics.push(Diagnostic::error("`version` names no release of k3s", detail).at(K3S_SERVER.version()));
     }
     diagnostics.append(download_password::validate(install, &at));
     if given(INSTALL.url()) && !given(INSTALL.sha256()) {

@@ -1,9 +1,10 @@
 //! The warnings of a k3s server. `docs/guides/codes.md` says what each means.
 
+use time::Date;
+
 use crate::config::model::k3s::DATA;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::shared::Difference;
-use crate::host::by_hand;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -35,6 +36,16 @@ pub(crate) enum Warning<'a> {
         advice: String,
     },
     TokenRotated,
+    #[strum(serialize = "k3s-certificates-expire")]
+    CertificatesExpire {
+        server: &'a str,
+        date: Date,
+    },
+    #[strum(serialize = "k3s-certificates-not-renewed")]
+    CertificatesNotRenewed {
+        server: &'a str,
+        date: Date,
+    },
     #[strum(serialize = "k3s-volumes-deleted")]
     VolumesDeleted {
         server: &'a str,
@@ -83,6 +94,23 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "A destroyed or replaced server loses its local volumes", detail)
                     .at(K3S_SERVER.on_destroy())
             }
+            Warning::CertificatesExpire { server, date } => {
+                let detail = format!(
+                    "A certificate of k3s on server {server} is valid only until {date}, and k3s renews its certificates only when it starts. \
+                     `terraform apply` restarts the servers one at a time, and their pods keep running."
+                );
+                let summary = format!("k3s on server {server} restarts to renew its certificates");
+                Diagnostic::warning(code, summary, detail).at(K3S_SERVER.server())
+            }
+            Warning::CertificatesNotRenewed { server, date } => {
+                let detail = format!(
+                    "A certificate of k3s on server {server} is valid only until {date}, and the last restart did not renew it. So no further restart is \
+                     planned. Check the server's clock, and run `k3s certificate check` there. If a CA expires, see `k3s certificate rotate-ca` in the \
+                     documentation of k3s. Then change `restart_triggers`, and apply."
+                );
+                let summary = format!("k3s on server {server} did not renew its certificates");
+                Diagnostic::warning(code, summary, detail).at(K3S_SERVER.server())
+            }
             Warning::NoWayBack { cluster, before, after } => {
                 let detail = format!(
                     "k3s {before} may not start on data that {after} has written, so this provider refuses a downgrade. Take a snapshot of the \
@@ -115,8 +143,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "`secrets-encryption` is on, but server {server} has no encryption key, so k3s stores secrets in clear text. Run \
                      `k3s secrets-encrypt rotate-keys` on one server, unless you have done that, and wait until `k3s secrets-encrypt status` shows \
-                     reencrypt_finished. Then run `{}` on that server, and then on the others, one at a time.",
-                    by_hand::restart("k3s")
+                     reencrypt_finished. Then change `restart_triggers` of the etcd_k3s_servers, and apply."
                 );
                 Diagnostic::warning(code, "The secrets of k3s are not encrypted yet", detail).at(K3S_SERVER.config())
             }

@@ -9,8 +9,8 @@ pub enum Need {
         "has data, and no server of its cluster has the key file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). \
          Each server would generate its own key, and could not read the secrets of the other servers. k3s was not restarted. Turn the encryption on in \
          four steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  3. Run \
-         `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  4. Run `systemctl \
-         restart k3s` on that server, and then on the other servers, one at a time.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
+         `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  4. Change \
+         `restart_triggers` of the etcd_k3s_servers, and apply.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
     )]
     #[strum(serialize = "no-encryption-key")]
     EncryptionKey,

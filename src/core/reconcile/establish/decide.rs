@@ -42,6 +42,7 @@ impl<B: Backend> Establishing<'_, B> {
         let votes = founded != Some(false) || done.founded;
         let vacating = self.vacate(votes, &places, &fleet).await?;
         self.try_out(&fleet.staying, look, done).await?;
+        self.retire().await.map_err(Obstacle::NotRetired)?;
         if !self.backend.last_checks().await {
             return Err(Obstacle::Preflight);
         }

@@ -194,6 +194,7 @@ fn change(servers: &[&str], before: Option<&[&str]>) -> Change {
             .cloned()
             .collect(),
         moved: BTreeSet::new(),
+        renewed: BTreeSet::new(),
     }
 }
 
@@ -444,4 +445,25 @@ async fn a_cluster_that_may_be_founded_gets_no_new_permits() {
     let done = backend.establish(&leaves).await;
     assert!(matches!(done.obstacle, Some(Obstacle::Vacating(refused)) if refused.keys().eq(["d1"])));
     assert!(!backend.wrote());
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_address_is_forgotten_without_a_quorum() {
+    let all = ["a1", "b1", "c1"];
+    let mut servers = Scripted {
+        founded: Some(true),
+        ..Scripted::default()
+    };
+    servers.fleet.staying = clean(&all);
+    let change = Change {
+        kind: Kind::K3s { stranded: false },
+        renewed: names(&["c1"]),
+        ..change(&all, Some(&all))
+    };
+    let done = servers.establish(&change).await;
+    assert!(matches!(
+        done.obstacle,
+        Some(Obstacle::NotRetired(NotRetired::NoQuorum))
+    ));
+    assert!(!servers.wrote());
 }

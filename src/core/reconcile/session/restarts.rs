@@ -15,7 +15,9 @@ struct Facts {
     waiting: BTreeSet<String>,
     /// Those of them that let the others go first.
     yielding: BTreeSet<String>,
-    /// The member that did not come back.
+    /// The members whose programs are not on their servers yet.
+    fetching: BTreeSet<String>,
+    /// The member that did not come back, or did not get its program.
     failed: Option<String>,
 }
 
@@ -42,6 +44,43 @@ impl Restarts {
             restarts: Arc::clone(self),
             member: member.to_owned(),
         }
+    }
+
+    /// A member's program is on its way, until the result is ended or dropped.
+    pub fn begin_fetching(self: &Arc<Self>, member: &str) -> Fetching {
+        locked(&self.facts).fetching.insert(member.to_owned());
+        Fetching {
+            restarts: Arc::clone(self),
+            member: member.to_owned(),
+        }
+    }
+}
+
+/// A member whose program is on its way to its server.
+pub struct Fetching {
+    restarts: Arc<Restarts>,
+    member: String,
+}
+
+impl Fetching {
+    /// With `failed`, no member is restarted in this run any more.
+    pub fn end(&self, failed: bool) {
+        let mut facts = locked(&self.restarts.facts);
+        facts.fetching.remove(&self.member);
+        if failed {
+            facts.failed = Some(self.member.clone());
+        }
+    }
+
+    pub fn others_fetch(&self) -> bool {
+        let facts = locked(&self.restarts.facts);
+        facts.fetching.iter().any(|other| *other != self.member)
+    }
+}
+
+impl Drop for Fetching {
+    fn drop(&mut self) {
+        self.end(false);
     }
 }
 

@@ -233,6 +233,7 @@ impl<'a> Cluster<'a> {
                 .map(name)
                 .collect(),
             moved: names(moved),
+            renewed: self.renewed(servers),
         };
         let view = View {
             cluster: self,
@@ -250,6 +251,25 @@ impl<'a> Cluster<'a> {
             None => outcome(&done.left),
         };
         (made(&done), outcome)
+    }
+
+    /// The empty machines of a k3s cluster. They have got other private addresses, unless the user would have to start servers by hand for that.
+    fn renewed(&self, servers: &Servers) -> BTreeSet<String> {
+        let world = self.world.lock();
+        let Some(previous) = self.previous.filter(|_| world.k3s) else {
+            return BTreeSet::new();
+        };
+        let is_empty = |server: &Server| {
+            let machine = &world.machines[*server];
+            machine.up && machine.log.is_none() && !machine.runs() && machine.missing_mount().is_none()
+        };
+        let renewed = servers.intersection(&previous.servers).copied().filter(is_empty);
+        let renewed = renewed.map(name).collect();
+        let survey = world.survey(&previous.servers, Server::MAX);
+        match survey.map(|survey| k3s::addresses::to_retire(&survey.seen_from(&previous.servers), &renewed)) {
+            Some(Ok(listed)) if !listed.is_empty() => renewed,
+            _ => BTreeSet::new(),
+        }
     }
 
     /// Does something on each server, at its own moment.

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 
 use super::Reached;
 use crate::backend::k3s::observe;
+use crate::backend::k3s::server::bring_up::Restart;
 use crate::backend::k3s::server::errors::BringUpError;
 use crate::backend::k3s::server::install::{self, Installed};
 use crate::backend::k3s::server::model::shared;
@@ -94,10 +95,12 @@ impl bring_up::k3s::Backend for Reached<'_, '_> {
     async fn prepare(&self, seen: &Installed) -> Result<Installed, BringUpError> {
         let cluster = &self.up.server.cluster.name;
         self.up.check_needs(self.host, seen).await?;
-        if seen.runs() && seen.has_another_program(self.up.left.map(|(_, sum)| sum)) {
+        let is_asked =
+            self.up.restart == Restart::Triggered || (self.up.restart == Restart::Pending && seen.is_to_renew());
+        if seen.runs() && (is_asked || seen.has_another_program(self.up.left.map(|(_, sum)| sum))) {
             self.host.run_checked(&install::to_be_restarted(cluster)).await?;
         }
-        let to = &self.program().await?.version;
+        let to = &self.program_with_others(seen).await?.version;
         if let Some(from) = self.up.previous {
             upgrades(from, to, self.up.server.has_etcd()).map_err(|misstep| BringUpError::Version {
                 server: self.name().to_owned(),

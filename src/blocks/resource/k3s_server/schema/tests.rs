@@ -95,3 +95,30 @@ fn owned_options_are_refused_by_name() {
     )]);
     assert_eq!(validate(&both).iter().count(), 2);
 }
+
+#[test]
+fn without_install_the_version_names_a_release() {
+    let refuses = |version: Value| validate(&Value::object([("version", version)])).has_errors();
+    assert!(refuses(Value::Null) && refuses("v1.36".into()));
+    assert!(!refuses("v1.36.3+k3s1".into()) && !refuses(Value::Unknown));
+}
+
+#[test]
+fn ranges_of_two_families_are_refused_unless_k3s_has_them() {
+    let with = |ranges: &str| {
+        let (server, topology) = server(&[("cluster-cidr", ranges)]);
+        super::super::Decoded {
+            etcd: server.cluster.as_etcd(),
+            server,
+            topology,
+            translation: None,
+            configuration: String::new(),
+            url: String::new(),
+            private_url: String::new(),
+        }
+    };
+    let (one, two) = (with("10.42.0.0/16"), with("10.42.0.0/16,fd00:42::/56"));
+    let refuses = |before, now| super::super::plan::of_families(before, now).is_some();
+    assert!(refuses(None, &two));
+    assert!(!refuses(None, &one) && !refuses(Some(&two), &two));
+}

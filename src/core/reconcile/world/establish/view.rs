@@ -153,6 +153,17 @@ impl Backend for View<'_> {
         }
     }
 
+    async fn retire(&self, survey: &Survey, id: u64) -> Result<(), String> {
+        self.cluster.world.moment().await;
+        let (mut world, id) = (self.cluster.world.lock(), u32::try_from(id).unwrap_or(u32::MAX));
+        let locked = world.has_lock(survey.history, self.cluster.process.number);
+        if let Err(violation) = world.may_remove(survey.history, id, survey, locked) {
+            world.violated(violation);
+        }
+        world.note("previous member retired");
+        world.remove(survey.history, id).then_some(()).ok_or_else(String::new)
+    }
+
     async fn end_preflight(&self, _: &ObservedFleet) {}
 
     async fn bring(&self, (): &()) -> BTreeMap<String, String> {

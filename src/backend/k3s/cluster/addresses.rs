@@ -1,0 +1,81 @@
+//! Asks the servers about member addresses: which ones they have, and whether they can use them.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use super::Decoded;
+use crate::backend::k3s::observe::observe;
+use crate::core::membership::k3s::addresses::Occupancy;
+use crate::core::topology::{Dialled, ServerName};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::dialling;
+use crate::fleet::servers::each::on_each;
+use crate::host::{Output, Script};
+
+/// A server answers itself at once, unless its firewall drops the packet.
+const SECONDS: u64 = 4;
+
+impl Decoded {
+    /// What each server that is reached has of a member.
+    pub(crate) async fn occupancy(&self, connections: &Connections, within: Duration) -> BTreeMap<String, Occupancy> {
+        let cluster = &self.cluster;
+        let observed = on_each(connections, &cluster.servers, within, false, |_, host| async move {
+            let seen = observe(&host, cluster).await?;
+            let is_own = seen.holding.id.as_deref() == Some(cluster.id());
+            let node_ip = seen.option("node-ip").filter(|_| is_own);
+            Ok(Occupancy::of(&seen.holding, node_ip.and_then(|text| text.parse().ok())))
+        });
+        let observed = observed.await.into_iter();
+        observed.filter_map(|(name, seen)| Some((name, seen.ok()?))).collect()
+    }
+
+    /// The member address of a server, if that is on its loopback interface.
+    pub(crate) fn extra_address(&self, server: &str) -> Option<Ipv4Addr> {
+        self.translation.as_ref()?.own_address(&ServerName::parse(server).ok()?)
+    }
+
+    /// The servers that can't reach the addresses that they are to get.
+    pub(super) async fn blocked(
+        &self,
+        connections: &Connections,
+        before: Option<&Self>,
+        within: Duration,
+    ) -> BTreeMap<String, Ipv4Addr> {
+        let new = |name: &str| {
+            let stored = before.and_then(|before| before.translation.as_ref());
+            let stored = stored.and_then(|all| all.members().get(&ServerName::parse(name).ok()?));
+            self.extra_address(name).filter(|address| stored != Some(address))
+        };
+        let mut servers = self.cluster.servers.clone();
+        servers.retain(|name, _| new(name).is_some());
+        let tried = on_each(connections, &servers, within, false, |name, host| async move {
+            let script = Script::new("trying the member address")
+                .set("member", new(name).map(|address| address.to_string()).unwrap_or_default())
+                .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; lent=")
+                // The address expires if the script is cut off.
+                .line(r#"if ip address add "$member/32" dev lo valid_lft 20 preferred_lft 20 2>/dev/null; then lent=yes; fi"#);
+            let script = dial_itself(script).line(r#"if [ -n "$lent" ]; then ip address del "$member/32" dev lo; fi"#);
+            Ok(is_blocked(&host.run_checked(&script).await?))
+        });
+        let blocked = tried.await.into_iter().filter(|(_, tried)| matches!(tried, Ok(true)));
+        blocked
+            .filter_map(|(name, _)| Some((name.clone(), new(&name)?)))
+            .collect()
+    }
+}
+
+/// Has the script dial a closed port at the address `$member`, if the loopback interface has that address.
+pub(super) fn dial_itself(script: Script) -> Script {
+    let script = script
+        .line(r#"itself=; if [ -n "$(ip -4 -o address show dev lo to "$member/32" 2>/dev/null)" ]; then itself="itself $member 9"; fi"#);
+    dialling::append_with(script, &[], "$itself", SECONDS, 1)
+}
+
+/// Reads the answer of [`dial_itself`].
+pub(super) fn is_blocked(output: &Output) -> bool {
+    matches!(
+        dialling::outcomes(output, SECONDS).get("itself"),
+        Some(Dialled::TimedOut(_))
+    )
+}

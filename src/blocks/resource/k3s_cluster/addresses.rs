@@ -1,0 +1,93 @@
+//! The attribute `addresses` where private addresses change. The decision is in [`crate::core::membership::k3s::addresses`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use super::decoded;
+use super::refusals::K3sClusterRefusal;
+use crate::backend::k3s::cluster::Decoded;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::core::membership::k3s::addresses::{Occupancy, staying};
+use crate::core::topology::Translation;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+fn members(decoded: &Decoded) -> BTreeMap<String, Ipv4Addr> {
+    let members = decoded.translation.iter().flat_map(Translation::members);
+    members.map(|(name, address)| (name.to_string(), *address)).collect()
+}
+
+fn value(addresses: &BTreeMap<String, Ipv4Addr>) -> Value {
+    let entries = addresses
+        .iter()
+        .map(|(name, address)| (name.clone(), address.to_string().into()));
+    Value::Map(entries.collect())
+}
+
+pub(super) fn of(decoded: &Decoded) -> Value {
+    value(&members(decoded))
+}
+
+/// The servers that may be new machines. The provider can't see the data of another program than k3s.
+fn moved(before: &Decoded, now: &Decoded) -> BTreeSet<String> {
+    let servers = now.topology.servers().iter().filter(|(name, server)| {
+        let previous = before.topology.servers().get(*name);
+        previous.is_some_and(|previous| previous.private_address != server.private_address)
+    });
+    let is_k3s = now.translation.is_some() && now.cluster.service() == "k3s.service";
+    servers.filter(|_| is_k3s).map(|(name, _)| name.to_string()).collect()
+}
+
+/// Leaves unknown what only the machines can tell, and refuses what is certain to clash.
+pub(super) fn plan(before: &Decoded, now: &Decoded, planned: &mut Value) -> Option<Diagnostic> {
+    let moved = moved(before, now);
+    if !moved.is_empty() {
+        let (stored, mut addresses) = (members(before), of(now));
+        // A new server may get an address that becomes free.
+        for name in now.cluster.servers.keys() {
+            if moved.contains(name) || !stored.contains_key(name) {
+                addresses.set_entry(name, Value::Unknown);
+            }
+        }
+        planned.set(K3S_CLUSTER.addresses(), addresses);
+        planned.set(K3S_CLUSTER.rules(), Value::Unknown);
+    }
+    refuse_shadowed(before, now, &moved)
+}
+
+/// The cluster with its final addresses, and the servers whose previous members have other ones. `kept` has the addresses of the state.
+pub(super) async fn settle(
+    connections: &Connections,
+    (before, kept): (&Decoded, Decoded),
+    planned: &Value,
+    within: Duration,
+) -> Result<(Decoded, BTreeSet<String>), Diagnostics> {
+    let moved = moved(before, &kept);
+    if moved.is_empty() {
+        return Ok((kept, moved));
+    }
+    let (stored, reached) = (members(before), kept.occupancy(connections, within).await);
+    let staying = staying(&stored, &moved, &reached);
+    let mut diagnostics = Diagnostics::new();
+    let now = decoded(planned, &value(&staying), &mut diagnostics).ok_or(diagnostics)?;
+    // A lost cluster has to get into the state with its new machines, since it is replaced from there.
+    let lives = reached.values().any(|one| *one != Occupancy::Empty);
+    if let Some(refusal) = refuse_shadowed(before, &now, &BTreeSet::new()).filter(|_| lives) {
+        return Err(refusal.into());
+    }
+    let addresses = members(&now);
+    let is_renewed = |name: &String| !staying.contains_key(name) && addresses.get(name) != stored.get(name);
+    let renewed = moved.into_iter().filter(is_renewed).collect();
+    Ok((now, renewed))
+}
+
+/// Refuses a change that puts a server at the member address of its neighbour. The addresses of `open` may still change.
+fn refuse_shadowed(before: &Decoded, now: &Decoded, open: &BTreeSet<String>) -> Option<Diagnostic> {
+    let known = before.translation.as_ref()?.shadowed();
+    let mut all = now.translation.as_ref()?.shadowed().into_iter();
+    let (holder, name, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;
+    let (holder, name) = (holder.as_str(), name.as_str());
+    Some(K3sClusterRefusal::AddressTaken { name, holder, address }.into())
+}

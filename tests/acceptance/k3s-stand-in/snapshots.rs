@@ -1,0 +1,64 @@
+//! k3s' snapshots, and the copy of the authorities in the datastore, which a restore brings back.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::certificates::Authorities;
+use crate::{Options, SERVER, etcd};
+
+const AUTHORITIES: &str = "/stand-in/authorities";
+
+pub(crate) fn save() -> Result<()> {
+    fs::create_dir_all(format!("{SERVER}/db/snapshots"))?;
+    etcd::local(&["snapshot", "save", &format!("{SERVER}/db/snapshots/on-demand")]).map(drop)
+}
+
+/// Puts the snapshot of `--cluster-reset-restore-path` in the place of the data. Returns whether there was one.
+pub(crate) fn restore(options: &Options) -> Result<bool> {
+    let Some(file) = options.one("cluster-reset-restore-path") else {
+        return Ok(false);
+    };
+    ensure!(
+        options.one("cluster-reset").is_some(),
+        "level=fatal this needs --cluster-reset"
+    );
+    // k3s would look for the file in the bucket.
+    ensure!(
+        options.one("etcd-s3") != Some("true"),
+        "level=fatal cannot use S3 config secret when restoring snapshot"
+    );
+    let has_token = options.one("token").is_some() || fs::exists(format!("{SERVER}/token"))?;
+    ensure!(has_token, "level=fatal the token file does not exist");
+    let data = format!("{SERVER}/db/etcd");
+    fs::rename(&data, format!("{data}-old-{}", std::process::id()))?;
+    let [node, address] = ["node-name", "node-ip"].map(|name| options.one(name).context(name));
+    let (name, url) = (format!("{}-restored", node?), format!("https://{}:2380", address?));
+    let status = Command::new(etcd::program("etcdutl")?)
+        .args(["snapshot", "restore", file, "--data-dir", &data, "--name", &name])
+        .args([
+            "--initial-cluster",
+            &format!("{name}={url}"),
+            "--initial-advertise-peer-urls",
+            &url,
+        ])
+        .status()?;
+    ensure!(status.success(), "level=fatal the snapshot can't be restored");
+    fs::write(format!("{data}/name"), name)?;
+    Ok(true)
+}
+
+/// The authorities of the datastore. Only a restore replaces those on the disk.
+pub(crate) fn reconcile(own: &Authorities, restored: bool) -> Result<Authorities> {
+    let stored = etcd::local(&["get", "--consistency=s", "--print-value-only", AUTHORITIES])?;
+    if stored.trim().is_empty() {
+        etcd::local(&["put", AUTHORITIES, &serde_json::to_string(own)?])?;
+        return Ok(own.clone());
+    }
+    let stored: Authorities = serde_json::from_str(&stored)?;
+    if !restored {
+        stored.refuse_others_on_disk()?;
+    }
+    Ok(stored)
+}

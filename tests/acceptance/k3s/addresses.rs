@@ -1,0 +1,179 @@
+//! Member addresses where machines get other private addresses, and where a firewall drops the pool.
+
+use std::net::Ipv4Addr;
+
+use etcd_lab::HostSpec;
+
+use super::*;
+use crate::harness::outside::on;
+use crate::harness::reinstall::{HostKey, reinstall};
+
+const HOSTS: [&str; 3] = ["a1", "a2", "a3"];
+
+/// One network, whose hosts answer ARP only for the addresses of its interface, as in a cloud.
+fn one_network(test: &str) -> Result<Lab> {
+    let third = HostSpec::new("a3", "A", [10, 0, 0, 13]).one_to_one([203, 0, 113, 13]);
+    let lab = Builder::standard(&prefix(test)).host(third).only(&HOSTS).up()?;
+    HOSTS.iter().try_for_each(|host| equip(&lab, host))?;
+    Ok(lab)
+}
+
+fn equip(lab: &Lab, host: &str) -> Result<()> {
+    on(lab, host, "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore")?;
+    give_program(lab, host)
+}
+
+/// Only SSH uses the public addresses.
+fn private(lab: &Lab, hosts: &[&str]) -> Result<String> {
+    let mut k3s = K3s::new(lab, hosts)?;
+    for server in k3s.base.servers.values_mut() {
+        let public = server.remove("public_address").context("no public address")?;
+        server.insert("ssh".to_owned(), format!("{{ host = {public} }}"));
+    }
+    Ok(k3s.render())
+}
+
+fn new_machine(lab: &mut Lab, host: &str, last: u8) -> Result<()> {
+    reinstall(lab, host, HostKey::Kept)?;
+    lab.set_private(host, Ipv4Addr::new(10, 0, 0, last))?;
+    equip(lab, host)
+}
+
+/// Exactly the three vote, with these addresses. Each reaches what the others advertise.
+fn has_members(lab: &Lab, addresses: [u8; 3]) -> Result<()> {
+    let voters: Vec<String> = one_cluster(lab, &HOSTS)?.into_values().collect();
+    assert_eq!(voters, addresses.map(|last| format!("10.0.0.{last}")));
+    assert_eq!(ctl(lab, "a1", "member list")?.lines().count(), 3);
+    let read =
+        r#"sed -n 's/^\(advertise-address\|node-ip\): "\(.*\)"/\2/p' /etc/rancher/k3s/config.yaml.d/50-* | head -n 1"#;
+    for to in HOSTS {
+        let advertised = on(lab, to, read)?;
+        assert_eq!(advertised, lab.private_address(to)?.to_string());
+        for from in HOSTS {
+            on(lab, from, &format!("nc -z -w 10 {advertised} 6443"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs steps with the state that the last ones have left. A `Terraform` borrows the lab, whose addresses change in between.
+fn with_state(lab: &Lab, state: &mut String, steps: impl FnOnce(&Terraform<'_>) -> Result<()>) -> Result<()> {
+    let terraform = Terraform::new(lab, "1.15")?;
+    terraform.configure(&private(lab, &HOSTS)?)?;
+    terraform.write("terraform.tfstate", state)?;
+    steps(&terraform)?;
+    *state = std::fs::read_to_string(terraform.work().join("terraform.tfstate"))?;
+    Ok(())
+}
+
+fn converges(terraform: &Terraform<'_>) -> Result<()> {
+    terraform.apply()?;
+    terraform.nothing_to_do()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn each_new_machine_takes_the_address_that_the_last_one_freed() -> Result<()> {
+    let (mut lab, mut state) = (one_network("k3s-anew")?, String::new());
+    with_state(&lab, &mut state, converges)?;
+    new_machine(&mut lab, "a2", 14)?;
+    with_state(&lab, &mut state, converges)?;
+    has_members(&lab, [11, 14, 13])?;
+
+    // The run is killed after the previous member has left.
+    new_machine(&mut lab, "a1", 12)?;
+    with_state(&lab, &mut state, |terraform| {
+        let mut running = terraform.start(&["apply", "-auto-approve"])?;
+        eventually("the previous member has left", || {
+            Ok(!ctl(&lab, "a3", "member list")?.contains("10.0.0.11"))
+        })?;
+        running.kill_provider()?;
+        running.wait()?;
+        converges(terraform)
+    })?;
+    has_members(&lab, [12, 14, 13])?;
+
+    // The address is unknown in the plan. Then Terraform loses the state of that run.
+    new_machine(&mut lab, "a3", 11)?;
+    let unknown = private(&lab, &HOSTS)?.replace("\"10.0.0.11\"", "terraform_data.a3.output")
+        + "resource \"terraform_data\" \"a3\" { input = \"10.0.0.11\" }\n";
+    with_state(&lab, &mut state.clone(), |terraform| {
+        terraform.converge(&unknown).map(drop)
+    })?;
+    has_members(&lab, [12, 14, 11])?;
+    let members = ctl(&lab, "a1", "member list")?;
+    with_state(&lab, &mut state, |terraform| {
+        converges(terraform)?;
+        assert_eq!(ctl(&lab, "a1", "member list")?, members);
+        terraform
+            .coded("apply", &["-replace=etcd_k3s_server.this[\"a1\"]"])?
+            .ok()
+            .map(drop)
+    })?;
+    has_members(&lab, [12, 14, 11])
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_living_member_keeps_its_address_and_no_neighbour_gets_it() -> Result<()> {
+    let (mut lab, mut state) = (one_network("k3s-taken")?, String::new());
+    with_state(&lab, &mut state, converges)?;
+    lab.set_private("a2", Ipv4Addr::new(10, 0, 0, 14))?;
+    with_state(&lab, &mut state, converges)?;
+    has_members(&lab, [11, 12, 13])?;
+
+    new_machine(&mut lab, "a3", 12)?;
+    with_state(&lab, &mut state, |terraform| {
+        let refused = terraform.coded("apply", &[])?;
+        refused.refused("k3s-address-taken", &["Take a3 out of `servers`", "Drain a2"])?;
+        on(&lab, "a3", "test ! -e /etc/etcd-k3s")?;
+        for hosts in [&HOSTS[..2], &HOSTS[..1], &HOSTS] {
+            terraform.converge(&private(&lab, hosts)?)?;
+        }
+        has_members(&lab, [11, 14, 12])
+    })
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_new_machine_waits_for_a_quorum() -> Result<()> {
+    let (mut lab, mut state) = (one_network("k3s-retire")?, String::new());
+    with_state(&lab, &mut state, converges)?;
+    new_machine(&mut lab, "a2", 14)?;
+    on(&lab, "a3", "systemctl stop k3s")?;
+    with_state(&lab, &mut state, |terraform| {
+        let refused = terraform.coded("apply", &[])?;
+        refused.refused("change-previous-member-listed", &["systemctl start k3s"])?;
+        on(&lab, "a3", "systemctl start k3s")?;
+        converges(terraform)
+    })?;
+    has_members(&lab, [11, 14, 13])
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_pool_that_tailscale_drops_is_refused_before_it_is_stored() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = lab("k3s-tailscale", &hosts)?;
+    let drop_from = |range: &str| {
+        let chain = "type filter hook input priority 0;";
+        let rule = format!("ip saddr {range} iifname != \"tailscale0\" drop;");
+        on(
+            &lab,
+            "b1",
+            &format!("echo 'table ip tailscale {{ chain input {{ {chain} {rule} }}; }}' | nft -f -"),
+        )
+    };
+    drop_from("100.64.0.0/10")?;
+    let (terraform, k3s) = (Terraform::new(&lab, "1.15")?, K3s::new(&lab, &hosts)?);
+    terraform.configure(&k3s.render())?;
+    let refused = terraform.coded("apply", &[])?;
+    refused.refused("k3s-pool-blocked", &["b1: 100.64.77.2", "pool = \"198.18.77.0/24\""])?;
+    for host in hosts {
+        assert_eq!(leftovers(&lab, host)?, "");
+    }
+    terraform.converge(&k3s.cluster("pool", quoted("198.18.77.0/24")).render())?;
+    drop_from("198.18.0.0/15")?;
+    let applied = terraform.coded("apply", &[])?;
+    applied.warned("k3s-address-blocked", &["198.18.77.2"]).map(drop)
+}
