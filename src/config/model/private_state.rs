@@ -43,10 +43,12 @@ pub enum Note {
     ExactValue,
     /// The configuration gives a key's value in base64.
     Base64,
+    /// The k3s server that is to be created has `keep_data`. The delete of the one that it replaces has only its own state.
+    KeepsData,
 }
 
 impl Note {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Unverified,
         Self::Created,
         Self::ClusterStays,
@@ -60,6 +62,7 @@ impl Note {
         Self::Planned,
         Self::ExactValue,
         Self::Base64,
+        Self::KeepsData,
     ];
 
     /// Its code, in both forms. Never changed: it is in the states of users.
@@ -78,6 +81,7 @@ impl Note {
             Self::Planned => "planned",
             Self::ExactValue => "exact-value",
             Self::Base64 => "base64",
+            Self::KeepsData => "keeps-data",
         }
     }
 

@@ -282,6 +282,9 @@ impl ClusterComplaints<'_> {
             .advice((self.kind, self.name), (server, damage), remedy);
         match (self.kind, damage) {
             (Kind::K3s, Damage::Doubled { .. }) => format!("{advice} The data directory is {DATA}/server/db/etcd."),
+            (Kind::K3s, Damage::SetBack) => format!(
+                "{advice} But if you have just restored a snapshot on {server}, don't replace it: stop k3s on all servers, and restore again."
+            ),
             _ => advice,
         }
     }

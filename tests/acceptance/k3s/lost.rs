@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::{K3s, becomes_one_cluster, give_program, lab};
 use crate::changes::instances::{from_instances, replace, with_cloud, write_instances};
+use crate::harness::configuration::quoted;
 use crate::harness::outside::on;
 use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::terraform::Terraform;
@@ -54,4 +55,36 @@ fn a_replaced_instance_gets_its_k3s_in_the_same_apply() -> Result<()> {
     write_instances(&lab, &terraform, "two", "")?;
     let plan = terraform.coded("plan", &[])?;
     plan.warned("machines-may-be-replaced", &[]).map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_lost_cluster_is_replaced_at_other_addresses_and_again_for_its_token() -> Result<()> {
+    let lab = lab("k3s-elsewhere", &["a1", "a2"])?;
+    let mut terraform = Terraform::new(&lab, "1.15")?;
+    let mut k3s = K3s::new(&lab, &["a1"])?;
+    terraform.converge(&k3s.render())?;
+    lab.power_off("a1")?;
+    k3s.base = k3s.base.server("a1", "private_address", quoted("10.0.0.12")).server(
+        "a1",
+        "public_address",
+        quoted("203.0.113.12"),
+    );
+    terraform.write("main.tf", &k3s.render())?;
+    terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "true");
+    terraform.coded("apply", &[])?.refused("k3s-no-permit", &[])?;
+    terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "false");
+    // The judge knows a server by its name.
+    let replaced = terraform.start(&["apply", "-auto-approve", "-replace=etcd_k3s_cluster.main"])?;
+    replaced.wait()?.ok()?;
+    ensure!(super::voters(&lab, "a2")?["a1"] == "10.0.0.12");
+
+    terraform.write("main.tf", &k3s.cluster("token", quoted("of-the-snapshot")).render())?;
+    terraform
+        .coded("apply", &[])?
+        .refused("k3s-token-not-rotated", &["terraform destroy"])?;
+    for command in ["destroy", "apply"] {
+        terraform.start(&[command, "-auto-approve"])?.wait()?.ok()?;
+    }
+    on(&lab, "a2", "grep of-the-snapshot /var/lib/rancher/k3s/server/token").map(drop)
 }

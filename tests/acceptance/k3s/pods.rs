@@ -46,7 +46,7 @@ fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()>
     let commands = [
         "k3s secrets-encrypt enable",
         "k3s secrets-encrypt rotate-keys",
-        "systemctl restart k3s",
+        "restart_triggers",
     ];
     terraform
         .coded("apply", &[])?
@@ -60,9 +60,9 @@ fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()>
         .coded("plan", &[])?
         .warned("secrets-not-encrypted", &[rotate])?;
     on(&lab, "a2", &format!("PATH=/opt/k3s-bin:$PATH {rotate}"))?;
+    terraform.converge(&encrypted.server(restart, "{ keys = 1 }").render())?;
     let mut files = BTreeSet::new();
-    for host in ["a2", "a1"] {
-        on(&lab, host, restart)?;
+    for host in TWO {
         files.insert(on(
             &lab,
             host,

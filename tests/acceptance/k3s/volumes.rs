@@ -113,3 +113,21 @@ fn a_replaced_server_keeps_what_the_user_and_the_pods_put_there() -> Result<()> 
     on_a2(&format!("cat {FILES}; ls server/db/k3s.removed-*/etcd/member"))?;
     becomes_one_cluster(&lab, &["a1", "a2"])
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_replacement_follows_a_keep_data_that_is_new_in_the_same_apply() -> Result<()> {
+    let lab = lab("k3s-keeps", &["a1", "a2"])?;
+    let terraform = Terraform::new(&lab, "1.11")?;
+    let deleting = K3s::new(&lab, &["a1", "a2"])?;
+    terraform.converge(&deleting.render())?;
+    let volume = "/var/lib/rancher/k3s/storage/file";
+    lab.write_file("a2", volume, b"precious")?;
+    terraform.write("main.tf", &deleting.server("on_destroy", quoted("keep_data")).render())?;
+    let replaced = terraform
+        .coded("apply", &["-replace=etcd_k3s_server.this[\"a2\"]"])?
+        .ok()?;
+    ensure!(!replaced.warnings.contains("k3s-volumes-deleted"), "{replaced}");
+    assert_eq!(lab.read_file("a2", volume)?, "precious");
+    Ok(())
+}

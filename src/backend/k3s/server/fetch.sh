@@ -10,7 +10,7 @@ fetch_k3s() (
   download "$1" "$new" 512 || exit
   sum=$(sha256sum <"$new")
   sum=${sum%% *}
-  [ "$sum" = "$2" ] || fail "$(shown_url "$1") has the SHA-256 sum $sum, but $2 was expected"
+  [ "$sum" = "$2" ] || fail "$(shown_url "$1") has the SHA-256 sum $sum, but $2 was expected. Nothing was installed. Check what serves that URL, and apply again"
   chmod 755 "$new"
   replace_file "$new" "$3"
   trap - EXIT

@@ -63,7 +63,8 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                     "Server {name} has the private address {address}. That is still the member address of server {holder} in the same network, so \
                      {holder} could not reach {name}. Nothing was changed on any server. Give {name} a different private address, and apply again.\n\n\
                      Or have {holder} join again, which gives it a new member address. Take {name} out of `servers`, with its etcd_k3s_server, and apply. \
-                     Drain {holder}, take it out in the same way, and apply. Its `on_destroy` applies. Then put both servers back, and apply."
+                     Drain {holder}, take it out in the same way, and apply. Its `on_destroy` applies. Then put both servers back, and apply. The cluster \
+                     has two members less meanwhile. If that leaves only one network, first set `remote_agents = true`, so that flannel stays as it is."
                 );
                 let summary = format!("Server {name} has the member address of server {holder}");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry(name))

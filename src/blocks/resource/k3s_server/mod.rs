@@ -179,7 +179,10 @@ impl K3sServerResource {
             Ok(host) => host,
             Err(error) => {
                 let cluster = &decoded.server.cluster;
-                if let Some(blind) = blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
+                // The cluster's state may have new machines already, which its own refresh has reached.
+                if self.connections.session(cluster.id()).seen.absent().is_none()
+                    && let Some(blind) =
+                        blind::refuse_alone(&self.connections, &cluster.name, &cluster.servers, READ).await
                 {
                     return (state, blind.into());
                 }
@@ -398,6 +401,7 @@ impl Resource for K3sServerResource {
         diagnostics.append(volumes::of_plan(&self.connections, &request.prior, &planned));
         let (private, twice) = MEMBERS.comes_or_stays(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
+        let private = volumes::noted(&request.prior, &planned, private);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
@@ -439,7 +443,10 @@ impl Resource for K3sServerResource {
         let within = timeouts::get(&request.prior, K3S_SERVER.timeouts().delete(), DELETE);
         let (plan, private) = PrivateState::read(&request.private).take_cluster();
         let mut diagnostics = Diagnostics::new();
-        if let Some(decoded) = decoded(&request.prior, &mut diagnostics) {
+        if let Some(mut decoded) = decoded(&request.prior, &mut diagnostics) {
+            if private.has(Note::KeepsData) {
+                decoded.server.on_destroy = None;
+            }
             let fate = if private.has(Note::Created) {
                 Fate::Replaced
             } else {

@@ -1,6 +1,7 @@
 //! The plan's warning that a delete takes the server's local volumes along.
 
 use super::warnings::Warning;
+use crate::config::model::private_state::{Note, PrivateState};
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::fleet::command::replaces_k3s_server;
 use crate::fleet::servers::connections::Connections;
@@ -25,7 +26,22 @@ pub(super) fn note(connections: &Connections, state: &Value) {
     }
 }
 
+fn keeps(planned: &Value) -> bool {
+    planned.known(K3S_SERVER.on_destroy()) == Some("keep_data")
+}
+
+/// The private state of a create. A replacement keeps the volumes if either the state or the configuration says so.
+pub(super) fn noted(prior: &Value, planned: &Value, private: Vec<u8>) -> Vec<u8> {
+    match prior.is_null() && keeps(planned) {
+        true => PrivateState::read(&private).with(Note::KeepsData).write(),
+        false => private,
+    }
+}
+
 pub(super) fn of_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
+    if keeps(planned) {
+        return Diagnostics::new();
+    }
     // Under `-replace`, Terraform plans twice, and shows only the warnings of the first plan.
     if !prior.is_null() && replaces_k3s_server() {
         return of_delete(prior);

@@ -89,7 +89,8 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::VolumesDeleted { server } => {
                 let detail = format!(
                     "The k3s on server {server} has `on_destroy = \"delete_data\"`. If this plan destroys or replaces it, the local volumes in \
-                     {DATA}/storage are deleted. To keep them, first set `on_destroy = \"keep_data\"`, and apply only that change."
+                     {DATA}/storage are deleted. To keep them in a replacement, set `on_destroy = \"keep_data\"`. Before a destroy or a removal, \
+                     apply that change first."
                 );
                 Diagnostic::warning(code, "A destroyed or replaced server loses its local volumes", detail)
                     .at(K3S_SERVER.on_destroy())

@@ -57,7 +57,8 @@ pub enum Mismatch {
     /// The cluster does not know it.
     #[error(
         "No server that was reached has this token, and k3s would not start with it. Nothing was changed. Put the cluster's token back into the \
-         configuration, or run `k3s token rotate` on one server first"
+         configuration, or run `k3s token rotate` on one server first. If this cluster is empty, and is only there for a restore, run \
+         `terraform destroy`, and apply again"
     )]
     NotRotated,
 }
